@@ -8,7 +8,8 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from trmq.broker.handlers.produce.send import RARE
+from trmq.broker.write.detours import PutHooks
+from trmq.message import DELAY, TIMERS, TRAN_MSG
 from trmq.wire.batch import encode_batch
 from trmq.wire.command import encode_request
 
@@ -62,6 +63,7 @@ VALUES = mostly(
     st.text('ab 1"\\/<\n\t\x7f中🙂', min_size=1, max_size=6) | st.sampled_from(["true", "false"]),
     st.sampled_from(["", " ", "x\x01y", "\0", "\0" * 520, "k " * 70, "v" * 2100, "\ufffd"]) | st.text(max_size=4),
 )
+RARE = PutHooks().rare | {TRAN_MSG, DELAY, *TIMERS}
 NAMES = mostly(["KEYS", "TAGS", "WAIT", "a", "b", "c", "名"], ["", "UNIQ_KEY", "xUNIQ_KEY", *sorted(RARE)], 20)
 
 

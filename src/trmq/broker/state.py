@@ -25,23 +25,8 @@ from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.base.config_file import load_json_text
 from trmq.log.commitlog.scan import LOST_SECTOR
-from trmq.message import (
-    CLUSTER,
-    COMPACTED_TOPIC,
-    HALF_TOPIC,
-    MSG_REGION,
-    PROPERTIES_BYTES_MAX,
-    READ,
-    REVIVE_TOPIC_PREFIX,
-    SCHEDULE_TOPIC,
-    TAGS,
-    TIMER_TOPIC,
-    TRACE_ON,
-    WRITE,
-    encode_host,
-    encode_properties,
-    tags_code,
-)
+from trmq.log.durability.cleaner import Cleaner
+from trmq.message import CLUSTER, MSG_REGION, PROPERTIES_BYTES_MAX, READ, TAGS, TRACE_ON, WRITE, encode_host, encode_properties, tags_code
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
 from trmq.remoting.lookup import fixed_ip
 from trmq.signals import Signal
@@ -49,11 +34,11 @@ from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok_for
+from trmq.wire.names import NOT_SENDABLE_TOPICS
 from trmq.wire.unique_key import UniqueKeys
 
 from .access import users
 from .access.guard import Guard
-from .base.master_work import MasterWork
 from .base.settings import store_config
 from .base.transitions import Transitions
 from .clients.departures import Departures
@@ -68,12 +53,12 @@ from .cluster.replication import Replication
 from .cluster.routes import Routes
 from .compaction.service import Compaction
 from .dedup.duplicates import Duplicates
-from .delay import service as delay
+from .delay.service import DelayService
+from .feature import Features
 from .lite.service import LiteTopics
 from .pop import modes
-from .pop.revival import Revival
 from .pop.service import Pops
-from .stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, BrokerStats
+from .stats import BrokerStats
 from .table_log.change_writer import ChangeWriter
 from .table_log.delay_table import DelayTable
 from .tables import deletion, groups, mappings, topics
@@ -93,7 +78,7 @@ from .timers.service import TimerService
 from .transactions.service import Transactions
 from .write.ack_service import AckService
 from .write.commits import Commits
-from .write.detours import Detour, Draft, Encoded, RealTopics, take_detour
+from .write.detours import Draft, Encoded, PutHooks
 from .write.no_room import NoRoom
 from .write.pending_acks import PendingBatch
 
@@ -173,8 +158,6 @@ class BrokerState:
         self.locks = QueueLocks()
         self.routes = Routes()
         self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
-        self.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.timers.admitted
-        self.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.timers.outlet.delivered
         self.registration = Registration(self.host, config, self.topics)
         self.no_room = NoRoom(lambda: self.store.refuse_writes)
         self.write_held = Signal()
@@ -204,70 +187,37 @@ class BrokerState:
         self.use_store_host(self.store.config.store_host)
         self.store.on_arrival = self._arrived
         self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None
-        self._make_detours(service)
-        self._make_transactions(service)
-        self._make_pops()
-        self.compaction: Compaction = Compaction(service, self.topics, self.deleted, self.put, self.commit, self._unsure)
-        self.system_queues[COMPACTED_TOPIC], service.cleaner.kept_from = self.compaction.arrived, self.compaction.kept_from
-        self._make_log_start(service)
+        self.put_hooks = PutHooks()
+        self.features = Features(self)
+        self._add_features(self.features)
+        self.system_queues: dict[str, Callable[[int, int], None]] = {one.topic: one.arrived for one in self.features if one.topic}
+        """System topic -> its reader's `arrived`."""
+        self.not_sendable = NOT_SENDABLE_TOPICS.union(self.system_queues)
+        self._connect_retention(service.cleaner)
 
-    def _make_log_start(self, service: StoreService) -> None:
-        async def copied_out(end: int) -> bool:
-            return await self.timers.copied_out(end, refusing=bool(self.no_room.problem))
+    def _add_features(self, features: Features) -> None:
+        """The first put hook that takes a message decides: a delay begins at the commit, and a delay level wins over a timer."""
+        self.transactions = features.add(Transactions)
+        self.delay = features.add(DelayService)
+        self.timers = features.add(TimerService)
+        self.pops = features.add(Pops)
+        self.lite = features.add(LiteTopics)
+        self.compaction = features.add(Compaction)
 
-        waiting = {
-            "delayed messages": self.delay.worker.needed_from,
-            "timers": self.timers.needed_from,
-            "open transactions": self.transactions.position.needed_from,
-        }
-        service.cleaner.needs += waiting.values()
+    def _connect_retention(self, cleaner: Cleaner) -> None:
+        features = self.features
+        waiting = {one.waiting: one.needed_from for one in features if one.waiting}
+        cleaner.needs += waiting.values()
+        cleaner.kept_from, cleaner.on_pressure = features.kept_from, features.disk_is_filling
         self.group_file = GroupFile(self.store)
-        tables = self.offsets, self.topics, self.group_file
-        self.log_start = LogStart(self.store, *tables, lambda: self.is_slave, copied_out, waiting, self.now_ms, elects=self.config.elects)
-        service.cleaner.may_remove, service.cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
+        parts = self.store, self.offsets, self.topics, self.group_file
+        self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
+        cleaner.may_remove, cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""
         self.store.config = attrs.evolve(self.store.config, store_host=store_host)
         self.message_id_prefix = store_host.hex().upper()
-
-    def _make_detours(self, service: StoreService) -> None:
-        real_topics = RealTopics(self.topics, self.deleted, self.put)
-        undelayed = RealTopics(self.topics, self.deleted, self.put_as_it_is)  # the delivered copy keeps its DELAY
-        self.delay: delay.DelayService = delay.DelayService(
-            service, undelayed, self.commit, self.metadata.mark, lambda: self.config.flush_delay_offset_interval / 1000
-        )
-        self.timers: TimerService = TimerService(service, lambda: self.config, real_topics, self.put, self.commit)
-        self.detours: list[Detour] = [self.delay.detour, self.timers.detour]
-        """In this order: a delay level wins over a timer."""
-        self.system_queues: dict[str, Callable[[int, int], None]] = {SCHEDULE_TOPIC: self.delay.arrived}
-        """System topic -> its worker's `arrived`."""
-        self.master_work: list[MasterWork] = [self.delay]
-        self._add_timers(service)
-
-    def _add_timers(self, service: StoreService) -> None:
-        self.system_queues[TIMER_TOPIC] = self.timers.arrived
-        self.master_work.append(self.timers)
-        service.cleaner.on_pressure = self.timers.disk_is_filling
-
-    def _make_pops(self) -> None:
-        tables, topic = (self.offsets, self.topics, self.groups, self.deleted), REVIVE_TOPIC_PREFIX + self.config.broker_cluster_name
-        self.pops: Pops = Pops(self.store, *tables, self.holds, self.commits, self.put, self.now_ms, topic)
-        self.pops.more_tasks.append(Revival(self.pops).run)
-        self.system_queues[topic] = self.pops.arrived
-        self.lite: LiteTopics = LiteTopics(
-            self.store, self.topics, self.deleted, self.holds, lambda: self.config, self.put, self.now_ms, topic
-        )
-        self.master_work += [self.pops, self.lite]
-
-    def _make_transactions(self, service: StoreService) -> None:
-        tables = self.offsets, self.topics, self.deleted, self.clients
-        self.transactions: Transactions = Transactions(
-            self.store, lambda: self.config, *tables, self.commits, self.put, self.put_encoded, self.now_ms, self.detours, self.guard
-        )
-        self.detours.insert(0, self.transactions.detour)  # a delay begins at the commit
-        self.system_queues[HALF_TOPIC] = self.transactions.arrived
-        self.master_work.append(self.transactions)
 
     def begin_round(self) -> None:
         """Replace the parts that must not outlive a role."""
@@ -290,10 +240,11 @@ class BrokerState:
 
     def check_committed(self) -> None:
         """Raises `RemoteProtocolError` while the queues and the key index may show records that a failover can remove."""
-        if self.failover is not None and self.failover.unsure:
+        if self.unsure():
             raise RemoteProtocolError("this broker does not know yet whether its newest messages are committed", ResponseCode.SYSTEM_BUSY)
 
-    def _unsure(self) -> bool:
+    def unsure(self) -> bool:
+        """Whether the queues may show records that a failover can remove."""
         return self.failover is not None and self.failover.unsure
 
     def reconfigure(self, config: BrokerConfig) -> None:
@@ -339,14 +290,14 @@ class BrokerState:
         return self._unique_keys.next(self.host.wall_ms())
 
     def put(self, draft: Draft) -> Put:
-        """Append a message, after its detour if it asks for one. `commit` writes it; a handler leaves that to its port.
+        """Append a message, or what a put hook makes of it. `commit` writes it; a handler leaves that to its port.
 
-        Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a detour.
+        Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a hook.
         """
-        return self.put_as_it_is(take_detour(self.detours, draft))
+        return self.put_as_it_is(self.put_hooks.apply(draft))
 
     def put_as_it_is(self, draft: Draft) -> Put:
-        """`put` for a draft that has taken its detour."""
+        """`put` for a message that has passed the put hooks."""
         stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the message's properties have {len(stored)} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
@@ -384,8 +335,8 @@ class BrokerState:
         except DiskFull:
             if self.duplicates is not None:
                 self.duplicates.refused()
-            self.transactions.refused()
-            self.lite.refused()
+            for feature in self.features:
+                feature.refused()
             raise
         except Held:
             self.write_held.set()
@@ -407,7 +358,7 @@ class BrokerState:
     def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """Messages reached a queue (called once per queue and commit, from the middle of it)."""
         self.holds.arrived(topic, queue_id, max_offset)
-        if self.lite.index.unsettled:
+        if self.lite.index.unsettled:  # its records are in ordinary topics
             self.lite.dispatched()
         if topic in self.system_queues:
             self.system_queues[topic](queue_id, max_offset)

@@ -43,7 +43,7 @@ async def test_a_lite_topic_gives_nothing_while_a_message_has_no_ack(autojump_cl
         assert [await ack(client, got) for got in (first, second, third, again[0]._replace(offset=3))] == [STALE, 0, STALE, STALE]
         assert [await ack(other, got) for got in (*again, *again)] == [0] * 4
         assert await drain(client) == ["a3"]
-        assert (lab.broker.lite.loans, lab.broker.lite.leased) == ({}, 0)
+        assert (lab.broker.lite.loans, lab.broker.lite.loans.leased) == ({}, 0)
 
 
 @pytest.mark.parametrize("attributes", [{}, {"wildcard": "true"}])

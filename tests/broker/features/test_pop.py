@@ -39,7 +39,7 @@ async def test_a_message_comes_again_after_its_invisible_time_unless_it_is_acked
         assert lab.broker.offsets.query("g", "T", 0) == 3
         assert "%RETRY%g" in lab.broker.topics, "mqadmin finds a group by this topic"
         await trio.sleep(30)
-        assert (lab.broker.pops.table, lab.broker.pops.leased) == ({}, 0)
+        assert (lab.broker.pops.table, lab.broker.pops.table.leased) == ({}, 0)
 
 
 async def test_an_answer_lists_each_queue_once_with_its_offsets(autojump_clock: MockClock) -> None:

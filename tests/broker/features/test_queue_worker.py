@@ -30,7 +30,7 @@ class Halves(QueueWork[Cursor]):
         self.worker = QueueWorker(self, broker.store_service, self.commit, lambda: self.saved.append(self.cursor.offset), lambda: 5)
         self.worker.cursors[0] = self.cursor
         broker.transactions.stop()
-        broker.detours.insert(0, self.detour)
+        broker.put_hooks._hooks.insert(0, self.detour)
         broker.system_queues[HALF_TOPIC] = self.worker.arrived
 
     def detour(self, draft: Draft) -> Draft | None:
@@ -59,7 +59,7 @@ class Halves(QueueWork[Cursor]):
             nursery.start_soon(self.worker.run)
             await trio.sleep(1)
             yield
-            await self.worker.stopped()
+            nursery.cancel_scope.cancel()
 
 
 def stored(broker: BrokerState, topic: str) -> list[bytes]:

@@ -160,7 +160,7 @@ async def test_timers_and_recalls_outlive_the_retention(autojump_clock: MockCloc
     async with running(world, **settings) as lab:
         assert await after(lab.broker, 990) == []
         assert await after(lab.broker, 20) == [b"kept"]
-        assert lab.broker.timers.running_statistics()["timerCongestNum"] == "1"
+        assert lab.broker.timers.report()["timerCongestNum"] == "1"
 
 
 async def test_a_filling_disk_rolls_timers_out_of_the_oldest_file(autojump_clock: MockClock) -> None:

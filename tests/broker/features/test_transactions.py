@@ -288,7 +288,7 @@ async def test_a_truncation_opens_the_transactions_that_ended_in_the_tail(autoju
         at = lab.broker.store.max_phy
         for one in sent[:0:-1]:
             await end(client, one)
-        await trio.sleep(2)
+        await trio.sleep(5)  # until this master has saved its offsets for the last time
         assert (offsets(lab)[0], lab.broker.transactions.position.needed_from()) == (3, lab.broker.store.max_phy)
         await end_tables(lab.broker, at)
         assert (offsets(lab), lab.broker.transactions.position.needed_from()) == ([1, 0], stored(lab, HALF_TOPIC)[1].phy_offset)

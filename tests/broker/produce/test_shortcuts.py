@@ -56,7 +56,13 @@ async def outcome(properties: dict[str, str]) -> list[Any]:
 @pytest.mark.parametrize("name", CASES)
 def test_a_shortcut_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     properties, is_short = CASES[name]
-    assert (send._read("".join(f"{key}\x01{value}\x02" for key, value in properties.items())).shortcut is not None) == is_short
+
+    async def takes_a_shortcut() -> bool:
+        async with running() as lab:
+            text = "".join(f"{key}\x01{value}\x02" for key, value in properties.items())
+            return send._read(text, lab.broker.put_hooks).shortcut is not None
+
+    assert trio.run(takes_a_shortcut, clock=MockClock(autojump_threshold=0)) == is_short
     short = trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))
     monkeypatch.setattr(send, "shortcut_for", lambda *_: None)
     assert short == trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))

@@ -57,8 +57,7 @@ async def promote_apache(two: Pair, older: TopicConfig | None) -> Broker:
     two.lab.world.net.cut("broker-a", "broker-a1")
     await old.change_role("SLAVE", 2)
     await new.change_role("ASYNC_MASTER")
-    for work in new.master_work:
-        work.stop()
+    new.features.stop()
     as_apaches_with_tables(new)
     if older is None:
         new.topics.delete("T")

@@ -54,7 +54,7 @@ async def test_a_failed_message_holds_up_only_its_lite_topic_until_it_is_a_dead_
                 await (message.nack(delay_level=-message.reconsume_times) if message.body == b"a0" else message.ack())
         assert seen == [(b"a0", 0), (b"b0", 0), (b"a0", 1), (b"a1", 0)]
         assert lab.brokers["a"].store.pull("%DLQ%g", 0, 0, 9, 9999).count == 1
-        assert (lab.brokers["a"].lite.leased, lab.brokers["a"].lite.subscribers.table) == (0, {})
+        assert (lab.brokers["a"].lite.loans.leased, lab.brokers["a"].lite.subscribers.table) == (0, {})
 
 
 async def test_subscriptions_outlive_a_restart_and_a_long_pause(autojump_clock: MockClock) -> None:

@@ -1,53 +1,56 @@
-"""`MasterWork`: background work that appends records, and so runs only on the working master."""
+"""How a master's background work appends records, and how it waits for a disk that is full or blocks a write."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Protocol
+from typing import TypeVar
 
 import trio
 
+from trmq.errors import DiskFull
+from trmq.host import Held
 from trmq.log import Store
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+
+T = TypeVar("T")
 
 
-class MasterWork(Protocol):
-    """A feature adds one to `BrokerState.master_work`. The master's role runs it, once for each round."""
-
-    async def run(self) -> None:
-        """Work until `stop`. Raises `DiskFailed`."""
-
-    def stop(self) -> None:
-        """Append nothing more: this master was replaced."""
-
-    async def stopped(self) -> None:
-        """Stop, and return when the state agrees with all appended records. The master then hands over to a slave."""
+async def wait_for_disk(error: Held | DiskFull) -> None:
+    """Return when what has raised this error is worth another attempt."""
+    if isinstance(error, Held):
+        await error.over()
+    else:
+        await trio.sleep(SPACE_RETRY_S)  # no event reports free space
 
 
-class Stoppable:
-    """`stop` and `stopped` for a `MasterWork` that runs inside `running`."""
-
-    def __init__(self) -> None:
-        self._scope = trio.CancelScope()
-        self._ended: trio.Event | None = None
-
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        self._scope, self._ended = trio.CancelScope(), trio.Event()
+async def with_room(attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat `attempt` until it raises neither `Held` nor `DiskFull`."""
+    while True:
         try:
-            with self._scope:
-                yield
-        finally:
-            self._ended.set()
+            return await attempt()
+        except (Held, DiskFull) as error:
+            refusal = error.with_traceback(None)  # the frames may hold all state of the attempt
+        await wait_for_disk(refusal)
 
-    def stop(self) -> None:
-        """Cancel the work. A shielded commit that has begun is finished."""
-        self._scope.cancel()
 
-    async def stopped(self) -> None:
-        self.stop()
-        if self._ended is not None:
-            await self._ended.wait()
+async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awaitable[None]]) -> list[T]:
+    """Call each of `appends`, and commit. One that raises `Held` is called again, after those before it are committed.
+
+    Raises `DiskFull`: then the records since the last such wait are gone.
+    """
+    results = []
+    for append in appends:
+        while True:
+            try:
+                results.append(append())
+                break
+            except Held as held:
+                over = held.over
+            await commit()
+            await over()
+    await commit()
+    return results
 
 
 @contextmanager

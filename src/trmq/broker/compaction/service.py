@@ -8,7 +8,7 @@ waits for its master's snapshot.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from math import inf
 
@@ -17,12 +17,10 @@ import trio
 
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.base.reading_rule import must_read
+from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.tables.attributes import is_compacted
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.topics import TopicTable
-from trmq.broker.write.detours import Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
-from trmq.log import Pull, Put, StoreService
+from trmq.log import Pull
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.queue_index import QueueIndex
@@ -45,26 +43,16 @@ RETRY_S = 60.0
 FAILURES = (CorruptRecord, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
 
 
-class Compaction:
-    """`unsure` says whether the queues may show records that a failover can remove."""
+class Compaction(Feature):
+    topic = COMPACTED_TOPIC
 
-    def __init__(
-        self,
-        service: StoreService,
-        topics: TopicTable,
-        deleted: DeletedTopics,
-        put: Callable[[Draft], Put],
-        commit: Callable[[], Awaitable[None]],
-        unsure: Callable[[], bool],
-    ) -> None:
-        store, self._flush = service.store, service.flush
-        self.snapshots = Snapshots(store, deleted)
+    def __init__(self, broker: BrokerServices) -> None:
+        super().__init__(broker)
+        self._store, self._topics = broker.store, broker.topics
+        self.snapshots = Snapshots(broker.store, broker.deleted)
         self.used = False
         """Whether the log may have a snapshot. If not, all topics are read in the ordinary way."""
-        self._store, self._topics, self._put, self._commit, self._unsure = store, topics, put, commit, unsure
-        self._dispatched = Signal()
-        self._nursery: trio.Nursery | None = None
-        self._writing: trio.CancelScope | None = None
+        self._dispatched, self._renew = Signal(), Signal()
         self._wanted = 0
         self._held_since: tuple[int, float] | None = None  # a needed log offset, and since when (Trio time) retention waits for it
         self._quiet_until = -inf
@@ -158,13 +146,13 @@ class Compaction:
     async def kept_from(self, wanted: int) -> int:
         """The lowest log offset that must stay. Retention wants to remove the log below `wanted`: a master makes that possible soon."""
         needed = self._store.max_phy if await self.read_seals() else 0
-        if self.used and self._nursery is None:  # first, because a pull may read the seal meanwhile
+        if self.used and not self.working:  # first, because a pull may read the seal meanwhile
             needed = min(needed, await self._need(self.snapshots.unsealed_from))
         needed = min([needed, *(await self._needs()).values()])
         if needed < wanted:
             self.renew_below(wanted)
             self._note_held(needed)
-        return 0 if self.used and self._unsure() else needed
+        return 0 if self.used and self.broker.unsure() else needed
 
     def _names(self) -> set[str]:
         listed = {name for name, config in self._topics.table.items() if config.attributes and is_compacted(config)}
@@ -200,7 +188,7 @@ class Compaction:
         now = trio.current_time()
         if self._held_since is None or self._held_since[0] != needed:
             self._held_since = needed, now
-        elif now - self._held_since[1] > COMPLAIN_S and self._nursery is None:
+        elif now - self._held_since[1] > COMPLAIN_S and not self.working:
             self._held_since = needed, now
             logger.warning(
                 "expired log files stay until the master has compacted them: it must be a trmq broker with the same retention and disk size"
@@ -208,40 +196,29 @@ class Compaction:
 
     # --- writing, on a master
 
-    def begin(self, nursery: trio.Nursery) -> None:
-        """This broker is the master until `stop`, or until the nursery ends."""
-        self._nursery = nursery
-
-    def stop(self) -> None:
-        self._nursery = None
-        if self._writing is not None:
-            self._writing.cancel()
-
     def renew_below(self, phy: int) -> None:
         """Write new snapshots of the queues that need the log below `phy`: retention wants to remove it, or a slave lacks it."""
-        if self._nursery is None or self._nursery.cancel_scope.cancel_called or phy <= self._store.min_phy or not self._names():
-            return
-        self._wanted = max(self._wanted, phy)
-        if self._writing is None:
-            self._writing = trio.CancelScope()
-            self._nursery.start_soon(self._write_all, self._writing)
+        if self.working and phy > self._store.min_phy and self._names():
+            self._wanted = max(self._wanted, phy)
+            self._renew.set()
 
-    async def _write_all(self, scope: trio.CancelScope) -> None:
-        try:
-            with scope:
+    async def run(self) -> None:
+        while True:
+            await self._renew.wait()
+            try:
                 while self._wanted and await self._seals_count():
                     wanted, self._wanted = self._wanted, 0
                     if not all([await self._write(*key) for key, needed in (await self._needs()).items() if needed < wanted]):
                         await trio.sleep(RETRY_S)
-        finally:
-            self._writing, self._wanted = None, 0
+            finally:
+                self._wanted = 0
 
     async def _seals_count(self) -> bool:
         """Wait until the appended seals are dispatched and durable. Otherwise their queues would be copied again."""
         while (readable := await self.read_seals()) and self.snapshots.seal_waits:
             await self._dispatched.wait()
         if self.used:
-            await self._flush()
+            await self.broker.store_service.flush()
         return readable
 
     async def _write(self, topic: str, queue_id: int) -> bool:
@@ -252,7 +229,7 @@ class Compaction:
             former = await loaded(disk, partial(self.snapshots.get, topic, queue_id))
             wanted = is_compacted(self._topics.get(topic)) or topic in self.snapshots.topics()  # it may have been created again meanwhile
             if wanted and (queue := self._store.find_queue(topic, queue_id)) is not None:
-                writer = SnapshotWriter(self.snapshots, queue, self._put, self._commit, self._dispatched)
+                writer = SnapshotWriter(self.snapshots, queue, self.broker.put, self.broker.commit, self._dispatched)
                 await writer.write(None if former is None else former.seal)
                 await self.read_seals()  # else one pull may have to read the seals of all queues in one step
         except OffsetOutOfRange:

@@ -16,11 +16,10 @@ from hashlib import blake2b
 import msgspec
 import trio
 
-from trmq.broker.base.master_work import beyond_the_disk_limit
+from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.write.detours import Draft
 from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
-from trmq.host import Held
 from trmq.log import Put, Queue
 from trmq.log.base.cold_reads import loaded
 from trmq.message import COMPACTED_TOPIC, HOST_V6_SIZE, KEYS, decode_properties, encode_properties
@@ -170,15 +169,11 @@ class SnapshotWriter:
 
     async def _append(self, queue_id: int, body: bytes, properties: dict[str, str]) -> Put:
         """The disk's limit for sends does not apply: only a snapshot lets retention free space."""
-        while True:
-            await trio.lowlevel.checkpoint()
+
+        def append() -> Put:
             self._check_topic()
-            try:
-                with beyond_the_disk_limit(self._store):
-                    put = self._put(Draft(COMPACTED_TOPIC, queue_id, body, properties, again=True))
-                break
-            except Held as held:
-                over = held.over
-            await over()
-        await self._commit()
-        return put
+            with beyond_the_disk_limit(self._store):
+                return self._put(Draft(COMPACTED_TOPIC, queue_id, body, properties, again=True))
+
+        await trio.lowlevel.checkpoint()
+        return (await write_all([append], self._commit))[0]

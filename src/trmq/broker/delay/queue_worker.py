@@ -1,7 +1,6 @@
 """`QueueWorker`: reads the queues of a system topic in order, passes each due message to a feature, and saves its progress.
 
-A feature brings a `QueueWork`, which says when a message is due and what to append for it. Delay levels are the first such feature.
-Half messages, timer messages and pop checkpoints wait in system topics in the same way (ref:features#1.4, #2.3, #3.3).
+A feature brings a `QueueWork`, which says when a message is due and what to append for it. Delay levels use it.
 
 * One task works. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
 * A cursor moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be handled
@@ -23,13 +22,14 @@ from typing import Generic, TypeVar
 import attrs
 import trio
 
-from trmq.broker.base.master_work import Stoppable
+from trmq.broker.base.master_work import with_room
 from trmq.broker.base.queue_cursor import Cursor, QueueUnit, unit_at
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Held
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import StoredMessage
 from trmq.record import decode_record
 from trmq.signals import Signal
@@ -45,7 +45,6 @@ BATCH_BYTES = 256 << 10
 """A batch also ends at this size: the log refuses a write that is too large, however often it is tried."""
 ROUND_S = 0.005
 """Once a round or one of its batches has taken so long, the rest is left to the next round."""
-FULL_DISK_PAUSE_S = 1.0
 
 
 class QueueWork(ABC, Generic[C]):
@@ -78,8 +77,8 @@ class _Batch:
         return self.handled + self.lost
 
 
-class QueueWorker(Stoppable, Generic[C]):
-    """The worker of one system topic. It runs on a master only, and may run again after `stopped`.
+class QueueWorker(Generic[C]):
+    """The worker of one system topic. It runs on a master only, and may run again after it was cancelled.
 
     It calls `save` `save_after_s()` seconds after a cursor has moved. `save` must have the offsets written only when the log is durable, as
     `Metadata.mark` does.
@@ -93,7 +92,6 @@ class QueueWorker(Stoppable, Generic[C]):
         save: Callable[[], object],
         save_after_s: Callable[[], float],
     ) -> None:
-        super().__init__()
         self.cursors: dict[int, C] = {}
         """By queue id. The feature adds them."""
         self.skipped = Skipped()
@@ -147,13 +145,12 @@ class QueueWorker(Stoppable, Generic[C]):
     # --- the tasks
 
     async def run(self) -> None:
-        """Work until `stop`. Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`."""
+        """Never returns. Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`."""
         self._held = None
-        with self.running():
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._run_rounds)
-                nursery.start_soon(self._save_progress)
-                nursery.start_soon(self.skipped.run, self._retry)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(with_room, self._run_rounds)
+            nursery.start_soon(self._save_progress)
+            nursery.start_soon(self.skipped.run, self._retry)
 
     async def _save_progress(self) -> None:
         while True:
@@ -163,14 +160,10 @@ class QueueWorker(Stoppable, Generic[C]):
             self._save()
 
     async def _run_rounds(self) -> None:
+        self._idle.clear()  # after a full disk no message of the last round was handled, not the last of a queue either
         while True:
             self._arrival.clear()
-            try:
-                wake_at, appended = await self._round()
-            except DiskFull:
-                self._idle.clear()  # no message of the round was handled, not the last of a queue either
-                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
-                continue
+            wake_at, appended = await self._round()
             await self._wait_for_store(appended)
             with trio.move_on_at(wake_at):
                 await self._arrival.wait()
@@ -229,7 +222,7 @@ class QueueWorker(Stoppable, Generic[C]):
         except Held as held:
             self._held = held
         except DiskFull:
-            return trio.current_time() + FULL_DISK_PAUSE_S
+            return trio.current_time() + SPACE_RETRY_S
         return trio.current_time()
 
     def _fill(self, cursor: C, batch: _Batch) -> float:

@@ -1,6 +1,6 @@
 """Delayed delivery: 18 levels, each a queue of SCHEDULE_TOPIC_XXXX in the order of delivery.
 
-A message with a DELAY property takes a detour through the schedule topic, queue `level - 1`. Its consume-queue unit carries the time of
+A message with a DELAY property waits in the schedule topic, queue `level - 1`. Its consume-queue unit carries the time of
 delivery instead of a tags code. A level has one delay and store times hardly ever go back, so its queue is sorted by time: only the head
 matters. A `QueueWorker` delivers.
 
@@ -19,7 +19,7 @@ Source: ref:store#10, ref:client#8; `ScheduleMessageService`, `HookUtils#handleS
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import attrs
 import trio
@@ -27,19 +27,21 @@ from msgspec import UNSET
 
 from trmq.broker.base.queue_cursor import QueueUnit
 from trmq.broker.base.version import next_version
+from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.write.detours import Draft, RealTopics
 from trmq.errors import RemoteProtocolError
-from trmq.log import StoreService
 from trmq.log.base.dispatch import level_of
+from trmq.log.commitlog.scan import Scanned
 from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
 from trmq.record import record_size
+from trmq.signals import paced
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 
 from .delay_level import Level
-from .delayed_copy import source_field
+from .delayed_copy import source_field, source_of
 from .queue_worker import QueueWork, QueueWorker
 
 PATH = "config/delayOffset.json"
@@ -55,21 +57,19 @@ class DelayStatistics:
     lost: int
 
 
-class DelayService(QueueWork[Level]):
-    """Delayed delivery of one broker. Call `load` before `run`. `save(PATH)` has the file written; see `QueueWorker`."""
+class DelayService(Feature, QueueWork[Level]):
+    """Delayed delivery of one broker. Call `load` before `start`."""
 
-    def __init__(
-        self,
-        service: StoreService,
-        real_topics: RealTopics,
-        commit: Callable[[], Awaitable[None]],
-        save: Callable[[str], object],
-        save_after_s: Callable[[], float],
-    ) -> None:
-        self._service, self._store = service, service.store
-        self._real_topics = real_topics
-        self._levels_ms = self._store.config.delay_levels_ms
-        self.worker: QueueWorker[Level] = QueueWorker(self, service, commit, lambda: save(PATH), save_after_s)
+    topic, properties, waiting = SCHEDULE_TOPIC, frozenset({DELAY}), "delayed messages"
+
+    def __init__(self, broker: BrokerServices) -> None:
+        super().__init__(broker)
+        service = self._service = broker.store_service
+        self._store, self._levels_ms = broker.store, broker.store.config.delay_levels_ms
+        self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put_as_it_is)
+        self.worker: QueueWorker[Level] = QueueWorker(
+            self, service, broker.commit, lambda: broker.metadata.mark(PATH), lambda: broker.config.flush_delay_offset_interval / 1000
+        )
         self.worker.cursors.update((queue_id, Level(queue_id + 1, delay)) for queue_id, delay in enumerate(self._levels_ms))
         self.version = DataVersion(counter=0, state_version=0, timestamp=service.host.wall_ms())
 
@@ -85,8 +85,8 @@ class DelayService(QueueWork[Level]):
 
     # --- into the schedule topic
 
-    def detour(self, draft: Draft) -> Draft | None:
-        """The `Detour` of delayed messages. Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
+    def put_hook(self, draft: Draft) -> Draft | None:
+        """Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
         level = self._asked_level(draft)
         if not level:
             return None
@@ -118,17 +118,13 @@ class DelayService(QueueWork[Level]):
     # --- out of it
 
     async def run(self) -> None:
-        """Deliver until the worker is stopped. It may run again after a role change. Raises `DiskFailed`."""
         self.worker.fit_to_queues()
         for level in self.levels:
             level.restart(trio.current_time())
         await self.worker.run()
 
-    def stop(self) -> None:
-        self.worker.stop()
-
-    async def stopped(self) -> None:
-        await self.worker.stopped()
+    def needed_from(self) -> int:
+        return self.worker.needed_from()
 
     def wait_until(self, cursor: Level, unit: QueueUnit) -> float | None:
         wait_s, now = self._wait_s(cursor, unit.code), trio.current_time()
@@ -151,7 +147,7 @@ class DelayService(QueueWork[Level]):
         return (due_ms - self._service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
 
     def handle(self, cursor: Level, unit: QueueUnit, message: StoredMessage) -> bool:
-        """The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must take no detour."""
+        """The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must pass no put hook."""
         source = source_field(cursor.number, unit.offset)
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
         return self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)
@@ -188,10 +184,13 @@ class DelayService(QueueWork[Level]):
             if topic == SCHEDULE_TOPIC:
                 self.level(queue_id + 1)
 
-    def take_back(self, undone: Mapping[int, int]) -> None:
-        """Deliver messages again whose copies are gone. `undone` has the first such queue offset of each level."""
-        for number, offset in undone.items():
-            self.level(number).offset = min(offset, self.level(number).offset)
+    async def truncating(self, at: int, tail: Iterable[Scanned]) -> None:
+        """Deliver the messages again whose copies are in the tail."""
+        async for record in paced(tail if any(level.offset for level in self.levels) else ()):
+            if (source := source_of(self._store.log, record)) is not None:
+                level = self.level(source[0])
+                level.offset = min(source[1], level.offset)
+        self.broker.metadata.mark(PATH)
 
     def text(self) -> bytes:
         """The delay progress, in Apache's format."""
@@ -212,7 +211,7 @@ class DelayService(QueueWork[Level]):
             level.stored = level.offset
         yield self.text()
 
-    def running_statistics(self) -> dict[str, str]:
+    def report(self) -> dict[str, str]:
         """`scheduleMessageOffset_<level>` = "delivered,max", as GET_BROKER_RUNTIME_INFO shows it."""
         return {f"scheduleMessageOffset_{level.number}": f"{level.offset},{level.end}" for level in self.levels}
 

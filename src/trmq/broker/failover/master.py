@@ -92,9 +92,7 @@ class ElectedMaster(MasterRole):
 
     def _deposed(self, _former: Mandate) -> None:
         """The round ends some steps later. Records from that time would be a diverged tail."""
-        for work in self._broker.master_work:
-            work.stop()
-        self._broker.compaction.stop()
+        self._broker.features.stop()
 
     def _changes_committed(self, queue_id: int, max_offset: int) -> None:
         if queue_id == LOCK_QUEUE:

@@ -66,11 +66,11 @@ class LiteSearch:
 
     def run(self, one: Subscriber) -> None:
         """Raises `Held` or a `TrmqError` only if it has found nothing."""
-        if self.lite.leased >= LEASES_MAX:
+        if self.lite.loans.leased >= LEASES_MAX:
             complaint = f"{LEASES_MAX} messages of lite topics wait for an ack: acknowledge them, and try again"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
         if (sweep := one.sweep) is not None:
-            deleted = self.lite.deleted.table
+            deleted = self.lite.broker.deleted.table
             sweep.follow((deleted.get(one.topic, 0), deleted.get(GROUP + one.group, 0)))
         damage = None
         if sweep is not None and sweep.unread and len(one.ready) < self.count_max:
@@ -101,14 +101,14 @@ class LiteSearch:
         """Take the lite topic's next messages. Returns True if the group has finished all of them."""
         lite, index, place = self.lite, self.lite.index, loan_place(group, topic, name)
         if (head := index.head(topic, name)) is None:
-            lite.end_loan(place)
+            lite.loans.drop(place)
             return True
         position, room = index.position(group, topic, name, head) or 0, self.count_max - len(self.records)
         loan = lite.loan(place, head, position)
         if loan is not None and loan.locked:
             return False
         if loan is not None and index.message(topic, name, head, loan.floor) is None:
-            lite.end_loan(place)
+            lite.loans.drop(place)
             loan = None
         if loan is None:
             start = index.first(topic, name, head, position)

@@ -6,25 +6,21 @@ nothing else meanwhile, which keeps the order.
 
 from __future__ import annotations
 
-import heapq
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
-import attrs
 import msgspec
 import trio
 
-from trmq.broker.clients.holds import ANY_QUEUE, HoldDriver
+from trmq.broker.clients.holds import ANY_QUEUE
+from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.pop.lease_table import LeaseTable
 from trmq.broker.pop.progress import Lease, Place, Progress
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.topics import TopicTable
-from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft
-from trmq.config import BrokerConfig
+from trmq.broker.write.detours import Draft
 from trmq.errors import MessageIllegal, RemoteProtocolError
-from trmq.log import Put, Store
-from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, TRANSACTION_MASK
-from trmq.remoting import Connection
+from trmq.log import Put
+from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, REVIVE_TOPIC_PREFIX, TRANSACTION_MASK
 from trmq.signals import Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.lite import EXPIRATION, check_lite_topic, lmq_name
@@ -41,39 +37,21 @@ def loan_place(group: str, topic: str, name: str) -> Place:
     return Place(group, f"{topic}${name}", 0)
 
 
-@attrs.define(eq=False)
-class LiteTopics:
-    """A `MasterWork`. Requests call `check` first."""
+class LiteTopics(Feature):
+    """Requests call `check` first. Its tasks append nothing, so they go on after `stop`, until the round ends."""
 
-    store: Store
-    topics: TopicTable
-    deleted: DeletedTopics
-    holds: HoldDriver[Connection]
-    config: Callable[[], BrokerConfig]
-    put: Callable[[Draft], Put]
-    now_ms: Callable[[], int]
-    position_topic: str
-
-    index: LiteIndex = attrs.field(init=False)
-    subscribers: Subscribers = attrs.field(init=False)
-    loans: dict[Place, Progress] = attrs.field(init=False)
-    leased: int = attrs.field(init=False)
-    joined: Signal = attrs.field(init=False, factory=Signal)
-    _inherited: float = attrs.field(init=False)
-    _news: OrderedDict[tuple[str, str, str | None], None] = attrs.field(init=False)
-    _wakes: list[tuple[float, Place]] = attrs.field(init=False)
-    _damaged: dict[tuple[str, str, str], None] = attrs.field(init=False)
-    _has_damage: Signal = attrs.field(init=False, factory=Signal)
-    _has_news: Signal = attrs.field(init=False, factory=Signal)
-    _sooner: Signal = attrs.field(init=False, factory=Signal)
-
-    def __attrs_post_init__(self) -> None:
+    def __init__(self, broker: BrokerServices) -> None:
+        super().__init__(broker)
+        self.store, self.topics, self.holds = broker.store, broker.topics, broker.holds
+        self.position_topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
+        self.joined, self._has_damage, self._has_news = Signal(), Signal(), Signal()
         self._forget()
 
     def _forget(self) -> None:
-        self.index = LiteIndex(self.store, self.deleted, self.position_topic, self.kept_since)
-        self.subscribers, self.loans, self.leased = Subscribers(), {}, 0
-        self._inherited, self._news, self._wakes, self._damaged = math.inf, OrderedDict(), [], {}
+        self.index = LiteIndex(self.store, self.broker.deleted, self.position_topic, self.kept_since)
+        self.subscribers, self.loans, self._inherited = Subscribers(), LeaseTable(), math.inf
+        self._news: OrderedDict[tuple[str, str, str | None], None] = OrderedDict()
+        self._damaged: dict[tuple[str, str, str], None] = {}
 
     def check(self) -> None:
         """Raises `RemoteProtocolError` unless the key index has the records of all earlier masters."""
@@ -90,8 +68,8 @@ class LiteTopics:
         return -1 if config is None else int(config.attributes.get(EXPIRATION, -1))
 
     def kept_since(self, topic: str) -> int:
-        minutes, config = self.expiration(topic), self.config()
-        return self.now_ms() - max(minutes * 60_000, config.min_lite_ttl) if minutes > 0 else 0
+        minutes, config = self.expiration(topic), self.broker.config
+        return self.broker.now_ms() - max(minutes * 60_000, config.min_lite_ttl) if minutes > 0 else 0
 
     # --- messages
 
@@ -100,13 +78,13 @@ class LiteTopics:
         name = draft.properties[LITE_TOPIC]
         if (complaint := check_lite_topic(name)) is not None:
             raise MessageIllegal(complaint)
-        if not DETOUR_PROPERTIES.isdisjoint(draft.properties) or draft.sys_flag & TRANSACTION_MASK:
+        if not self.broker.put_hooks.properties.isdisjoint(draft.properties) or draft.sys_flag & TRANSACTION_MASK:
             raise MessageIllegal(f"a message with {LITE_TOPIC} cannot be delayed or transactional: remove one of the two")
         self.check()
         head = self.index.head(draft.topic, name, unsettled=True)
         offset, since = (0, self.store.log.next_phy) if head is None else (head.offset + 1, head.since)
         own = {LITE_QUEUE: lmq_name(draft.topic, name), LITE_OFFSET: str(offset), LITE_SINCE: str(since)}
-        put = self.put(msgspec.structs.replace(draft, properties={**draft.properties, **own}))
+        put = self.broker.put(msgspec.structs.replace(draft, properties={**draft.properties, **own}))
         self.index.appended(draft.topic, draft.queue_id, name, offset, since, put)
         return put
 
@@ -118,7 +96,7 @@ class LiteTopics:
                 sweep.unread[queue_id] = None
 
     def refused(self) -> None:
-        """Call this after a commit that stored nothing. An ack that is undone ends its loan, so no invisible time would wake the group."""
+        """An ack that is undone ends its loan, so no invisible time would wake the group."""
         for moved in self.index.refused():
             self.wake(*moved)
 
@@ -145,41 +123,27 @@ class LiteTopics:
         """A loan ends when its lite topic begins again, or when something else than its acks has moved the group."""
         found = self.loans.get(place)
         if found is not None and (found.number, found.committed) != (head.since, position):
-            self.end_loan(place)
+            self.loans.drop(place)
             return None
         return found
 
     def lend(self, loan: Progress, offsets: Iterable[int], lease: Lease) -> None:
-        self.leased -= len(loan.leases)
-        loan.lend(offsets, lease)
-        self.leased += len(loan.leases)
-        self.loans[loan.place] = loan
-        self._schedule(loan, loan.deadline)
+        if self.loans.get(loan.place) is not loan:
+            self.loans.add(loan)
+        self.loans.lend(loan, offsets, lease)
 
     def finish(self, loan: Progress, offset: int) -> None:
-        self.leased -= offset in loan.leases
-        loan.finish(offset)
+        self.loans.finish(loan, (offset,))
         if not loan.leases:
-            self.end_loan(loan.place)
-
-    def end_loan(self, place: Place) -> None:
-        if (loan := self.loans.pop(place, None)) is not None:
-            self.leased -= len(loan.leases)
-
-    def _schedule(self, loan: Progress, at: float) -> None:
-        if at < loan.wake_at:
-            loan.wake_at = at
-            if len(self._wakes) > 2 * len(self.loans) + 64:
-                self._wakes = [wake for wake in self._wakes if wake[1] in self.loans and self.loans[wake[1]].wake_at == wake[0]]
-                heapq.heapify(self._wakes)
-            if not self._wakes or at < self._wakes[0][0]:
-                self._sooner.set()
-            heapq.heappush(self._wakes, (at, loan.place))
+            self.loans.drop(loan.place)
 
     # --- the tasks
 
-    async def run(self) -> None:
+    def start(self, nursery: trio.Nursery) -> None:
         self._inherited = self.store.max_phy
+        nursery.start_soon(self._serve)
+
+    async def _serve(self) -> None:
         try:
             async with trio.open_nursery() as nursery:
                 for task in (self._tell, self._wake_damaged, self._end_invisible_times, self._end_subscriptions):
@@ -190,12 +154,9 @@ class LiteTopics:
     def stop(self) -> None:
         self._inherited = math.inf
 
-    async def stopped(self) -> None:
-        self.stop()
-
     @property
     def _silence_s(self) -> float:
-        return self.config().lite_subscription_check_timeout_mills / 1000
+        return self.broker.config.lite_subscription_check_timeout_mills / 1000
 
     async def _tell(self) -> None:
         told = 0
@@ -223,19 +184,13 @@ class LiteTopics:
     async def _end_invisible_times(self) -> None:
         """A loan that is visible again keeps its retry counts for a while. It must end some time, because its subscribers may be gone."""
         while True:
-            with trio.move_on_at(self._wakes[0][0] if self._wakes else math.inf):
-                await self._sooner.wait()
-            if not self._wakes or self._wakes[0][0] > (now := trio.current_time()):
-                continue
-            at, place = heapq.heappop(self._wakes)
-            if (loan := self.loans.get(place)) is None or loan.wake_at != at:
-                continue
+            loan = await self.loans.next_due()
+            place, now = loan.place, trio.current_time()
             if loan.locked:
                 loan.expire(now, 1 << 62, 4 * MESSAGES_MAX)
-                loan.wake_at = math.inf
-                self._schedule(loan, loan.deadline if loan.locked else now + self._silence_s)
+                self.loans.wake_at(loan, loan.deadline if loan.locked else now + self._silence_s)
             else:
-                self.end_loan(place)
+                self.loans.drop(place)
             if not loan.locked:
                 topic, _, name = place.topic.partition("$")
                 self.wake(place.group, topic, name)

@@ -40,8 +40,6 @@ logger = logging.getLogger("trmq.broker")
 QUEUE_ID = 99
 READER = REVIVE_GROUP
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
-PAUSE_S = 1.0
-"""The pause before a write is tried again. No event reports free space."""
 UNUSABLE_PAUSE_S = 60.0
 SPAN_LEASES = 32
 """The most leases in one span of a snapshot."""

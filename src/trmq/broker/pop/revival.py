@@ -15,27 +15,28 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 import trio
 from msgspec import field
 
-from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft
+from trmq.broker.base.master_work import with_room
+from trmq.broker.feature import BrokerServices
+from trmq.broker.write.detours import Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
-from trmq.host import Held
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
 from trmq.record import decode_record
+from trmq.signals import Broadcast
 from trmq.wire.pop import MESSAGES_MAX, RETRY_V1, real_topic
 
-from .journal import PAUSE_S, READER, record_at
+from .journal import READER, record_at
 from .progress import Place
-from .service import APACHE_QUEUES_MAX, Pops
 
 logger = logging.getLogger("trmq.broker")
-T = TypeVar("T")
 
+APACHE_QUEUES_MAX = 98
+"""The higher queues of the revive topic are trmq's own."""
 QUEUES = 8
 """Apache's default of reviveQueueNum."""
 ACKS_WAIT_S = 3.0
@@ -73,36 +74,39 @@ _decode = msgspec.json.Decoder(Note).decode
 
 
 class Revival:
-    def __init__(self, pops: Pops) -> None:
-        self._pops, self._store = pops, pops.store
+    """`settle` commits the appended records, and waits until they are visible. `wake` lets the held pops of a queue look again."""
+
+    def __init__(self, broker: BrokerServices, topic: str, settle: Callable[[], Awaitable[None]], wake: Callable[[Place], None]) -> None:
+        self._broker, self._store, self._topic, self._settle, self._wake = broker, broker.store, topic, settle, wake
+        self.arrival = Broadcast()
 
     async def run(self) -> None:
         """Never returns."""
-        left = {queue_id for _, queue_id in self._store.indexes.of_topic(self._pops.topic) if queue_id < APACHE_QUEUES_MAX}
+        left = {queue_id for _, queue_id in self._store.indexes.of_topic(self._topic) if queue_id < APACHE_QUEUES_MAX}
         async with trio.open_nursery() as nursery:
             for queue_id in sorted(left.union(range(QUEUES))):
                 nursery.start_soon(self._follow, queue_id)
 
     async def _follow(self, queue_id: int) -> None:
-        pops = self._pops
-        done = pops.offsets.query(READER, pops.topic, queue_id)
+        broker = self._broker
+        done = broker.offsets.query(READER, self._topic, queue_id)
         start = 0 if done is None else done + 1
         while True:
-            index = await _with_room(partial(loaded, self._store.disk, partial(self._store.queue, pops.topic, queue_id)))
+            index = await with_room(partial(loaded, self._store.disk, partial(self._store.queue, self._topic, queue_id)))
             if index is None or (start := max(start, index.min_offset)) >= index.max_offset:
-                await pops.revive_arrival.wait()
+                await self.arrival.wait()
                 continue
             end = min(index.max_offset, start + WINDOW)
             await trio.sleep(ACKS_WAIT_S)
             points = await self._unacked(queue_id, start, end, min(index.max_offset, end + WINDOW))
             for point, offsets in points:
                 for offset in offsets:
-                    await _with_room(partial(self._copy, point, offset))
+                    await with_room(partial(self._copy, point, offset))
                     await trio.lowlevel.checkpoint()
-            await _with_room(partial(pops.settle, []))
-            pops.offsets.commit(READER, pops.topic, queue_id, end - 1)
+            await with_room(self._settle)
+            broker.offsets.commit(READER, self._topic, queue_id, end - 1)
             for place in dict.fromkeys(Place(point.group, point.topic, 0) for point, _ in points):
-                pops.wake(place)
+                self._wake(place)
             start = end
 
     async def _unacked(self, queue_id: int, start: int, end: int, acks_end: int) -> list[tuple[Note, list[int]]]:
@@ -111,12 +115,12 @@ class Revival:
         for at in range(start, acks_end):
             if not at % RECORDS_A_STEP:
                 await trio.lowlevel.checkpoint()
-            if (record := await _with_room(partial(self._read, self._pops.topic, queue_id, at))) is None:
+            if (record := await with_room(partial(self._read, self._topic, queue_id, at))) is None:
                 continue
             try:
                 note = _decode(record.body)
             except msgspec.DecodeError as error:
-                logger.error("record %d in queue %d of %s is no check point and no ack: %s", at, queue_id, self._pops.topic, error)
+                logger.error("record %d in queue %d of %s is no check point and no ack: %s", at, queue_id, self._topic, error)
                 continue
             if record.properties.get(TAGS) == "ck":
                 if at < end:  # Apache writes a check point again, with the same key, if it could not copy a message
@@ -142,30 +146,19 @@ class Revival:
             return None
 
     async def _copy(self, point: Note, offset: int) -> None:
-        pops, group, topic = self._pops, point.group, point.topic
-        if pops.groups.get(group) is None and not pops.offsets.queues_of(group, topic):
+        broker, group, topic = self._broker, point.group, point.topic
+        if broker.groups.get(group) is None and not broker.offsets.queues_of(group, topic):
             return  # the group was deleted
         if (message := await self._read(topic, point.queue_id, offset)) is None:
             return
         retries = Place(group, topic if topic.startswith(RETRY_PREFIX) else real_topic(topic, group, RETRY_V1), 0)
-        if pops.offsets.query(*retries) is None and not pops.offsets.commit(*retries, 0):
+        if broker.offsets.query(*retries) is None and not broker.offsets.commit(*retries, 0):
             raise DiskFull("there is no room for more consumer offsets")
-        pops.topics.create(retries.topic, 1)
-        own = {name: value for name, value in message.properties.items() if name not in DETOUR_PROPERTIES}
+        broker.topics.create(retries.topic, 1)
+        own = broker.put_hooks.without(message.properties)
         try:
-            pops.put(Draft.copy_of(message, retries.topic, 0, own, reconsume_times=message.reconsume_times + (not point.free)))
+            broker.put(Draft.copy_of(message, retries.topic, 0, own, reconsume_times=message.reconsume_times + (not point.free)))
         except MessageIllegal as error:
             logger.error("message %d in queue %d of %s does not come again for %s: %s", offset, point.queue_id, topic, group, error)
             return
-        await pops.commits.commit()
-
-
-async def _with_room(attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeat `attempt` until the disk has room."""
-    while True:
-        try:
-            return await attempt()
-        except Held as held:
-            await held.over()
-        except DiskFull:
-            await trio.sleep(PAUSE_S)
+        await broker.commit()

@@ -122,7 +122,7 @@ class Search:
                 if locked or (not self._full and found.is_near(offset)):
                     self._read_again(found, offset, counts=not locked)
         due = len(progress.due) - len(found.offsets)
-        if locked or len(progress.leases) >= terms.leases_max or pops.leased >= LEASES_MAX:
+        if locked or len(progress.leases) >= terms.leases_max or pops.table.leased >= LEASES_MAX:
             return
         self.rest += due + end - progress.next
         if progress.next < end and not self._full and found.is_near(progress.next) and not (terms.orderly and due):
@@ -193,10 +193,10 @@ class Search:
                     new.append(offset)
                     continue
                 lease = msgspec.structs.replace(first, times=before + 1)
-                pops.lend(progress, (offset,), lease)
+                pops.table.lend(progress, (offset,), lease)
                 spans.append(span(progress.place, offset, offset + 1, [(offset, lease)], now))
             if new:
-                pops.lend(progress, new, first)
+                pops.table.lend(progress, new, first)
                 spans.append(span(progress.place, progress.stated, found.end, [(offset, first) for offset in new], now))
                 progress.stated = progress.next = found.end
                 pops.offsets.commit_pull(*progress.place, found.end)

@@ -6,43 +6,38 @@ its `Progress` begins anew from there, and its handles become stale. `progress` 
 
 from __future__ import annotations
 
-import heapq
 import logging
-import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from itertools import takewhile
 
-import attrs
 import msgspec
 import trio
 
-from trmq.broker.clients.holds import HoldDriver
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.offsets import OffsetTable
-from trmq.broker.tables.topics import TopicTable
-from trmq.broker.write.commits import Commits
-from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft
+from trmq.broker.base.master_work import wait_for_disk
+from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.write.detours import Draft
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Held
-from trmq.log import Queue, Store
+from trmq.log import Queue
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
-from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, encode_host, message_id
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, encode_host, message_id
 from trmq.record import decode_record
-from trmq.remoting import Connection
-from trmq.signals import Broadcast, Signal
+from trmq.signals import Signal
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.pop import asked_topic
 from trmq.wire.retry_policy import with_reason
 
-from .journal import PAUSE_S, QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, Journal, Replay, Span, record_at, restated
+from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, Journal, Replay, Span, record_at, restated
+from .lease_table import LeaseTable
 from .progress import Lease, Place, Progress
+from .revival import APACHE_QUEUES_MAX, Revival
 
 logger = logging.getLogger("trmq.broker")
 
@@ -50,58 +45,36 @@ LOADING_S = 2.0
 """How long after the start a request waits for the journal. Its connection waits with it."""
 SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
 """A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
-APACHE_QUEUES_MAX = 98
-"""The higher queues of the journal's topic are trmq's own."""
 EXPIRED_A_STEP = 1_000
 DEAD_LETTERS_A_STEP, DEAD_LETTER_BYTES = 32, 256 << 10
 
 
-@attrs.define(eq=False)
-class Pops:
-    """A `MasterWork`. Requests call `check` first.
+class Pops(Feature):
+    """Requests call `check` first.
 
     Requests and the three tasks all change leases, and each change must move the offset, the count of leases
     and the next deadline in the same step.
     """
 
-    store: Store
-    offsets: OffsetTable
-    topics: TopicTable
-    groups: GroupTable
-    deleted: DeletedTopics
-    holds: HoldDriver[Connection]
-    commits: Commits
-    put: Callable[[Draft], object]
-    now_ms: Callable[[], int]
-    topic: str
-    """The journal's topic."""
-
-    journal: Journal = attrs.field(init=False)
-    table: dict[Place, Progress] = attrs.field(init=False, factory=dict)
-    """The queues that have leases, or were used lately."""
-    leased: int = attrs.field(init=False, default=0)
-    dry: set[object] = attrs.field(init=False, factory=set)
-    """The searches that found nothing since `Holds.marks` had the value `dry_at`. Equal held pops need not repeat them."""
-    dry_at: int = attrs.field(init=False, default=0)
-    more_tasks: list[Callable[[], Awaitable[None]]] = attrs.field(init=False, factory=list)
-    """They run while the leases are known."""
-    revive_arrival: Broadcast = attrs.field(init=False, factory=Broadcast)
-    _serving: bool = attrs.field(init=False, default=False)
-    _loaded: trio.Event = attrs.field(init=False, factory=trio.Event)
-    _loading_until: float = attrs.field(init=False, default=0.0)
-    _lowered: set[Place] | None = attrs.field(init=False, default=None)
-    """While the journal is read: the queues in which a consumer has lowered its group's offset."""
-    _wakes: list[tuple[float, Place]] = attrs.field(init=False, factory=list)
-    _spent: deque[tuple[Progress, int, Lease]] = attrs.field(init=False, factory=deque)
-    _snapshot_at: int = attrs.field(init=False, default=0)
-    _sooner: Signal = attrs.field(init=False, factory=Signal)
-    _dying: Signal = attrs.field(init=False, factory=Signal)
-    _changed: Signal = attrs.field(init=False, factory=Signal)
-    _urgent: Signal = attrs.field(init=False, factory=Signal)
-    _scope: trio.CancelScope = attrs.field(init=False, factory=trio.CancelScope)
-
-    def __attrs_post_init__(self) -> None:
+    def __init__(self, broker: BrokerServices) -> None:
+        super().__init__(broker)
+        self.store, self.offsets, self.topics, self.groups = broker.store, broker.offsets, broker.topics, broker.groups
+        self.deleted, self.holds, self.commits = broker.deleted, broker.holds, broker.commits
+        self.put, self.now_ms = broker.put, broker.now_ms
+        self.topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
         self.journal = Journal(self.store, self.topic, self.now_ms)
+        self.table = LeaseTable()
+        """The queues that have leases, or were used lately."""
+        self.dry: set[object] = set()
+        """The searches that found nothing since `Holds.marks` had the value `dry_at`. Equal held pops need not repeat them."""
+        self.dry_at = 0
+        self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
+        self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
+        self._lowered: set[Place] | None = None
+        """While the journal is read: the queues in which a consumer has lowered its group's offset."""
+        self._spent: deque[tuple[Progress, int, Lease]] = deque()
+        self._snapshot_at = 0
+        self._dying, self._changed, self._urgent = Signal(), Signal(), Signal()
         self.offsets.on_back = self._moved_back
 
     # --- for requests
@@ -137,14 +110,14 @@ class Pops:
         if known is not None and stored == known.committed and known.number == queue.number and not reset:
             return known
         if stored is None:
-            self._drop(place)
+            self.table.drop(place)
             return None
         if known is None and not reset and stored <= queue.next_offset:
             return self.begin(place, queue, stored)
         start = min(stored, queue.index.max_offset)
         self.journal.append([Span(place, start, start, anew=True)])
         self.commits.commit_soon()
-        self._drop(place)
+        self.table.drop(place)
         offsets.take_reset(*place)
         offsets.commit(*place, start)
         return self._add(Progress(place, start, queue.number))
@@ -160,17 +133,8 @@ class Pops:
         """The deliveries before a message becomes a dead letter."""
         return (self.groups.get(group) or SubscriptionGroupConfig(group)).retry_max_times + 1
 
-    def lend(self, progress: Progress, offsets: Iterable[int], lease: Lease) -> None:
-        self.leased -= len(progress.leases)
-        progress.lend(offsets, lease)
-        self.leased += len(progress.leases)
-        self._schedule(progress)
-
     def finish(self, progress: Progress, offsets: Iterable[int]) -> None:
-        self.leased -= len(progress.leases)
-        for offset in offsets:
-            progress.finish(offset)
-        self.leased += len(progress.leases)
+        self.table.finish(progress, offsets)
         self.moved(progress)
 
     def moved(self, progress: Progress) -> None:
@@ -204,7 +168,7 @@ class Pops:
         if queue_id == QUEUE_ID:
             self.journal.visible.advance(max_offset)
         elif queue_id < APACHE_QUEUES_MAX:
-            self.revive_arrival.notify_all()
+            self._revival.arrival.notify_all()
 
     def _moved_back(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         """The journal must say so at once. A start would take the lower offset for one that was saved before the last acks."""
@@ -215,15 +179,9 @@ class Pops:
             self.note([Span(place, offset, offset, anew=True)])
 
     def _add(self, progress: Progress) -> Progress:
-        self.table[progress.place] = progress
-        self.leased += len(progress.leases)
-        self._schedule(progress)
+        self.table.add(progress)
         self.moved(progress)
         return progress
-
-    def _drop(self, place: Place) -> None:
-        if (progress := self.table.pop(place, None)) is not None:
-            self.leased -= len(progress.leases)
 
     def _current(self, progress: Progress) -> bool:
         """Whether a task may still use `progress`. Raises `Held`, or one of `UNWRITABLE`."""
@@ -232,32 +190,31 @@ class Pops:
             return False
         queue = read_nowait(self.store.disk, partial(self.store.find_queue, place.topic, place.queue_id))
         if queue is None:
-            self._drop(place)
+            self.table.drop(place)
         return queue is not None and self.progress(place, queue) is progress
 
     # --- the tasks
 
     async def run(self) -> None:
         self.journal = Journal(self.store, self.topic, self.now_ms)
-        self._scope, self._loaded, self._loading_until = trio.CancelScope(), trio.Event(), trio.current_time() + LOADING_S
+        self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
         try:
-            with self._scope:
-                await self._load()
-                self._serving, self._lowered = True, None
-                self._loaded.set()
-                async with trio.open_nursery() as nursery:
-                    for task in (self._expire, self._write_dead_letters, self._take_snapshots, *self.more_tasks):
-                        nursery.start_soon(task)
+            await self._load()
+            self._serving, self._lowered = True, None
+            self._loaded.set()
+            async with trio.open_nursery() as nursery:
+                for task in (self._expire, self._write_dead_letters, self._take_snapshots, self._revival.run):
+                    nursery.start_soon(task)
         finally:
-            self.stop()
-            self.table, self.leased, self._wakes, self._spent = {}, 0, [], deque()
+            self._refuse_requests()
+            self.table, self._spent = LeaseTable(), deque()
 
     def stop(self) -> None:
-        self._serving, self._loading_until, self._lowered = False, 0.0, None
-        self._scope.cancel()
+        self._refuse_requests()
+        super().stop()
 
-    async def stopped(self) -> None:
-        self.stop()
+    def _refuse_requests(self) -> None:
+        self._serving, self._loading_until, self._lowered = False, 0.0, None
 
     async def _load(self) -> None:
         lowered = self._lowered = set()
@@ -273,32 +230,16 @@ class Pops:
                 self._add(progress)
             await trio.lowlevel.checkpoint()
 
-    def _schedule(self, progress: Progress) -> None:
-        if (deadline := progress.deadline) < progress.wake_at:
-            progress.wake_at = deadline
-            if len(self._wakes) > 2 * len(self.table) + 64:
-                self._wakes = [(one.wake_at, place) for place, one in self.table.items() if one.wake_at < math.inf]
-                heapq.heapify(self._wakes)
-            if not self._wakes or deadline <= self._wakes[0][0]:
-                self._sooner.set()
-            heapq.heappush(self._wakes, (deadline, progress.place))
-
     async def _expire(self) -> None:
         while True:
-            with trio.move_on_at(self._wakes[0][0] if self._wakes else math.inf):
-                await self._sooner.wait()
-            if not self._wakes or self._wakes[0][0] > trio.current_time():
-                continue
-            at, place = heapq.heappop(self._wakes)
-            if (progress := self.table.get(place)) is not None and progress.wake_at == at:
-                spent = progress.expire(trio.current_time(), self.times_max(place.group), EXPIRED_A_STEP)
-                self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
-                progress.wake_at = math.inf
-                self._schedule(progress)
-                if spent:
-                    self._dying.set()
-                if progress.due:
-                    self.wake(place)
+            progress = await self.table.next_due()
+            spent = progress.expire(trio.current_time(), self.times_max(progress.place.group), EXPIRED_A_STEP)
+            self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
+            self.table.wake_at(progress, progress.deadline)
+            if spent:
+                self._dying.set()
+            if progress.due:
+                self.wake(progress.place)
 
     async def _write_dead_letters(self) -> None:
         """A message is finished only when its dead letter is visible. Otherwise the consumer offset could outlive the dead letter."""
@@ -314,15 +255,13 @@ class Pops:
                     written.append(self._spent.popleft())
                     if self.store.unpacker.decoded > decoded + DECODED_A_STEP:
                         break
-            except Held as held:
-                wait = held.over
-            except DiskFull:
-                wait = partial(trio.sleep, PAUSE_S)
+            except (Held, DiskFull) as error:
+                wait = partial(wait_for_disk, error)
             except (CorruptRecord, MessageIllegal, *UNUSABLE) as error:
                 self._postpone(*self._spent.popleft(), error)
             if written and not await self._finish_dead_letters(written):
                 self._spent.extend(written)
-                wait = partial(trio.sleep, PAUSE_S)
+                wait = partial(trio.sleep, SPACE_RETRY_S)
             if wait is not None:
                 await wait()
 
@@ -333,7 +272,7 @@ class Pops:
         if (record := read_nowait(self.store.disk, partial(record_at, self.store, topic, queue_id, offset))) is None:
             return
         message = decode_record(record)
-        own = {name: value for name, value in message.properties.items() if name not in DETOUR_PROPERTIES}
+        own = self.broker.put_hooks.without(message.properties)
         phy = max(0, message.phy_offset)  # no CRC covers this field
         origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), phy)} | own
         if topic != retry_topic(group) or RETRY_TOPIC not in origin:
@@ -365,23 +304,23 @@ class Pops:
         group, topic, queue_id = progress.place
         logger.error("message %d in queue %d of %s cannot become a dead letter of %s now: %s", offset, queue_id, topic, group, error)
         if self._holds(progress, offset, lease):
-            self.lend(progress, (offset,), msgspec.structs.replace(lease, until=trio.current_time() + UNUSABLE_PAUSE_S))
+            self.table.lend(progress, (offset,), msgspec.structs.replace(lease, until=trio.current_time() + UNUSABLE_PAUSE_S))
 
     async def _take_snapshots(self) -> None:
         while True:
             await self._changed.wait()
-            with trio.move_on_after(SNAPSHOT_S + self.leased / 1000):
+            with trio.move_on_after(SNAPSHOT_S + self.table.leased / 1000):
                 await self._urgent.wait()
             self._changed.clear()
             journal = self.journal
             start, gaps = journal.end, journal.gaps
-            self._snapshot_at = start + SNAPSHOT_RECORDS + self.leased + len(self.table)
+            self._snapshot_at = start + SNAPSHOT_RECORDS + self.table.leased + len(self.table)
             self._urgent.clear()
             try:
                 await self._snapshot()
             except (Held, *UNWRITABLE):
                 self.commits.commit_soon()
-                await trio.sleep(PAUSE_S)
+                await trio.sleep(SPACE_RETRY_S)
                 self._changed.set()
                 continue
             if journal.gaps:  # `start` may be wrong
@@ -398,7 +337,7 @@ class Pops:
             if not self._current(progress):
                 continue
             if not progress.used and not progress.leases:
-                self._drop(progress.place)
+                self.table.drop(progress.place)
                 continue
             queue = self.store.queue(progress.place.topic, progress.place.queue_id)
             if queue is not None and progress.floor < queue.min_offset:

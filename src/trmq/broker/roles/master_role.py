@@ -85,9 +85,8 @@ class MasterRole:
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
         if broker.group_file.lacks_from is None:
-            for work in broker.master_work:
-                nursery.start_soon(work.run)
-            broker.compaction.begin(nursery)
+            for feature in broker.features:
+                feature.start(nursery)
             for topic in broker.topics.mappings:
                 watch_remapping(broker, topic)
         if broker.failover is None and config.namesrv_addresses:
@@ -102,7 +101,6 @@ class MasterRole:
 
     async def finish(self) -> None:
         self._broker.metadata.on_mark = None
-        self._broker.compaction.stop()
 
     def give_way(self, address: str) -> None:
         """Stop storing messages, because the group has a newer master and they would be lost. Disconnect the slaves, so that they find the
@@ -113,9 +111,7 @@ class MasterRole:
         self._replication.newer = address
         broker.handlers = handlers(as_replaced)
         broker.registration.withdraw()
-        for work in broker.master_work:
-            work.stop()
-        broker.compaction.stop()
+        broker.features.stop()
         logger.error(
             "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
             "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
@@ -135,9 +131,7 @@ class MasterRole:
             await self._log_copied(trio.current_time() + HAND_OVER_S)
             return
         broker.handlers = handlers(while_leaving)
-        broker.compaction.stop()
-        for work in broker.master_work:
-            await work.stopped()
+        await broker.features.stopped()
         if broker.changes is not None:
             await broker.changes.write()
         deadline = trio.current_time() + HAND_OVER_S

@@ -17,8 +17,6 @@ from functools import partial
 import trio
 
 from trmq.broker.base.turns import finished
-from trmq.broker.delay import service as delay
-from trmq.broker.delay.delayed_copy import source_of
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
 from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
@@ -97,7 +95,7 @@ async def _truncate(broker: BrokerState, at: int) -> None:
 
 async def end_tables(broker: BrokerState, at: int) -> None:
     """Lower all tables to a log that ends at `at`, and make them durable. Raises `DiskFull`."""
-    first_offsets, undone = await _read_tail(broker.store.log, at)
+    first_offsets = await _first_offsets(broker.store.log, at)
 
     def end_of(topic: str, queue_id: int) -> int | None:
         try:
@@ -106,26 +104,20 @@ async def end_tables(broker: BrokerState, at: int) -> None:
         except UNUSABLE:
             return first_offsets.get((topic, queue_id))
 
-    await broker.transactions.position.end_with(at)
+    for feature in broker.features:
+        await feature.truncating(at, _valid_records(broker.store.log, at))
     await finished(broker.offsets.end_with(end_of))
-    broker.delay.take_back(undone)
     broker.metadata.mark(offsets.PATH)
-    broker.metadata.mark(delay.PATH)
     await broker.metadata.write()
 
 
-async def _read_tail(log: CommitLog, at: int) -> tuple[dict[tuple[str, int], int], dict[int, int]]:
-    """The first queue offset of each queue in the tail, and of each delay level whose delivered copies are in the tail."""
+async def _first_offsets(log: CommitLog, at: int) -> dict[tuple[str, int], int]:
+    """The first queue offset of each queue in the tail."""
     first_offsets: dict[tuple[str, int], int] = {}
-    undone: dict[int, int] = {}
     async for record in paced(_valid_records(log, at)):
         if record.sys_flag & TRANSACTION_MASK not in UNQUEUED:
             first_offsets.setdefault((record.topic, record.queue_id), record.queue_offset)
-        source = source_of(log, record)
-        if source is not None:
-            level, offset = source
-            undone[level] = min(offset, undone.get(level, offset))
-    return first_offsets, undone
+    return first_offsets
 
 
 def _valid_records(log: CommitLog, start: int) -> Iterator[Scanned]:

@@ -26,7 +26,6 @@ from trmq.remoting import Connection
 from trmq.wire.codes import VERSION, RequestCode
 from trmq.wire.command import Command
 from trmq.wire.frame import SendRun
-from trmq.wire.names import NOT_SENDABLE_TOPICS
 
 if TYPE_CHECKING:
     from trmq._kernel import Stamp
@@ -39,7 +38,7 @@ class SendRuns:
     """One per port, and only with the kernel."""
 
     def __init__(self, broker: BrokerState, frame_bytes_max: int, header_bytes_max: int) -> None:
-        self.cut = kernel.native.SendCutter(frame_bytes_max, header_bytes_max, [name.encode() for name in send.RARE]).cut
+        self.cut = kernel.native.SendCutter(frame_bytes_max, header_bytes_max, [name.encode() for name in broker.put_hooks.rare]).cut
         self._broker = broker
         self._config, self._stamp = broker.store.config, _stamp(broker)
 
@@ -83,7 +82,7 @@ class SendRuns:
         config = broker.topics.table.get(topic)
         if config is None or not config.perm & WRITE:
             return 0
-        if topic[:1] == "%" or topic in broker.topics.mappings or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
+        if topic[:1] == "%" or topic in broker.topics.mappings or topic in broker.not_sendable:
             return 0
         if config.attributes and (is_compacted(config) or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES):
             return 0

@@ -1,23 +1,22 @@
-"""`TimerService`: the detour of timer messages, and the master's task that drives a `Worker`."""
+"""`TimerService`: the put hook of timer messages, and the master's task that drives a `Worker`."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
 
 import trio
 
-from trmq.broker.base.master_work import Stoppable
+from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.broker.write.detours import Draft, RealTopics
-from trmq.config import BrokerConfig
-from trmq.errors import DiskFull, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
-from trmq.log import StoreService
+from trmq.errors import MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
-from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_TOPIC, encode_properties
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_TOPIC, TIMERS, encode_properties
 from trmq.record import record_size
 from trmq.signals import Signal
 from trmq.wire.codes import ResponseCode
@@ -35,7 +34,6 @@ TICK_S = 0.02
 """The worker sleeps at least this long, so that timers with close times share one commit."""
 SLEEP_MAX_S = 60.0
 """No event reports that the wall clock was corrected."""
-FULL_DISK_PAUSE_S = 2.0
 COPY_S = 2.0
 """How long one round of retention waits for the copies of a file's timers. The copying goes on afterwards."""
 GIVE_UP_S = 60.0
@@ -44,21 +42,15 @@ ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
 
 
-class TimerService(Stoppable):
-    """A `MasterWork`. `config` returns the present configuration."""
+class TimerService(Feature):
+    topic, properties, waiting = TIMER_TOPIC, frozenset(TIMERS), "timers"
 
-    def __init__(
-        self,
-        service: StoreService,
-        config: Callable[[], BrokerConfig],
-        real_topics: RealTopics,
-        put: Callable[[Draft], object],
-        commit: Callable[[], Awaitable[None]],
-    ) -> None:
-        super().__init__()
-        self._service, self._store, self._config = service, service.store, config
-        self._queue = TimerQueue(service.store)
-        self.outlet = Outlet(real_topics, put, commit, self._storing)
+    def __init__(self, broker: BrokerServices) -> None:
+        super().__init__(broker)
+        self._service, self._store, self._queue = broker.store_service, broker.store, TimerQueue(broker.store)
+        self.outlet = Outlet(RealTopics(broker.topics, broker.deleted, broker.put), broker.put, broker.commit, self._storing)
+        broker.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.admitted
+        broker.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.outlet.delivered
         self.pending: Pending | None = None
         """None on a slave, and while a master reads the queue."""
         self.admitted = 0
@@ -72,13 +64,13 @@ class TimerService(Stoppable):
         self._series: tuple[Eras, int, int, int] | None = None
 
     def _new_eras(self) -> Eras:
-        return Eras(lambda stored_ms: self._service.now_ms(self._config().timer_max_delay_sec, stored_ms))
+        return Eras(lambda stored_ms: self._service.now_ms(self.broker.config.timer_max_delay_sec, stored_ms))
 
     # --- into the timer queue
 
-    def detour(self, draft: Draft) -> Draft | None:
-        """The `Detour` of timer messages. Raises `RemoteProtocolError` or `MessageIllegal`."""
-        moved = timer_draft(draft, self._config(), self._service.host.wall_ms())
+    def put_hook(self, draft: Draft) -> Draft | None:
+        """Raises `RemoteProtocolError` or `MessageIllegal`."""
+        moved = timer_draft(draft, self.broker.config, self._service.host.wall_ms())
         if moved is not None:
             self.admit(moved, len(draft.topic), 1)
         return moved
@@ -92,7 +84,7 @@ class TimerService(Stoppable):
         if size > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties of a timer message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
         self._store.log.must_fit(record_size(body_size, max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
-        config, offset = self._config(), self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
+        config, offset = self.broker.config, self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
         limit = config.timer_pending_max
         count = 0 if self.pending is None or offset < limit else len(self.pending) + offset - self.pending.scanned
         if count >= limit * share:
@@ -119,17 +111,15 @@ class TimerService(Stoppable):
 
     # --- out of it
 
-    async def run(self) -> None:
-        """Deliver until `stop`. It may run again after a role change. Raises `DiskFailed`, or one of `UNUSABLE`."""
+    def start(self, nursery: trio.Nursery) -> None:
         self._eras, self._roll_below = self._new_eras(), 0
-        with self.running():
-            while True:
-                try:
-                    with suppress(DiskFull):
-                        await self._work()
-                finally:
-                    self.pending = None
-                await trio.sleep(FULL_DISK_PAUSE_S)  # no event reports free space
+        super().start(nursery)
+
+    async def run(self) -> None:
+        try:
+            await self._work()
+        finally:
+            self.pending = None
 
     async def _work(self) -> None:
         await self._dispatched(PROGRESS_QUEUE)
@@ -149,7 +139,7 @@ class TimerService(Stoppable):
             await self._queue.scan(pending)
             worker.roll_below = self._roll_below
             may_write = self._store.writable or self._holds_up is not None
-            wake_at = await worker.step(known_at) if may_write else known_at + FULL_DISK_PAUSE_S
+            wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
             await self._sleep_until(min(wake_at, known_at + SLEEP_MAX_S) if wake_at < inf else inf, known_at)
 
     async def _sleep_until(self, wake_at: float, known_at: float) -> None:
@@ -164,7 +154,7 @@ class TimerService(Stoppable):
         """Wait until the queue shows all records that were appended so far."""
         end = await loaded(self._store.disk, partial(self._queue.next_offset, queue_id))
         while self._queue.span(queue_id).stop < min(end, self._queue.next_offset(queue_id)):
-            with trio.move_on_after(FULL_DISK_PAUSE_S):  # a full disk takes records back, and then nothing arrives
+            with trio.move_on_after(SPACE_RETRY_S):  # a full disk takes records back, and then nothing arrives
                 await self._wake.wait()
 
     async def _inherit(self, pending: Pending) -> None:
@@ -190,7 +180,7 @@ class TimerService(Stoppable):
                 floor, owed = pending.progress.floor, pending.progress.owed
             else:
                 progress, apache = self._queue.last_progress()
-                if apache is not None and self._config().is_slave:
+                if apache is not None and self.broker.config.is_slave:
                     return self._store.max_phy  # Apache's master rolls its timers in time
                 floor, owed = progress.floor, progress.owed
             offset = max(index.find(self._store.min_phy), min([floor, *owed]))  # the queue's minimum follows only after a round
@@ -207,10 +197,10 @@ class TimerService(Stoppable):
         """Whether a recent round of retention has waited in vain."""
         return self._holds_up is not None and trio.current_time() < self._asked_at + COPY_S + 2 * self._store.config.clean_interval_s
 
-    async def copied_out(self, end: int, *, refusing: bool) -> bool:
+    async def copied_out(self, end: int) -> bool:
         """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
-        copies are committed and durable, or they were given up. `refusing`: the disk is too full for sends."""
-        store, self._asked_at = self._store, trio.current_time()
+        copies are committed and durable, or they were given up."""
+        store, refusing, self._asked_at = self._store, bool(self.broker.no_room.problem), trio.current_time()
         with trio.move_on_after(COPY_S) as waited:
             while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:
                 if self._holds_up is None or self._holds_up[0] != needed:
@@ -235,11 +225,11 @@ class TimerService(Stoppable):
         """The progress in Apache's terms. None while it is unknown."""
         now_ms, pending = self._service.host.wall_ms(), self.pending
         if pending is None:
-            return None if self._queue.next_offset() else Checkpoint(slot_ms(now_ms, self._config().timer_slot_ms), 0)
-        return Checkpoint(slot_ms(int(min(pending.earliest_ms, now_ms)), self._config().timer_slot_ms), pending.scanned)
+            return None if self._queue.next_offset() else Checkpoint(slot_ms(now_ms, self.broker.config.timer_slot_ms), 0)
+        return Checkpoint(slot_ms(int(min(pending.earliest_ms, now_ms)), self.broker.config.timer_slot_ms), pending.scanned)
 
-    def running_statistics(self) -> dict[str, str]:
-        """For GET_BROKER_RUNTIME_INFO. Apache has the first three keys."""
+    def report(self) -> dict[str, str]:
+        """Apache has the first three keys."""
         pending, outlet = self.pending, self.outlet
         numbers = {
             "timerReadBehind": 0 if pending is None else int(max(0, self._service.host.wall_ms() - pending.earliest_ms)) // 1000,
@@ -250,4 +240,5 @@ class TimerService(Stoppable):
             "timerRolledTotal": outlet.rolled,
             "timerLostTotal": outlet.lost,
         }
-        return {key: str(number) for key, number in numbers.items()}
+        waits = {"trmqRetentionWaits": "for the copies of timers"} if self.holds_up_retention else {}
+        return {key: str(number) for key, number in numbers.items()} | waits

@@ -14,10 +14,9 @@ import attrs
 import msgspec
 import trio
 
-from trmq.broker.base.master_work import beyond_the_disk_limit
+from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.write.detours import Draft, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
-from trmq.host import Held
 from trmq.log import StoreService
 from trmq.log.base.clock import STEP_BACK_MS
 from trmq.log.base.cold_reads import loaded
@@ -137,7 +136,7 @@ class Worker:
             logger.error("a timer message cannot be delivered: %s (%d so far)", why, self._outlet.lost)
 
     def _put_real(self, message: StoredMessage) -> None:
-        """The copy keeps all properties, as in Apache. Its TIMER_OUT_MS keeps it from a second detour."""
+        """The copy keeps all properties, as in Apache. Its TIMER_OUT_MS keeps it from the put hooks."""
         outlet = self._outlet
         if self._pending.is_cancelled(message):
             outlet.cancelled += 1
@@ -252,25 +251,18 @@ class Worker:
             await self._store.paused()
         await trio.lowlevel.checkpoint_if_cancelled()
         with trio.CancelScope(shield=True):
-            for append in (*appends, self._put_progress):
-                while (held := self._try(append)) is not None:
-                    await self._outlet.commit()
-                    await held.over()
-            await self._outlet.commit()
+            await write_all([partial(self._append, one) for one in (*appends, self._put_progress)], self._outlet.commit)
         if self._store.config.sync_flush:
             await self._service.flushed.reach(self._store.max_phy)
         if self._store.keys_behind:
             await self._service.keys_indexed()
 
-    def _try(self, append: Callable[[], None]) -> Held | None:
+    def _append(self, append: Callable[[], None]) -> None:
         try:
             with beyond_the_disk_limit(self._store):  # the service has decided that this step may write
                 append()
-        except Held as held:
-            return held
         except MessageIllegal as error:
             self._lose(str(error))
-        return None
 
     def _put_progress(self) -> None:
         progress = self._pending.progress

@@ -8,27 +8,22 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from math import inf
 
-import attrs
 import trio
 from msgspec.structs import replace
 
-from trmq.broker.access.guard import Guard
-from trmq.broker.clients.registry import Clients
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.offsets import OffsetTable
-from trmq.broker.tables.topics import TopicTable
-from trmq.broker.write.commits import Commits
-from trmq.broker.write.detours import Detour, Draft, Encoded, RealTopics, take_detour
-from trmq.config import BrokerConfig
+from trmq.broker.base.master_work import wait_for_disk
+from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.write.detours import Draft, Encoded, RealTopics
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Held
-from trmq.log import Put, Store
+from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.commitlog.scan import Scanned
 from trmq.message import (
     CHECK_MAX_TOPIC,
     HALF_TOPIC,
@@ -37,6 +32,7 @@ from trmq.message import (
     PRODUCER_GROUP,
     PROPERTIES_BYTES_MAX,
     REAL_TOPIC,
+    TRAN_MSG,
     TRANSACTION_COMMIT,
     TRANSACTION_MASK,
     UNIQ_KEY,
@@ -73,51 +69,39 @@ UNSENT_BYTES_MAX = 1 << 20
 _OP_MAY_FAIL = suppress(Held, DiskFull, *UNUSABLE)
 
 
-@attrs.define(slots=False, eq=False)
-class Transactions:
-    """A `MasterWork`. `ledger` is None on a slave, and on a master until it has read the log.
+class Transactions(Feature):
+    """`ledger` is None on a slave, and on a master until it has read the log.
 
     Requests and checks share the ledger, and each changes it in the step in which it appends.
     """
 
-    _store: Store
-    _config: Callable[[], BrokerConfig]
-    _offsets: OffsetTable
-    _topics: TopicTable
-    _deleted: DeletedTopics
-    _clients: Clients[Connection]
-    _commits: Commits
-    _put: Callable[[Draft], Put]
-    _put_encoded: Callable[[Encoded], Put]
-    _now_ms: Callable[[], int]
-    _detours: Sequence[Detour]
-    _guard: Guard
+    topic, properties, waiting = HALF_TOPIC, frozenset({TRAN_MSG}), "open transactions"
 
-    def __attrs_post_init__(self) -> None:
+    def __init__(self, broker: BrokerServices) -> None:
+        super().__init__(broker)
+        self._store, self._deleted, self._put, self._put_encoded = broker.store, broker.deleted, broker.put, broker.put_encoded
         self.ledger: Ledger | None = None
-        self.position = Position(self._store, self._offsets)
+        self.position = Position(broker.store, broker.offsets)
         self.counts: Counter[State] = Counter()
         self._checks = 0
         self._repeated: OrderedDict[int, float] = OrderedDict()  # by identity
         self._recent: dict[int, half.Recent] = {}  # by queue offset % RECENT_MAX
-        self._real_topics = RealTopics(self._topics, self._deleted, self._put)
-        self._scope = trio.CancelScope()
+        self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put)
         self._sooner, self._changed, self._progress = Signal(), Signal(), Broadcast()
         self._wake_at = self._hold_until = inf
         self._end = 0  # of the half queue, as far as `arrived` knows
 
     # --- half messages
 
-    def detour(self, draft: Draft) -> Draft | None:
-        """The `Detour` of half messages. It also refuses what the commit would refuse: then the producer's own work has not begun."""
+    def put_hook(self, draft: Draft) -> Draft | None:
+        """It also refuses what the commit would refuse: then the producer's own work has not begun."""
         if not half.asks_for_transaction(draft):
             return None
         self._admit()
         moved = half.as_half(draft)
         self._must_fit(draft, len(encode_properties(moved.properties)))
         if not RELEASED.keys().isdisjoint(moved.properties):
-            others = [detour for detour in self._detours if detour != self.detour]
-            take_detour(others, replace(draft, properties=renamed(draft.properties, RELEASED)))
+            self.broker.put_hooks.apply(replace(draft, properties=renamed(draft.properties, RELEASED)), but=self.put_hook)
         return moved
 
     def begin(self, message: Encoded, group: str) -> Put:
@@ -133,7 +117,7 @@ class Transactions:
         return put
 
     def _admit(self) -> None:
-        config = self._config()
+        config = self.broker.config
         if config.reject_transaction_message:
             remark = f"the broker[{config.broker_ip1}] sending transaction message is forbidden: rejectTransactionMessage is true"
             raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
@@ -241,7 +225,7 @@ class Transactions:
         self._close(ledger, identity, message.queue_offset, State.ENDED, Copy(offset, first, checks))
 
     def _discard(self, ledger: Ledger, message: StoredMessage, checks: int) -> None:
-        self._topics.create(CHECK_MAX_TOPIC, 1)
+        self.broker.topics.create(CHECK_MAX_TOPIC, 1)
         self._put(half.copy_of(message, {}, CHECK_MAX_TOPIC))
         self._close(ledger, half.identity(message), message.queue_offset, State.DISCARDED)
         if (count := self.counts[State.DISCARDED]).bit_count() == 1:
@@ -254,7 +238,7 @@ class Transactions:
         self._store.open_queue_nowait(OP_HALF_TOPIC, 0)
 
     def _put_op(self, offset: int) -> None:
-        self._put_encoded(half.op_record(offset, self._now_ms(), self._store.config.store_host))
+        self._put_encoded(half.op_record(offset, self.broker.now_ms(), self._store.config.store_host))
 
     def _close(self, ledger: Ledger, identity: int, offset: int, state: State, copy: Copy | None = None) -> None:
         """The result is appended, and must not come twice. If the op record cannot follow it, `recovery` does without."""
@@ -268,39 +252,37 @@ class Transactions:
         self._changed.set()
 
     def refused(self) -> None:
-        """The log has refused the records that were appended since the last commit."""
         self._recent.clear()
         if self.ledger is not None:
             self.ledger.undo(self._store.max_phy, trio.current_time())
             self._sooner.set()
 
+    def needed_from(self) -> int:
+        return self.position.needed_from()
+
+    async def truncating(self, at: int, tail: Iterable[Scanned]) -> None:
+        await self.position.end_with(at)
+
     # --- the master's work
 
     async def run(self) -> None:
-        self._scope, self._end, self._hold_until = trio.CancelScope(), 0, inf
+        """At a stop the two offsets may stay behind: that only makes the next master read more."""
+        self._end, self._hold_until = 0, inf
         try:
-            with self._scope:
-                ledger = await self._recover()
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._keep_saving, ledger)
-                    await self._keep_checking(ledger)
+            ledger = await self._recover()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._keep_saving, ledger)
+                await self._keep_checking(ledger)
         finally:
             self.ledger = None
             self._recent.clear()
-
-    def stop(self) -> None:
-        self._scope.cancel()
-
-    async def stopped(self) -> None:
-        """The two offsets may stay behind: that only makes the next master read more."""
-        self.stop()
 
     async def _recover(self) -> Ledger:
         ledger, lacking = await recover(self._store, self.position)
         with suppress(Held, DiskFull):  # for Apache's broker; the next recovery would find them again
             for offset in lacking:
                 self._put_op(offset)
-                await self._commits.commit()
+                await self.broker.commit()
                 await trio.lowlevel.checkpoint()
         self.ledger = ledger
         self.arrived(0, max(ledger.end, self._end))
@@ -319,7 +301,7 @@ class Transactions:
 
     @property
     def _first_s(self) -> float:
-        config = self._config()
+        config = self.broker.config
         return min(config.transaction_time_out, config.transaction_check_interval) / 1000
 
     async def _keep_checking(self, ledger: Ledger) -> None:
@@ -331,12 +313,9 @@ class Transactions:
                 continue
             try:
                 await self._visit(ledger, *due)
-            except Held as held:
+            except (Held, DiskFull) as error:
                 ledger.look_again(0.0, *due)
-                await held.over()
-            except DiskFull:
-                ledger.look_again(0.0, *due)
-                await trio.sleep(RETRY_S)  # no event reports free space
+                await wait_for_disk(error)
             await trio.lowlevel.checkpoint()
 
     async def _visit(self, ledger: Ledger, offset: int, since: float) -> None:
@@ -360,13 +339,13 @@ class Transactions:
             logger.error("the half message at offset %d is given up: %s", offset, error)
             self._close(ledger, 0 if message is None else half.identity(message), offset, State.ENDED)
             producer = None
-        await self._commits.commit()
+        await self.broker.commit()
         if producer is not None and message is not None:
             self._ask(producer, message)
 
     def _act(self, ledger: Ledger, message: StoredMessage, since: float) -> Connection | None:
         """Wait, copy or discard. Returns the producer to ask. A check counts only if a producer gets it."""
-        config, now, checks = self._config(), trio.current_time(), half.checks_of(message)
+        config, now, checks = self.broker.config, trio.current_time(), half.checks_of(message)
         interval_s, own_s = config.transaction_check_interval / 1000, half.own_wait_s(message)
         first_s = config.transaction_time_out / 1000 if own_s is None else min(own_s, config.file_reserved_time * 3600)
         due = since + (interval_s if checks or half.away_ms(message) else first_s)
@@ -388,7 +367,7 @@ class Transactions:
     def _wait_for_producers(self, ledger: Ledger, message: StoredMessage, since: float) -> None:
         """This may take days, and a copy at each look would fill the disk. So a message is copied only when its wait has doubled, when
         retention comes near, or when the next master would have to read many later transactions."""
-        config, now, store, checks = self._config(), trio.current_time(), self._store, half.checks_of(message)
+        config, now, store, checks = self.broker.config, trio.current_time(), self._store, half.checks_of(message)
         noted_ms, interval_ms = half.away_ms(message), config.transaction_check_interval
         away_ms = noted_ms + round((now - since) * 1000) - interval_ms if noted_ms else 0
         is_old = 2 * message.phy_offset < store.min_phy + store.max_phy
@@ -401,19 +380,19 @@ class Transactions:
 
     def _producers(self, message: StoredMessage) -> list[Connection]:
         """Those who may be asked. Any user can join the group, and a check shows the message."""
-        members = self._clients.producers.get(message.properties.get(PRODUCER_GROUP, ""), ())
-        return [conn for conn in members if self._guard.may_be_told(conn, message.properties[REAL_TOPIC], "Pub")]
+        members = self.broker.clients.producers.get(message.properties.get(PRODUCER_GROUP, ""), ())
+        return [conn for conn in members if self.broker.guard.may_be_told(conn, message.properties[REAL_TOPIC], "Pub")]
 
     def _ask(self, producer: Connection, message: StoredMessage) -> None:
         """The header has the message's own topic, because the producer copies it into its answer (ref:features#T9)."""
         topic, key = message.properties[REAL_TOPIC], message.properties.get(UNIQ_KEY)
         offset_id = message_id(encode_host(message.store_host), message.phy_offset)
-        header = CheckTransactionState(message.queue_offset, message.phy_offset, topic, key, key, offset_id, self._config().broker_name)
+        header = CheckTransactionState(message.queue_offset, message.phy_offset, topic, key, key, offset_id, self.broker.config.broker_name)
         producer.oneway(RequestCode.CHECK_TRANSACTION_STATE, header, half.as_checked(message, half.checks_of(message) + 1))
         self._checks += 1
 
-    def running_statistics(self) -> dict[str, str]:
-        """trmq's own keys of GET_BROKER_RUNTIME_INFO. The totals count from the start of the process."""
+    def report(self) -> dict[str, str]:
+        """Apache has none of these keys. The totals count from the start of the process."""
         totals = {"Committed": State.COMMITTED, "RolledBack": State.ROLLED_BACK, "Discarded": State.DISCARDED}
         numbers = {"Open": len(self.ledger or ()), **{name: self.counts[state] for name, state in totals.items()}, "Checks": self._checks}
         return {f"transactions{name}": str(number) for name, number in numbers.items()}

@@ -1,15 +1,15 @@
-"""Detours: some messages wait in a system topic before they reach their own topic.
+"""Put hooks: some messages wait in a system topic before they reach their own topic.
 
-`BrokerState.put` offers each `Draft` to the broker's list of detours. The first detour that returns another draft decides where the
-message is stored. A `QueueWorker` reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
-skip the list (`handlers.shortcuts`).
+`BrokerState.put` offers each `Draft` to the hooks of the features. The first hook that returns another one decides where the
+message is stored. Its feature reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
+skip the hooks (`handlers.shortcuts`).
 
 Source: `HookUtils#handleScheduleMessage`, `SendMessageProcessor#sendMessage`; ref:features#1.1, #2.1.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias
 
 import attrs
@@ -20,23 +20,27 @@ from trmq.broker.tables.deletion import DeletedTopics
 from trmq.broker.tables.topics import TopicTable
 from trmq.host import Buffer
 from trmq.message import (
+    CLUSTER,
     DELAY,
     HALF_TOPIC,
+    INNER_NUM,
+    LITE_QUEUE,
+    LITE_SINCE,
+    LITE_TOPIC,
+    MSG_REGION,
+    POP_CK,
+    PRIORITY,
     REAL_QID,
     REAL_TOPIC,
     RETRY_PREFIX,
     RETRY_TOPIC,
     TIMER_OUT_MS,
-    TIMERS,
+    TRACE_ON,
     TRAN_MSG,
     StoredMessage,
     encode_host,
 )
 
-DETOUR_PROPERTIES = frozenset({TRAN_MSG, DELAY, *TIMERS})
-"""The properties that ask for a detour. No detour sees a message without one of them, and no message of a batch may have one."""
-TIMED = DETOUR_PROPERTIES - {TRAN_MSG}
-"""Those that count for a message that was accepted before. A committed message keeps TRAN_MSG."""
 RECONSUME_TIMES_MAX = (1 << 31) - 1
 """A record holds no higher retry count. A producer may send this one, and then a copy cannot add to it."""
 
@@ -95,24 +99,47 @@ class Encoded(msgspec.Struct, frozen=True, gc=False):
         return f"{REAL_TOPIC}\x01{self.topic}\x02{REAL_QID}\x01{self.queue_id}\x02"
 
 
-Detour: TypeAlias = Callable[[Draft], Draft | None]
-"""Returns the draft to store instead, or None if the message does not ask for this detour. Raises a `TrmqError` to refuse the message."""
+PutHook: TypeAlias = Callable[[Draft], Draft | None]
+"""See `Feature.put_hook`."""
 
 
-def take_detour(detours: Iterable[Detour], draft: Draft) -> Draft:
-    """The draft that is to be stored."""
-    if draft.again and TIMER_OUT_MS in draft.properties and DELAY not in draft.properties:
-        return draft  # a timer has delivered it
-    if not (TIMED if draft.again else DETOUR_PROPERTIES).isdisjoint(draft.properties):
-        for detour in detours:
-            if (moved := detour(draft)) is not None:
-                return moved
-    return draft
+class PutHooks:
+    """The hooks of all features, and the message properties that ask for them."""
+
+    def __init__(self) -> None:
+        self._hooks: list[PutHook] = []
+        self.properties = self._of_copies = frozenset[str]()
+        """No hook sees a message without one of them."""
+        self.alone = frozenset({LITE_TOPIC, LITE_SINCE, INNER_NUM})
+        """Properties that no message of a batch may have."""
+        self.rare = self.alone | {LITE_QUEUE, POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
+        """Properties that take a send off the fast path."""
+
+    def add(self, hook: PutHook, properties: frozenset[str]) -> None:
+        self._hooks.append(hook)
+        self.properties |= properties
+        self._of_copies = self.properties - {TRAN_MSG}  # a committed message keeps it
+        self.alone |= properties
+        self.rare |= properties
+
+    def apply(self, draft: Draft, but: PutHook | None = None) -> Draft:
+        """The message that is to be stored."""
+        if draft.again and TIMER_OUT_MS in draft.properties and DELAY not in draft.properties:
+            return draft  # a timer has delivered it
+        if not (self._of_copies if draft.again else self.properties).isdisjoint(draft.properties):
+            for hook in self._hooks:
+                if hook != but and (moved := hook(draft)) is not None:
+                    return moved
+        return draft
+
+    def without(self, properties: Mapping[str, str]) -> dict[str, str]:
+        """The properties for a copy that no hook must take."""
+        return {name: value for name, value in properties.items() if name not in self.properties}
 
 
 @attrs.frozen
 class RealTopics:
-    """The end of a detour: puts a message of a system queue into the topic that it was sent to."""
+    """Puts a message of a system queue into the topic that it was sent to."""
 
     _topics: TopicTable
     _deleted: DeletedTopics

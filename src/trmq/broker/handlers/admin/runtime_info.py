@@ -27,12 +27,11 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 
 @waits_for_the_disk
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts() | broker.delay.running_statistics()
-    table |= broker.replication.report() | _about_loop() | broker.timers.running_statistics() | broker.clients.conflicts.report()
-    table |= broker.transactions.running_statistics()
+    table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts()
+    table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
     table |= broker.guard.report() | broker.log_start.report()
-    if broker.timers.holds_up_retention:
-        table["trmqRetentionWaits"] = "for the copies of timers"
+    for feature in broker.features:
+        table |= feature.report()
     if broker.failover is not None:
         table |= broker.failover.report() | late_log.report(broker)
     if broker.duplicates is not None:

@@ -68,7 +68,7 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
     if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
         lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
     end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
-    broker.pops.lend(progress, (offset,), lease)
+    broker.pops.table.lend(progress, (offset,), lease)
     broker.pops.moved(progress)
     fields = ChangeInvisibleTimeResponse(pop_ms, header.invisible_time + max(0, now_ms - pop_ms), handle.revive_qid)
     frame = encode_response(command, ResponseCode.SUCCESS, fields)

@@ -193,7 +193,7 @@ def _move(broker: BrokerState, one: Subscriber, name: str, option: OffsetOption)
     if target is not None and target != position:
         lite.index.move(group, topic, name, max(0, min(target, end)))
         broker.commits.commit_soon()
-        lite.end_loan(loan_place(group, topic, name))
+        lite.loans.drop(loan_place(group, topic, name))
         lite.wake(group, topic, name)
 
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from trmq.broker.state import BrokerState
-from trmq.broker.write.detours import TIMED
 from trmq.errors import RemoteProtocolError
-from trmq.message import DELAY, DLQ_PREFIX, PRIORITY, RETRY_PREFIX, SHARDING_KEY
+from trmq.message import DELAY, DLQ_PREFIX, PRIORITY, RETRY_PREFIX, SHARDING_KEY, TIMERS
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
 from trmq.wire.command import Command
@@ -17,7 +16,7 @@ def by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) 
     text = properties[PRIORITY]
     if not text.isdecimal() or len(text) > 10:
         return queue_id
-    if SHARDING_KEY in properties or not TIMED.isdisjoint(properties):
+    if SHARDING_KEY in properties or not properties.keys().isdisjoint((DELAY, *TIMERS)):
         del properties[PRIORITY]
         return queue_id
     return min(int(text), max(0, config.write_queue_nums - 1))

@@ -24,7 +24,7 @@ from trmq.broker.dedup.duplicates import Duplicates
 from trmq.broker.dedup.recent_keys import key_hash
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import recall_field
-from trmq.broker.write.detours import Draft, take_detour
+from trmq.broker.write.detours import Draft
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull
 from trmq.host import Buffer, Held
@@ -97,7 +97,7 @@ def _is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
 
 def _as_stored(broker: BrokerState, draft: Draft, first: StoredMessage) -> Draft:
     """The time of a timer may have passed since the first copy was stored."""
-    return draft.via(TIMER_TOPIC, 0, draft.properties) if first.topic == TIMER_TOPIC else take_detour(broker.detours, draft)
+    return draft.via(TIMER_TOPIC, 0, draft.properties) if first.topic == TIMER_TOPIC else broker.put_hooks.apply(draft)
 
 
 def first_key(command: Command) -> str:

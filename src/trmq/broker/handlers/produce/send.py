@@ -27,7 +27,7 @@ from trmq.broker.handlers.produce.shortcuts import Shortcut, shortcut_for
 from trmq.broker.handlers.produce.static_send import send_logical
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
-from trmq.broker.write.detours import DETOUR_PROPERTIES, Draft, Encoded, take_detour
+from trmq.broker.write.detours import Draft, Encoded, PutHooks
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.errors import RemoteProtocolError
 from trmq.host import Held
@@ -36,7 +36,6 @@ from trmq.log.base.dispatch import index_keys
 from trmq.log.batch import Batch, BatchPart
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
 from trmq.message import (
-    CLUSTER,
     COMPRESSED,
     DLQ_PREFIX,
     INNER_BASE,
@@ -47,14 +46,12 @@ from trmq.message import (
     LITE_QUEUE,
     LITE_SINCE,
     LITE_TOPIC,
-    MSG_REGION,
     MULTI_TAGS,
     POP_CK,
     PRIORITY,
     PROPERTIES_BYTES_MAX,
     RETRY_PREFIX,
     TAGS,
-    TRACE_ON,
     TRANSACTION_MASK,
     UNIQ_KEY,
     UNIT,
@@ -72,14 +69,10 @@ from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage, SendMessageV2
-from trmq.wire.names import NOT_SENDABLE_TOPICS, check_topic
+from trmq.wire.names import check_topic
 
-ALONE = DETOUR_PROPERTIES | {LITE_TOPIC, LITE_SINCE, INNER_NUM}
-"""Properties that no message of a batch may have."""
-RARE = ALONE | {LITE_QUEUE, POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
-"""Properties that take a message off the fast path."""
-NOT_COMMON = RARE | {UNIQ_KEY, KEYS, TAGS}
-"""Batch properties that are not copied to its messages, because they would override theirs. Java gives the batch a UNIQ_KEY too."""
+NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
+"""Like the rare ones, these properties of a batch are not copied to its messages. Java gives the batch a UNIQ_KEY too."""
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
 PARTS_A_STEP, PROPERTY_BYTES_A_STEP = 1_000, 64 << 10
 """The number of messages of a batch, and of bytes of their properties, that one step prepares."""
@@ -139,7 +132,7 @@ def _pairs(text: str) -> dict[str, str]:
     return found
 
 
-def _read(text: str) -> PropertySummary:
+def _read(text: str, hooks: PutHooks) -> PropertySummary:
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     pairs = _pairs(text)
@@ -147,12 +140,12 @@ def _read(text: str) -> PropertySummary:
     if pairs.get(KEYS, "").count(KEY_SEPARATOR) >= KEYS_MAX:
         raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
     keys = tuple(index_keys(pairs))
-    rare = not RARE.isdisjoint(pairs) or "" in pairs
-    shortcut = shortcut_for(pairs, RARE.intersection(pairs)) if rare and "" not in pairs else None
+    rare = not hooks.rare.isdisjoint(pairs) or "" in pairs
+    shortcut = shortcut_for(pairs, hooks.rare.intersection(pairs)) if rare and "" not in pairs else None
     return PropertySummary(
         rare=rare and shortcut is None,
         shortcut=shortcut,
-        alone=not ALONE.isdisjoint(pairs),
+        alone=not hooks.alone.isdisjoint(pairs),
         unique=unique,
         tags_code=tags_code(tags) if tags else 0,
         keys=keys,
@@ -167,7 +160,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     if topic in broker.topics.mappings and not physical:
         return send_logical(broker, header, partial(_send, broker, conn, command, physical=True))
     config = broker.topics.table.get(topic)
-    if config is None or not config.perm & WRITE or not broker.writable or topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
+    if config is None or not config.perm & WRITE or not broker.writable or topic in broker.not_sendable:
         config = admit(broker, header)
     queue_id = header.queue_id
     if queue_id >= config.write_queue_nums and queue_id >= config.read_queue_nums:
@@ -184,7 +177,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         raise RemoteProtocolError("the message has no body: send at least one byte", ResponseCode.MESSAGE_ILLEGAL)
 
     text = header.properties or ""
-    own = _read(text)
+    own = _read(text, broker.put_hooks)
     unique = own.unique
     if config.attributes and own.keyless:
         _check_keyless(config)
@@ -243,7 +236,7 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
     complaint = check_topic(topic)
     if complaint is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
-    if topic in NOT_SENDABLE_TOPICS or topic == broker.pops.topic:
+    if topic in broker.not_sendable:
         raise RemoteProtocolError(f"Sending message to topic[{topic}] is forbidden.", ResponseCode.NO_PERMISSION)
     config = broker.topics.get(topic)
     if config is None:
@@ -306,7 +299,7 @@ def _store_draft(broker: BrokerState, command: Command, draft: Draft) -> SendAns
     if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
         return again
     lite = _is_lite(broker, topic, properties)
-    moved = draft if lite else take_detour(broker.detours, draft)
+    moved = draft if lite else broker.put_hooks.apply(draft)
     put = broker.lite.append(draft) if lite else broker.put_as_it_is(moved)
     if duplicates is not None:
         duplicates.window.add(hashed, put.phy_offset)
@@ -336,7 +329,7 @@ def _send_batch(broker: BrokerState, conn: Connection, command: Command, header:
     """Several messages for one queue: consecutive records, all or nothing. Very many are prepared in steps."""
     if header.sys_flag & INNER_BATCH:
         raise _not_inner()
-    inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(header)
+    inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker, header)
     steps = (_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id)
     try:
         next(steps)
@@ -356,9 +349,13 @@ def _check_part(properties: bytes) -> None:
     check_message(0, 0, encode_properties(decode_properties(properties)))
 
 
-def _can_be_inner(header: SendMessage) -> bool:
+def _can_be_inner(broker: BrokerState, header: SendMessage) -> bool:
     """The batch needs an id of its own, and flags that mean the same for the record as for its messages."""
-    return header.topic[0] != "%" and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK) and bool(_read(header.properties or "").unique)
+    return (
+        header.topic[0] != "%"
+        and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK)
+        and bool(_read(header.properties or "", broker.put_hooks).unique)
+    )
 
 
 def _inner_in_steps(
@@ -367,7 +364,7 @@ def _inner_in_steps(
     """Store a batch as one record (`trmq.inner_batch`). Only the batch's own keys are indexed."""
     topic, text, count, read = header.topic, header.properties or "", 0, 0
     for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
-        if _read(own.decode("utf-8", "replace")).alone:
+        if _read(own.decode("utf-8", "replace"), broker.put_hooks).alone:
             raise _not_in_a_batch(own)
         if len(own) > SHORT_BYTES:
             _check_part(own)
@@ -375,14 +372,14 @@ def _inner_in_steps(
         if not count % PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
             read = 0
             yield
-    summary = _read(text)
+    summary = _read(text, broker.put_hooks)
     if summary.slow:
         wait_for_index(broker)
     if summary.waits:
         broker.replication.check()
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
-    properties = {name: value for name, value in decode_properties(text).items() if name not in RARE}
+    properties = {name: value for name, value in decode_properties(text).items() if name not in broker.put_hooks.rare}
     properties.update(broker.own_properties)
     properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
@@ -408,7 +405,7 @@ def _batch_in_steps(
     parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
     keys = read = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
-        own = _read(properties.decode("utf-8", "replace"))
+        own = _read(properties.decode("utf-8", "replace"), broker.put_hooks)
         if config.attributes and own.keyless:
             _check_keyless(config)
         if own.alone:
@@ -472,5 +469,6 @@ def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes,
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     pairs = [pair.partition("\x01") for pair in text.split("\x02")]
-    kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON}
+    rare = broker.put_hooks.rare
+    kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON and name not in rare}
     return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"

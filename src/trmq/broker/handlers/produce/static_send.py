@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.mappings import led_parts
-from trmq.broker.write.detours import DETOUR_PROPERTIES
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.errors import RemoteProtocolError
 from trmq.message import DELAY, LITE_TOPIC, PRIORITY, decode_properties
@@ -19,9 +18,6 @@ from trmq.remoting import Answer, Steps
 from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.send import SendMessage
-
-REFUSED = DETOUR_PROPERTIES | {LITE_TOPIC, PRIORITY}
-"""Such a message is stored later or in another physical queue. After a remapping, consumers may have left that queue for good."""
 
 
 def send_logical(broker: BrokerState, header: SendMessage, send: Callable[[SendMessage], Answer]) -> Answer:
@@ -33,14 +29,16 @@ def send_logical(broker: BrokerState, header: SendMessage, send: Callable[[SendM
     if number < 0:
         number = broker.host.random.choice(list(mapping.led()) or [number])
     part = led_parts(mapping, number)[-1]
-    if any(name in text for name in REFUSED):
-        _check_properties(header.topic, decode_properties(text.encode()))
+    refused = *broker.put_hooks.properties, LITE_TOPIC, PRIORITY
+    if any(name in text for name in refused):
+        _check_properties(header.topic, decode_properties(text.encode()), refused)
     answer = send(replace(header, queue_id=part.queue_id))
     return _in_steps(broker, mapping, number, answer) if isinstance(answer, Generator) else _logical(mapping, number, part, answer)
 
 
-def _check_properties(topic: str, properties: dict[str, str]) -> None:
-    for name in sorted(REFUSED & properties.keys()):
+def _check_properties(topic: str, properties: dict[str, str], refused: tuple[str, ...]) -> None:
+    """Such a message is stored later or in another physical queue. After a remapping, consumers may have left that queue for good."""
+    for name in sorted(properties.keys() & refused):
         if (name, properties[name]) != (DELAY, "0"):
             what = "delayed, transactional, lite or priority messages"
             remark = f"the static topic {topic} takes no {what} (property {name}): use an ordinary topic"
