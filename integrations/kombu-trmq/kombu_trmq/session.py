@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from .bindings import REFRESH_S, Bindings
 from .cluster import Cluster
 from .feed import Bell, Feed, QueueFeed, SharedFeed
 
-if TYPE_CHECKING:
-    from .channel import Channel
+
+class QueueUser(Protocol):
+    """The part of a channel that its session uses."""
+
+    def takes(self, queue: str) -> bool: ...
+    def holds(self, queue: str) -> bool: ...
 
 
 class Session:
-    def __init__(self, namesrv: list[str], prefix: str, options: dict[str, Any], channels: list[Channel]) -> None:
+    def __init__(self, namesrv: list[str], prefix: str, options: dict[str, Any], channels: Sequence[QueueUser]) -> None:
         self.process_id, self.prefix = os.getpid(), prefix
         self._namesrv, self._options = namesrv, options
         self._channels = channels

@@ -80,7 +80,7 @@ class NameServer:
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. `task_status.started` gets the bound address. Raises `ConfigError` for a damaged file
         or a port in use, and `DiskFailed` when a configuration could not be written."""
-        step_clock.set(self.host.step_clock)
+        step_clock.set(self._host.step_clock)
         self._configuration.load()
         self._ready_at = trio.current_time() + self.config.wait_seconds_for_service
         limits = Limits(
