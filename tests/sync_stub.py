@@ -27,7 +27,7 @@ HIDDEN = {
     "Client": "end_consumers",
     "Consumer": "open close detach offer moved reset gained lost acked nacked put_back abandoned after_failure brokers_changed "
     "rebalance_soon heartbeat take_again trace_to",
-    "Controls": "instance subscriptions assignment ready handled",
+    "Controls": "instance subscriptions assignment ready dedup",
     "Delivery": "again cache failure handle owner state traced",
     "Reader": "open",
     "LiteConsumer": "open finish problems acked nacked put_back abandoned after_failure brokers_changed rebalance_soon heartbeat",

@@ -137,7 +137,7 @@ class GroupMember:
 
     def _watch_window(self, consumer: trmq.Consumer) -> None:
         """Record the consumer's window, and each copy that it drops."""
-        if (handled := consumer.handled) is None:
+        if (handled := consumer.dedup) is None:
             return
         self._note(
             ConsumerRemembers(self.name, consumer.options.duplicate_window, consumer.options.duplicate_window_s, trio.current_time())

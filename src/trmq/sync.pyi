@@ -8,12 +8,9 @@ from cattrs import BaseConverter
 from opentelemetry.trace import TracerProvider
 
 from trmq.client.admin.access import Permission, User
-from trmq.client.admin.admin_cluster import BrokerInfo
-from trmq.client.admin.admin_groups import QueueProgress
-from trmq.client.admin.admin_topics import QueueStats
 from trmq.client.admin.dead_letters import DeadLetter, Resent
-from trmq.client.client import Format
-from trmq.client.consuming import Topics
+from trmq.client.admin.results import BrokerInfo, QueueProgress, QueueStats
+from trmq.client.client import Format, Topics
 from trmq.client.core.routes import TopicRoute
 from trmq.client.health_check import Health
 from trmq.client.send.sender import Selector
@@ -63,6 +60,10 @@ class Client:
 
     admin: Admin
 
+    @property
+    def client_id(self) -> str:
+        """The name under which brokers and `trmq group show` know this client."""
+
     def producer(
         self,
         *,
@@ -102,45 +103,6 @@ class Client:
     def topic(self, name: str, kind: type[T], *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[T]: ...
     @overload
     def topic(self, name: str, kind: object, *, codec: Format = "json", converter: BaseConverter | None = None) -> Topic[Any]: ...
-    def health(self, *, timeout: float = 0.8) -> Health:
-        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
-
-        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed."""
-
-    def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
-        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
-
-    def simple_consumer(
-        self,
-        topic: Topics,
-        *,
-        group: str,
-        filter: str = "*",
-        invisible: float = 30.0,
-        orderly: bool = False,
-        from_where: FromWhere | str = ...,
-        batch: int = 1,
-        raise_errors: bool = False,
-    ) -> SimpleConsumer:
-        """A member of `group` that takes single messages from all queues, as workers take jobs. It needs brokers of RocketMQ 5.
-
-        `invisible`: the seconds for which no other member gets a received message. Without an ack it then comes again. `orderly`: a queue
-        gives nothing while one of its messages is invisible. `from_where`: where a new group starts, "last" or "first". `batch`: how many
-        messages a loop fetches at once, up to 32; use more than 1 if a message takes only milliseconds. The other arguments are those of
-        `consumer`."""
-
-    def lite_consumer(
-        self, topic: str, lite_topics: Iterable[str] | str = ..., *, group: str, invisible: float = 30.0, raise_errors: bool = False
-    ) -> LiteConsumer:
-        """A member of `group` that receives these lite topics of the parent `topic`, each in order. It needs brokers of RocketMQ 5.5.
-
-        The group must have the attribute `lite.bind.topic`. With `lite.sub.wildcard` it receives all lite topics: then name none here.
-        The other arguments are those of `simple_consumer`."""
-
-    @property
-    def client_id(self) -> str:
-        """The name under which brokers and `trmq group show` know this client."""
-
     def consumer(
         self,
         topic: Topics,
@@ -194,6 +156,41 @@ class Client:
     def consumer_of(self, group: str, *, timeout: float = 5.0) -> Consumer:
         """The open consumer of `group` in this client, such as the one behind `serve`. Raises `ConfigError` if none opens in time."""
 
+    def simple_consumer(
+        self,
+        topic: Topics,
+        *,
+        group: str,
+        filter: str = "*",
+        invisible: float = 30.0,
+        orderly: bool = False,
+        from_where: FromWhere | str = ...,
+        batch: int = 1,
+        raise_errors: bool = False,
+    ) -> SimpleConsumer:
+        """A member of `group` that takes single messages from all queues, as workers take jobs. It needs brokers of RocketMQ 5.
+
+        `invisible`: the seconds for which no other member gets a received message. Without an ack it then comes again. `orderly`: a queue
+        gives nothing while one of its messages is invisible. `from_where`: where a new group starts, "last" or "first". `batch`: how many
+        messages a loop fetches at once, up to 32; use more than 1 if a message takes only milliseconds. The other arguments are those of
+        `consumer`."""
+
+    def lite_consumer(
+        self, topic: str, lite_topics: Iterable[str] | str = ..., *, group: str, invisible: float = 30.0, raise_errors: bool = False
+    ) -> LiteConsumer:
+        """A member of `group` that receives these lite topics of the parent `topic`, each in order. It needs brokers of RocketMQ 5.5.
+
+        The group must have the attribute `lite.bind.topic`. With `lite.sub.wildcard` it receives all lite topics: then name none here.
+        The other arguments are those of `simple_consumer`."""
+
+    def reader(self, topic: str, *, group: str | None = None, filter: str = "*") -> Reader:
+        """Read a topic's queues by offset, without joining a consumer group. `committed` and `commit` need a `group`."""
+
+    def health(self, *, timeout: float = 0.8) -> Health:
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
+
+        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed."""
+
     def stop(self) -> None:
         """Begin a graceful stop, and return at once. `connect(..., stop_on_sigterm=True)` calls this at SIGTERM.
 
@@ -215,40 +212,63 @@ class Admin:
 
     access: Access
 
-    def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
-        """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
-        deleted. `listed_only`: ask only the brokers of the cluster, and never another address that the id names."""
+    def cluster(self) -> list[BrokerInfo]:
+        """All brokers, sorted by cluster, name and id."""
 
-    def resume_transaction(self, offset_message_id: str) -> None:
-        """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
+    def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
+        """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
 
-        Raises `RemoteRefused` for any other message, and if the broker's key index shows that the transaction has committed since."""
+    def broker_runtime(self, address: str) -> dict[str, str]:
+        """A broker's runtime statistics (rates, offsets, versions), as text by name."""
 
-    def dead_letters_of(
-        self, group: str, *, ids: Collection[str] = ..., topic: str | None = None, since_ms: int = 0, until_ms: int = ...
-    ) -> DeadLetters:
-        """The group's dead letters, to iterate over and to resend. Reading them changes nothing.
+    def ha_status(self, address: str) -> HARuntimeInfo:
+        """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
 
-        `ids`: only those with such a `message_id` or `offset_message_id`. `topic`: only those that came from this topic. `since_ms` and
-        `until_ms`: only those that became dead letters in this time, both inclusive."""
+    def broker_config(self, address: str) -> dict[str, str]:
+        """A broker's configuration, as text by key."""
 
-    def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
-        """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
+    def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
+        """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
 
-        Raises `ConnectionLost` if no message was found while a master of the topic is down.
+    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
+        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+
+    def topics(self) -> list[str]:
+        """The names of all topics, sorted. System topics are included."""
+
+    def route(self, topic: str) -> TopicRoute:
+        """The route as it is now. Raises `RouteNotFound`."""
+
+    def topic_stats(self, topic: str) -> list[QueueStats]:
+        """Offsets of every queue. Raises `RouteNotFound`."""
+
+    def create_topic(
+        self,
+        topic: str,
+        *,
+        queues: int | None = None,
+        read_queues: int | None = None,
+        perm: int | None = None,
+        order: bool | None = None,
+        cluster: str | None = None,
+        broker: str | None = None,
+        attributes: Mapping[str, str] | None = None,
+        shrink: bool = False,
+    ) -> None:
+        """Create or change a topic on one `broker` (an address) or on every master. Wait until the route shows it, if it is writable.
+
+        `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
+        messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
+        unless you give them. A new topic has 8, 6 and False."""
+
+    def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
+        """Returns the topic's largest queue count on one broker, and the number of messages beyond the first `queues` queues."""
+
+    def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
+        """Delete the topic with its messages on every master, then on every name server.
+
+        Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
         """
-
-    def message_by_unique_key(self, topic: str, unique_key: str) -> list[Received]:
-        """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
-
-        A delayed message is found even before it is due. The key of a batch finds its first message; a batch is stored whole or not at all.
-        Raises `ConnectionLost` if no copy was found while a master of the topic is down.
-        """
-
-    def message_trace(self, key: str, *, trace_topic: str = ...) -> list[TraceRecord]:
-        """What clients with a message trace have reported about the messages with this id or key, oldest first.
-
-        Raises `RouteNotFound` if the trace topic does not exist."""
 
     def groups(self) -> dict[str, dict[str, Any]]:
         """Settings of every consumer group, by name."""
@@ -293,63 +313,40 @@ class Admin:
         A queue in which the source has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if the target does not
         exist, and `ConnectionLost` while a master of the topic is down."""
 
-    def topics(self) -> list[str]:
-        """The names of all topics, sorted. System topics are included."""
+    def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
+        """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
+        deleted. `listed_only`: ask only the brokers of the cluster, and never another address that the id names."""
 
-    def route(self, topic: str) -> TopicRoute:
-        """The route as it is now. Raises `RouteNotFound`."""
+    def resume_transaction(self, offset_message_id: str) -> None:
+        """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
 
-    def topic_stats(self, topic: str) -> list[QueueStats]:
-        """Offsets of every queue. Raises `RouteNotFound`."""
+        Raises `RemoteRefused` for any other message, and if the broker's key index shows that the transaction has committed since."""
 
-    def create_topic(
-        self,
-        topic: str,
-        *,
-        queues: int | None = None,
-        read_queues: int | None = None,
-        perm: int | None = None,
-        order: bool | None = None,
-        cluster: str | None = None,
-        broker: str | None = None,
-        attributes: Mapping[str, str] | None = None,
-        shrink: bool = False,
-    ) -> None:
-        """Create or change a topic on one `broker` (an address) or on every master. Wait until the route shows it, if it is writable.
+    def dead_letters_of(
+        self, group: str, *, ids: Collection[str] = ..., topic: str | None = None, since_ms: int = 0, until_ms: int = ...
+    ) -> DeadLetters:
+        """The group's dead letters, to iterate over and to resend. Reading them changes nothing.
 
-        `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
-        messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
-        unless you give them. A new topic has 8, 6 and False."""
+        `ids`: only those with such a `message_id` or `offset_message_id`. `topic`: only those that came from this topic. `since_ms` and
+        `until_ms`: only those that became dead letters in this time, both inclusive."""
 
-    def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
-        """Returns the topic's largest queue count on one broker, and the number of messages beyond the first `queues` queues."""
+    def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
+        """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
-    def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
-        """Delete the topic with its messages on every master, then on every name server.
-
-        Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
+        Raises `ConnectionLost` if no message was found while a master of the topic is down.
         """
 
-    def cluster(self) -> list[BrokerInfo]:
-        """All brokers, sorted by cluster, name and id."""
+    def message_by_unique_key(self, topic: str, unique_key: str) -> list[Received]:
+        """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-    def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
-        """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
+        A delayed message is found even before it is due. The key of a batch finds its first message; a batch is stored whole or not at all.
+        Raises `ConnectionLost` if no copy was found while a master of the topic is down.
+        """
 
-    def broker_runtime(self, address: str) -> dict[str, str]:
-        """A broker's runtime statistics (rates, offsets, versions), as text by name."""
+    def message_trace(self, key: str, *, trace_topic: str = ...) -> list[TraceRecord]:
+        """What clients with a message trace have reported about the messages with this id or key, oldest first.
 
-    def ha_status(self, address: str) -> HARuntimeInfo:
-        """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
-
-    def broker_config(self, address: str) -> dict[str, str]:
-        """A broker's configuration, as text by key."""
-
-    def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
-        """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
-
-    def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
-        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+        Raises `RouteNotFound` if the trace topic does not exist."""
 
 class Access:
     """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
@@ -523,13 +520,18 @@ class Producer:
         selector: Selector | None = None,
         **options: Unpack[MessageOptions],
     ) -> Received:
-        """Send a message and return a consumer's reply. Raises `RequestTimeout` after `timeout` seconds, or the errors of `send`."""
+        """Send a message and return a consumer's first reply. `timeout` is for the whole call, in seconds.
+
+        Raises `RequestTimeout`, or the errors of `send`.
+        """
 
     def reply(self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None) -> bool:
         """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
 
     def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
-        """Cancel a message that was sent with `delay` or `deliver_at`. `sent` is the send's result, or its `recall_handle`."""
+        """Cancel a timer message, and return its `message_id`. `sent` is the result of the send, or its `recall_handle`.
+
+        A second recall does no harm. Raises `RemoteRefused` with code 604 if the message is due within a second, or was delivered."""
 
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...
@@ -572,65 +574,80 @@ class Topic(Generic[T]):
     ) -> None:
         """Like `Client.serve`. The handler gets only messages that fit, each with its `value`."""
 
-class Reader:
-    """Made by `Client.reader`. Starts at the beginning of every queue. For one task at a time."""
+class Consumer(Generic[V]):
+    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+
+    It joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    """
+
+    group: str
+    acked_count: int
+    nacked_count: int
+
+    def stop(self) -> None:
+        """Deliver no more messages: every `for` over this consumer ends."""
+
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> Delivery[V]: ...
+    def receive(self, timeout: float | None = None) -> Delivery[V] | None:
+        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
+
+        Raises `ConnectionLost` if the consumer is closed."""
+
+    def receive_many(self, max_messages: int = 32, *, timeout: float | None = None) -> list[Delivery[V]]:
+        """Wait for a message as `receive` does, and add those that are cached already. [] if none comes in time.
+
+        Ack or nack each one: only the nacked ones come again. An orderly consumer gives at most one message of each queue."""
 
     @property
-    def topic(self) -> str:
-        """The topic's name."""
-
-    def refresh(self) -> None:
-        """Add the topic's new queues. The other queues keep their positions."""
-
     def queues(self) -> tuple[MessageQueue, ...]:
-        """The topic's readable queues, as far as this reader knows them."""
+        """The queues this member holds now (its retry queues included)."""
+
+    def assigned(self) -> None:
+        """Wait until the first allocation is done."""
+
+    def pause(self, *queues: MessageQueue) -> None:
+        """Hand out no more messages of these queues. Without queues: none at all, also no retries and none of queues that come later.
+
+        Messages in work go on. The member stays in its group, keeps its locks and commits. A pause belongs to this consumer: it holds again
+        when a queue comes back, and another member that gets the queue consumes it."""
+
+    def resume(self, *queues: MessageQueue) -> None:
+        """End the pause of these queues. Without queues: end every pause."""
+
+    def paused(self) -> frozenset[MessageQueue]:
+        """The paused ones of the queues that this member has now."""
 
     def position(self, queue: MessageQueue) -> int:
-        """The offset of the next message `getmany` returns of this queue."""
-
-    def seek(self, queue: MessageQueue, offset: int) -> None:
-        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
-        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped."""
-
-    def seek_to_beginning(self, *queues: MessageQueue) -> None:
-        """Go to the oldest message of these queues, or of all."""
-
-    def seek_to_end(self, *queues: MessageQueue) -> None:
-        """Go past the newest message of these queues, or of all."""
-
-    def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
-        """Go to the first message stored at or after `ms` (since the epoch) in each queue."""
-
-    def seek_to_committed(self) -> None:
-        """Go to the group's committed offsets. A queue without one keeps its position."""
-
-    def min_offset(self, queue: MessageQueue) -> int:
-        """The offset of the oldest message that the queue still has."""
-
-    def max_offset(self, queue: MessageQueue) -> int:
-        """Exclusive: the offset the next stored message gets."""
-
-    def offset_at(self, queue: MessageQueue, ms: float) -> int:
-        """The offset of the first message stored at or after `ms` (since the epoch)."""
+        """The offset at which the consumer goes on in this queue: that of the next message that it hands out, or a lower one if a filter
+        leaves messages out. Raises `ConfigError` if this member does not have the queue now."""
 
     def committed(self, queue: MessageQueue) -> int | None:
-        """The offset that the reader's group has committed, or None."""
+        """The group's stored offset in any queue of its topics, or None. It follows the finished messages within 5 s."""
 
-    def commit(self, offsets: Mapping[MessageQueue, int] | None = None) -> None:
-        """Store these offsets, or all positions, for the reader's group. A failure at one broker does not stop the others.
+    def lag(self, *queues: MessageQueue) -> dict[MessageQueue, int]:
+        """For each queue, the number of messages from the first unfinished one to the end. The brokers are asked for the ends.
 
-        Raises `RemoteRefused` if a broker doesn't know the group, `ConnectionLost` or `RequestTimeout` if it doesn't answer."""
-
-    def getmany(self, max_records: int = 32, *, timeout: float = 0.0, queues: Iterable[MessageQueue] = ...) -> list[Received]:
-        """Return up to `max_records` messages, and move the positions past them. Waits up to `timeout` seconds, then returns [].
-
-        The messages of one queue are in order, and the queues take turns. New queues are read from their beginning. A broker that refuses
-        or does not answer is skipped while others have messages. Otherwise its `RemoteRefused`, `ConnectionLost` or `RequestTimeout` is
-        raised, after at most 3 s or `timeout`.
+        `mq.admin.progress` shows the whole group. Raises `ConnectionLost` or `RequestTimeout` if no broker of a queue answers.
         """
 
-    def put_back(self, messages: Sequence[Received]) -> None:
-        """Move the positions back before these messages of the last `getmany`, so that they are read again."""
+    def seek(self, queue: MessageQueue, offset: int) -> None:
+        """Go on at `offset`, and commit that for the group. A seek forward skips the messages from `position` up to `offset`.
+
+        Handlers that are at work go on, and a handler may seek. A message in work before `offset` still has to be finished, and the
+        committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
+
+        Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
+        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message."""
+
+    def seek_to_beginning(self, *queues: MessageQueue) -> None:
+        """`seek` to the oldest message that each queue still has."""
+
+    def seek_to_end(self, *queues: MessageQueue) -> None:
+        """`seek` past the messages that are stored now. Retries of earlier failures still come."""
+
+    def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
+        """`seek` to the first message that was stored at `ms` (since the epoch) or later."""
 
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...
@@ -716,80 +733,65 @@ class LiteConsumer:
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
 
-class Consumer(Generic[V]):
-    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
-
-    It joins a consumer's parts: the pullers, the assignment and the decisions all call it.
-    """
-
-    group: str
-    acked_count: int
-    nacked_count: int
-
-    def stop(self) -> None:
-        """Deliver no more messages: every `for` over this consumer ends."""
-
-    def __iter__(self) -> Self: ...
-    def __next__(self) -> Delivery[V]: ...
-    def receive(self, timeout: float | None = None) -> Delivery[V] | None:
-        """The next message, or None if none comes within `timeout` seconds. After `Client.stop` it is None, also without a timeout.
-
-        Raises `ConnectionLost` if the consumer is closed."""
-
-    def receive_many(self, max_messages: int = 32, *, timeout: float | None = None) -> list[Delivery[V]]:
-        """Wait for a message as `receive` does, and add those that are cached already. [] if none comes in time.
-
-        Ack or nack each one: only the nacked ones come again. An orderly consumer gives at most one message of each queue."""
+class Reader:
+    """Made by `Client.reader`. Starts at the beginning of every queue. For one task at a time."""
 
     @property
+    def topic(self) -> str:
+        """The topic's name."""
+
+    def refresh(self) -> None:
+        """Add the topic's new queues. The other queues keep their positions."""
+
     def queues(self) -> tuple[MessageQueue, ...]:
-        """The queues this member holds now (its retry queues included)."""
-
-    def assigned(self) -> None:
-        """Wait until the first allocation is done."""
-
-    def pause(self, *queues: MessageQueue) -> None:
-        """Hand out no more messages of these queues. Without queues: none at all, also no retries and none of queues that come later.
-
-        Messages in work go on. The member stays in its group, keeps its locks and commits. A pause belongs to this consumer: it holds again
-        when a queue comes back, and another member that gets the queue consumes it."""
-
-    def resume(self, *queues: MessageQueue) -> None:
-        """End the pause of these queues. Without queues: end every pause."""
-
-    def paused(self) -> frozenset[MessageQueue]:
-        """The paused ones of the queues that this member has now."""
+        """The topic's readable queues, as far as this reader knows them."""
 
     def position(self, queue: MessageQueue) -> int:
-        """The offset at which the consumer goes on in this queue: that of the next message that it hands out, or a lower one if a filter
-        leaves messages out. Raises `ConfigError` if this member does not have the queue now."""
-
-    def committed(self, queue: MessageQueue) -> int | None:
-        """The group's stored offset in any queue of its topics, or None. It follows the finished messages within 5 s."""
-
-    def lag(self, *queues: MessageQueue) -> dict[MessageQueue, int]:
-        """For each queue, the number of messages from the first unfinished one to the end. The brokers are asked for the ends.
-
-        `mq.admin.progress` shows the whole group. Raises `ConnectionLost` or `RequestTimeout` if no broker of a queue answers.
-        """
+        """The offset of the next message `getmany` returns of this queue."""
 
     def seek(self, queue: MessageQueue, offset: int) -> None:
-        """Go on at `offset`, and commit that for the group. A seek forward skips the messages from `position` up to `offset`.
-
-        Handlers that are at work go on, and a handler may seek. A message in work before `offset` still has to be finished, and the
-        committed offset waits for it. One at `offset` or later comes again, whatever its handler decides.
-
-        Raises `ConfigError` if this member does not have the queue, or if `offset` is beyond its end. Raises `ConnectionLost` if the master
-        does not store the offset. After an error or a cancellation, the queue goes on at its first unfinished message."""
+        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
+        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped."""
 
     def seek_to_beginning(self, *queues: MessageQueue) -> None:
-        """`seek` to the oldest message that each queue still has."""
+        """Go to the oldest message of these queues, or of all."""
 
     def seek_to_end(self, *queues: MessageQueue) -> None:
-        """`seek` past the messages that are stored now. Retries of earlier failures still come."""
+        """Go past the newest message of these queues, or of all."""
 
     def seek_to_time(self, ms: float, *queues: MessageQueue) -> None:
-        """`seek` to the first message that was stored at `ms` (since the epoch) or later."""
+        """Go to the first message stored at or after `ms` (since the epoch) in each queue."""
+
+    def seek_to_committed(self) -> None:
+        """Go to the group's committed offsets. A queue without one keeps its position."""
+
+    def min_offset(self, queue: MessageQueue) -> int:
+        """The offset of the oldest message that the queue still has."""
+
+    def max_offset(self, queue: MessageQueue) -> int:
+        """Exclusive: the offset the next stored message gets."""
+
+    def offset_at(self, queue: MessageQueue, ms: float) -> int:
+        """The offset of the first message stored at or after `ms` (since the epoch)."""
+
+    def committed(self, queue: MessageQueue) -> int | None:
+        """The offset that the reader's group has committed, or None."""
+
+    def commit(self, offsets: Mapping[MessageQueue, int] | None = None) -> None:
+        """Store these offsets, or all positions, for the reader's group. A failure at one broker does not stop the others.
+
+        Raises `RemoteRefused` if a broker doesn't know the group, `ConnectionLost` or `RequestTimeout` if it doesn't answer."""
+
+    def getmany(self, max_records: int = 32, *, timeout: float = 0.0, queues: Iterable[MessageQueue] = ...) -> list[Received]:
+        """Return up to `max_records` messages, and move the positions past them. Waits up to `timeout` seconds, then returns [].
+
+        The messages of one queue are in order, and the queues take turns. New queues are read from their beginning. A broker that refuses
+        or does not answer is skipped while others have messages. Otherwise its `RemoteRefused`, `ConnectionLost` or `RequestTimeout` is
+        raised, after at most 3 s or `timeout`.
+        """
+
+    def put_back(self, messages: Sequence[Received]) -> None:
+        """Move the positions back before these messages of the last `getmany`, so that they are read again."""
 
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...

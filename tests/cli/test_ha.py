@@ -11,7 +11,7 @@ import pytest
 
 from process.server import Server, trmq
 from trmq.cli.tools.ha import BrokerReport, describe, rows, show_groups
-from trmq.client.admin.admin import BrokerInfo
+from trmq.client.admin import BrokerInfo
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
 
 pytestmark = pytest.mark.slow

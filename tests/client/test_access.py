@@ -234,7 +234,7 @@ async def test_create_alone_may_repeat_a_creation(autojump_clock: MockClock) -> 
 
 async def test_progress_needs_no_right_to_list_groups(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Apache's brokers, and those of earlier releases, do not know the field that names one group."""
-    monkeypatch.setattr("trmq.client.admin.admin_groups.ONLY_GROUP", "unknownField")
+    monkeypatch.setattr("trmq.client.admin.admin.ONLY_GROUP", "unknownField")
     async with pair(slave=SECURED, **SECURED) as lab:
         await member(lab, "shop", "Group:idle Get")
         async with lab.connect(credentials=user("shop")) as mq:

@@ -14,7 +14,7 @@ from kombu import Connection, Exchange, Queue
 import trmq.sync
 import trmq.testing
 from kombu_trmq import bindings, names, topic_of
-from trmq.client.admin.admin_topics import TopicAdmin
+from trmq.client.admin import Admin
 from trmq.wire.names import check_topic
 
 from .test_kombu import Inbox
@@ -140,7 +140,7 @@ def test_without_a_name_server_a_sender_warns_and_uses_what_it_knows(
     declare(trmq_broker, AUDIT)
     with connect(trmq_broker, bindings_refresh=0) as sender, connect(trmq_broker) as new:
         publish(sender, FEEDS)
-        monkeypatch.setattr(TopicAdmin, "topics", nothing)
+        monkeypatch.setattr(Admin, "topics", nothing)
         publish(sender, FEEDS)
         with pytest.raises(Exception, match="no broker is registered"):
             publish(new, FEEDS)

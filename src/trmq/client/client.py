@@ -10,11 +10,11 @@ program's cancellation, so that consumers can still commit and unregister. They 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 import trio
 
@@ -23,13 +23,22 @@ from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
 from trmq.message import TRACE_TOPIC
 from trmq.option_names import names_checked
-from trmq.wire.names import check_topic
+from trmq.route import rebalance
+from trmq.signals import Broadcast
+from trmq.wire.names import INNER_PRODUCER_GROUP, check_topic
 
 from .admin.admin import Admin
+from .consume.consumer import Consumer
+from .consume.consumer_info import ConsumerRequests
+from .consume.local_offsets import LocalOffsets
+from .consume.serving import check_serving, serve
 from .core.instance import Instance
+from .core.parallel import ask_each
 from .core.scopes import open_scope
+from .fetch.offsets import BrokerOffsets, Offsets
 from .health_check import Health, check_health
-from .popping import Popping
+from .pop.lite_consumer import LiteConsumer, checked
+from .pop.simple_consumer import PopOptions, SimpleConsumer, check_count, milliseconds
 from .read.reader import Reader
 from .send.checkers import DEFAULT_GROUP, Checker, Checkers, refuse_plain
 from .send.failover import RETRIES
@@ -43,8 +52,19 @@ from .topic import T, Topic
 from .values.delivery import Delivery
 from .values.messages import BODY_BYTES_MAX
 from .values.namespace import check_namespace, full_name, within
-from .values.options import check_group_name, subscriptions_of
+from .values.options import (
+    DUPLICATE_WINDOW_S,
+    ConsumerOptions,
+    ConsumerSettings,
+    FromWhere,
+    check,
+    check_group_name,
+    start_of,
+    subscriptions_of,
+    whole_ms,
+)
 from .values.packing import COMPRESS_OVER
+from .values.process_queue import CacheLimits
 
 if TYPE_CHECKING:
     from cattrs import BaseConverter
@@ -52,6 +72,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("trmq.client")
 
+Topics = str | Sequence[str] | Mapping[str, str]
+STRATEGIES = {"average": rebalance.average, "circular": rebalance.circular, "consistent_hash": rebalance.consistent_hash}
+STARTS: dict[object, FromWhere] = {name: where for where in (FromWhere.FIRST, FromWhere.LAST) for name in (where, where.name.lower())}
 Format = Literal["json", "msgpack"]
 MESSAGE_SIZE_MAX = 60 << 20
 """The highest `maxMessageSize` of a broker."""
@@ -72,18 +95,36 @@ def parse_name_servers(text: str | Sequence[str]) -> list[Address]:
     return found
 
 
-class Client(Popping):
+class Client:
     """Opens producers, consumers and readers, and holds `admin`. `connect` yields it."""
 
     def __init__(self, instance: Instance, drain_timeout: float, tracing: bool | TracerProvider = False, trace_topic: str = "") -> None:
-        producer_class, delivery_class = _classes(instance, tracing)
-        super().__init__(instance, drain_timeout, delivery_class)
+        self._instance = instance
+        producer_class, self._delivery_class = _classes(instance, tracing)
+        self._drain_timeout = drain_timeout
+        self._consumers: dict[Consumer, trio.Event] = {}
+        """The consumers that are opening or open. Each event is set when its consumer has closed."""
+        self._handlers: dict[Consumer, trio.CancelScope] = {}
+        """The cancel scope of the handlers, for each consumer that `serve` opened."""
+        self._opening: dict[Consumer, trio.CancelScope] = {}
+        self._popping: dict[SimpleConsumer, tuple[trio.CancelScope, trio.Event]] = {}
+        """Each with the scope of its opening, and an event that is set when it has closed."""
+        self._opened = Broadcast()
+        self._left = self._stopping = False
+        instance.feature(ConsumerRequests)
         self._producer_class = within(instance.namespace, producer_class)
         self._trace = MessageTrace(instance, trace_topic) if trace_topic else None
         self._topics_producer: Producer | None = None
         self._at_end = AsyncExitStack()
         self._outboxes: dict[Outbox, None] = {}
         self.admin = within(instance.namespace, Admin)(instance)
+
+    @property
+    def client_id(self) -> str:
+        """The name under which brokers and `trmq group show` know this client."""
+        return self._instance.client_id
+
+    # --- producers and typed topics
 
     @names_checked
     @asynccontextmanager
@@ -210,29 +251,256 @@ class Client(Popping):
             self._topics_producer = await self._at_end.enter_async_context(self.producer())  # this never waits, and opens no scope
         return self._topics_producer
 
-    async def health(self, *, timeout: float = 0.8) -> Health:
-        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
+    # --- consumers and readers
 
-        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed.
+    @names_checked
+    @asynccontextmanager
+    async def consumer(
+        self,
+        topic: Topics,
+        *,
+        group: str,
+        filter: str = "*",
+        orderly: bool = False,
+        broadcasting: bool = False,
+        from_where: FromWhere | str = FromWhere.LAST,
+        from_ms: float | None = None,
+        strategy: str = "average",
+        pull_batch: int = 32,
+        prefetch_messages: int = 1000,
+        prefetch_bytes: int = 100 << 20,
+        max_reconsume_times: int | None = None,
+        raise_errors: bool = False,
+        duplicate_window: int = 0,
+        duplicate_window_s: float = DUPLICATE_WINDOW_S,
+        drain_timeout: float | None = None,
+        decode: Callable[[bytes], object] | None = None,
+    ) -> AsyncIterator[Consumer]:
+        """A member of `group`, consuming `topic`: a name, several, or a mapping of names to filters. Iterate it with `async for`.
+
+        `filter`: "*", tags like "paid || refunded", or `trmq.Sql("cents > 1000")`.
+        `orderly`: one message of a queue at a time, in order, under a broker lock; a failing message blocks its queue.
+        `broadcasting`: every member gets every message, keeps its progress in a local file, and retries nothing.
+        `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
+        message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `async with message`
+        raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many
+        acknowledged messages, each for `duplicate_window_s` seconds. `decode(body)` makes each `message.value`; if it raises, the message
+        becomes a dead letter with the reason.
+
+        If the cluster is not up yet, this logs a warning and waits. Raises `ConfigError` or `RouteNotFound` before anything is consumed.
 
         >>> async def main():
-        ...     async with trmq.connect(namesrv) as mq:
-        ...         print(await mq.health(timeout=5))
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await producer.send("orders", b"o-17", tag="created", sharding_key="ann")
+        ...         await producer.send("orders", b"o-18", tag="paid", sharding_key="ann")
+        ...         async with mq.consumer("orders", group="billing", filter="paid", from_where="first") as consumer:
+        ...             async with await anext(consumer) as message:
+        ...                 print(message.body, (await mq.admin.members("billing"))[0]["clientId"] == mq.client_id)
         >>> trio.run(main)
-        Health(ok=True, problems=(), warnings=())
+        b'o-18' True
         """
-        if self._instance.remoting.closed:
-            raise ConnectionLost(CLIENT_CLOSED, definite=True)
-        if self._stopping or self._left:
-            return Health(False, ("this client is stopping",))
-        return await check_health(self._instance, self._consumers, self._popping, timeout)
+        instance = self._instance
+        if strategy not in STRATEGIES:
+            raise ConfigError(f"strategy {strategy!r} is unknown; known are {', '.join(sorted(STRATEGIES))}")
+        from_where = start_of(from_where, from_ms)
+        options = check(
+            ConsumerOptions(
+                group=group,
+                subscriptions=subscriptions_of(topic, filter, instance.host.wall_ms()),
+                orderly=orderly,
+                broadcasting=broadcasting,
+                from_where=from_where,
+                from_ms=whole_ms("from_ms", from_ms or 0),
+                strategy=strategy,
+                pull_batch=pull_batch,
+                limits=CacheLimits(prefetch_messages, prefetch_bytes, None if orderly else 2 * prefetch_messages),
+                max_reconsume_times=max_reconsume_times,
+                raise_errors=raise_errors,
+                duplicate_window=duplicate_window,
+                duplicate_window_s=duplicate_window_s,
+                drain_timeout=self._drain_timeout if drain_timeout is None else drain_timeout,
+                decode=decode,
+                delivery_class=self._delivery_class,
+            )
+        )
+        sender = Sender(instance, INNER_PRODUCER_GROUP, create_topics=False)
+        files = LocalOffsets(instance.host, group, topics=[one.topic for one in options.subscriptions]) if broadcasting else None
+        offsets: Offsets = files or BrokerOffsets(instance, group)
+        async with open_scope() as work, files or nullcontext(), AsyncExitStack() as after_pulls, open_scope() as pulls:
+            consumer = Consumer(sender, options, offsets, STRATEGIES[strategy], pulls, work)
+            if self._trace is not None:
+                consumer.trace_to(self._trace)
+            self._consumers[consumer] = trio.Event()
+            after_pulls.push_async_callback(self._close, consumer)
+            try:
+                if self._left:
+                    consumer.stop()
+                await self._open(consumer)
+                yield consumer
+            finally:
+                consumer.stop()
 
-    async def end_consumers(self) -> None:
-        """End the consumers that other tasks still use when `connect` ends. Then send what their producers have buffered."""
-        await self._end_consumers()
-        with trio.move_on_after(self._drain_timeout, shield=True):  # other tasks may still have producers open
-            for outbox in list(self._outboxes):
-                await outbox.sent()
+    async def _open(self, consumer: Consumer) -> None:
+        """Open the consumer. After `stop` it waits for no cluster, and its loop ends at once."""
+        try:
+            with trio.CancelScope() as self._opening[consumer]:
+                if not self._stopping:
+                    await consumer.open()
+        finally:
+            del self._opening[consumer]
+        if self._stopping:
+            consumer.client_stops = True
+            consumer.stop()
+        self._opened.notify_all()
+
+    async def _close(self, consumer: Consumer) -> None:
+        if consumer.opened:
+            with trio.move_on_after(consumer.options.drain_timeout, shield=True):
+                await consumer.close()
+        consumer.detach()
+        self._handlers.pop(consumer, None)
+        self._consumers.pop(consumer).set()
+
+    async def serve(
+        self,
+        topic: Topics,
+        handler: Callable[[Delivery], Awaitable[object]],
+        *,
+        group: str,
+        concurrency: int = 16,
+        ordered_by: str | None = None,
+        decode: Callable[[bytes], object] | None = None,
+        **options: Unpack[ConsumerSettings],
+    ) -> None:
+        """Consume until cancelled or stopped: up to `concurrency` calls of `handler(message)` at a time; returning acks, raising nacks.
+
+        `ordered_by="sharding_key"`: messages with the same sharding key are handled one after the other, in the order they arrive here.
+        `options` as for `consumer`. `consumer_of(group)` gives the consumer, to pause it or to seek.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         async def bill(message):
+        ...             mq.stop()
+        ...             print(message.body, mq.stopping, message.queue in (await mq.consumer_of("billing")).queues)
+        ...         await producer.send("orders", b"o-17")
+        ...         await mq.serve("orders", bill, group="billing", from_where="first")
+        >>> trio.run(main)
+        b'o-17' True True
+        """
+        check_serving(handler, concurrency, ordered_by)
+        async with self.consumer(topic, group=group, decode=decode, **options) as consumer:
+            with trio.CancelScope() as self._handlers[consumer]:
+                await serve(consumer, handler, concurrency, ordered_by)
+
+    async def consumer_of(self, group: str, *, timeout: float = 5.0) -> Consumer:
+        """The open consumer of `group` in this client, such as the one behind `serve`. Raises `ConfigError` if none opens in time."""
+        with trio.move_on_after(timeout):
+            while not (found := [each for each in self._consumers if each.group == group and each.opened and each not in self._opening]):
+                await self._opened.wait()
+            return found[0]
+        raise ConfigError(f"this client has no open consumer of group {group!r}: start mq.serve or mq.consumer for it first")
+
+    @names_checked
+    @asynccontextmanager
+    async def simple_consumer(
+        self,
+        topic: Topics,
+        *,
+        group: str,
+        filter: str = "*",
+        invisible: float = 30.0,
+        orderly: bool = False,
+        from_where: FromWhere | str = FromWhere.LAST,
+        batch: int = 1,
+        raise_errors: bool = False,
+    ) -> AsyncIterator[SimpleConsumer]:
+        """A member of `group` that takes single messages from all queues, as workers take jobs. It needs brokers of RocketMQ 5.
+
+        `invisible`: the seconds for which no other member gets a received message. Without an ack it then comes again. `orderly`: a queue
+        gives nothing while one of its messages is invisible. `from_where`: where a new group starts, "last" or "first". `batch`: how many
+        messages a loop fetches at once, up to 32; use more than 1 if a message takes only milliseconds. The other arguments are those of
+        `consumer`.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await producer.send("orders", b"o-17")
+        ...         async with mq.simple_consumer("orders", group="packing", invisible=60, from_where="first") as consumer:
+        ...             async with await anext(consumer) as message:
+        ...                 print(message.body, message.reconsume_times)
+        >>> trio.run(main)
+        b'o-17' 0
+        """
+        check_group_name(group)
+        check_count("batch", batch)
+        if from_where not in STARTS:
+            raise ConfigError(f"from_where={from_where!r}: give 'first' or 'last'; admin.reset_offset moves a group to a time")
+        if orderly and batch > 1:
+            raise ConfigError("an orderly loop takes one message at a time: leave out batch, or call receive for several")
+        options = PopOptions(
+            group=group,
+            subscriptions=subscriptions_of(topic, filter, self._instance.host.wall_ms()),
+            invisible_ms=milliseconds("invisible", invisible, 0.01),
+            orderly=orderly,
+            from_where=STARTS[from_where],
+            batch=batch,
+            raise_errors=raise_errors,
+        )
+        async with self._popping_with(consumer := SimpleConsumer(self._instance, options, self._delivery_class)):
+            yield consumer
+
+    @names_checked
+    @asynccontextmanager
+    async def lite_consumer(
+        self, topic: str, lite_topics: Iterable[str] | str = (), *, group: str, invisible: float = 30.0, raise_errors: bool = False
+    ) -> AsyncIterator[LiteConsumer]:
+        """A member of `group` that receives these lite topics of the parent `topic`, each in order. It needs brokers of RocketMQ 5.5.
+
+        The group must have the attribute `lite.bind.topic`. With `lite.sub.wildcard` it receives all lite topics: then name none here.
+        The other arguments are those of `simple_consumer`.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("chat", attributes={"message.type": "LITE"})
+        ...         await mq.admin.create_group("web", attributes={"+lite.bind.topic": "chat"})
+        ...         for session in ("ann", "bob"):
+        ...             await producer.send("chat", f"hello {session}", lite_topic=session)
+        ...         async with mq.lite_consumer("chat", ["bob"], group="web") as consumer:
+        ...             async with await anext(consumer) as message:
+        ...                 print(message.body)
+        >>> trio.run(main)
+        b'hello bob'
+        """
+        check_group_name(group)
+        if not isinstance(topic, str):
+            raise TypeError(f"a lite consumer has one parent topic: give a str, not {type(topic).__name__}")
+        options = PopOptions(
+            group=group,
+            subscriptions=subscriptions_of(topic, "*", self._instance.host.wall_ms()),
+            invisible_ms=milliseconds("invisible", invisible, 0.01),
+            orderly=True,
+            from_where=FromWhere.FIRST,
+            batch=1,
+            raise_errors=raise_errors,
+        )
+        async with self._popping_with(consumer := LiteConsumer(self._instance, options, self._delivery_class, checked(lite_topics))):
+            yield consumer
+
+    @asynccontextmanager
+    async def _popping_with(self, consumer: SimpleConsumer) -> AsyncIterator[None]:
+        async with open_scope() as nursery:
+            opening = trio.CancelScope()
+            self._popping[consumer] = opening, (left := trio.Event())
+            try:
+                if self._stopping or self._left:
+                    self._stop_popping()
+                with opening:
+                    await consumer.open(nursery)
+                yield
+            finally:
+                with trio.move_on_after(self._drain_timeout, shield=True):
+                    await consumer.finish()
+                del self._popping[consumer]
+                left.set()
 
     @names_checked
     @asynccontextmanager
@@ -257,6 +525,80 @@ class Client(Popping):
             yield reader
         finally:
             reader.closed = True
+
+    # --- health and stopping
+
+    async def health(self, *, timeout: float = 0.8) -> Health:
+        """Ask the name servers and the brokers in use, and look at the consumers. It takes at most `timeout` seconds.
+
+        A fault is reported, and not raised. Like every call, this one raises `ConnectionLost` after the client has closed.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         print(await mq.health(timeout=5))
+        >>> trio.run(main)
+        Health(ok=True, problems=(), warnings=())
+        """
+        if self._instance.remoting.closed:
+            raise ConnectionLost(CLIENT_CLOSED, definite=True)
+        if self._stopping or self._left:
+            return Health(False, ("this client is stopping",))
+        return await check_health(self._instance, self._consumers, self._popping, timeout)
+
+    def stop(self) -> None:
+        """Begin a graceful stop, and return at once. `connect(..., stop_on_sigterm=True)` calls this at SIGTERM.
+
+        No consumer hands out another message: each loop over one ends, and each `serve` returns when its handlers have finished. Handlers
+        that take longer than `drain_timeout` are cancelled. Producers stay open, so handlers can still send.
+        """
+        self._stopping = True
+        self._stop_popping()
+        for consumer in self._consumers:
+            consumer.client_stops = True
+            if consumer in self._opening:
+                self._opening[consumer].cancel()
+            else:
+                consumer.stop()
+        for consumer, scope in self._handlers.items():
+            scope.deadline = min(scope.deadline, trio.current_time() + consumer.options.drain_timeout)
+
+    def _stop_popping(self) -> None:
+        for consumer, (opening, _) in self._popping.items():
+            opening.cancel()
+            consumer.stop()
+
+    @property
+    def stopping(self) -> bool:
+        """Whether `stop` was called. A loop that only sends can end on this."""
+        return self._stopping
+
+    async def end_consumers(self) -> None:
+        """Stop the consumers that other tasks still use when `connect` ends. They get no new messages, finish the current ones, and commit.
+        Slow `serve` handlers are cancelled while the connections are open; otherwise their queues would stay locked. An application's own
+        loop cannot be cancelled from here, so this method hands over its queues. Then it sends what open producers have buffered."""
+        self._left = True
+        self._stop_popping()
+        for consumer in self._consumers:
+            consumer.stop()
+        await self._until_left([consumer for consumer in self._consumers if consumer.opened])
+        for scope in self._handlers.values():
+            scope.cancel()
+        await self._until_left(list(self._handlers))
+        with trio.move_on_after(self._drain_timeout, shield=True):
+            for _, left in list(self._popping.values()):
+                await left.wait()
+        with trio.move_on_after(self._drain_timeout, shield=True):
+            held = [(consumer.assignment, name) for consumer in self._consumers for name in sorted(consumer.assignment.brokers)]
+            await ask_each(held, lambda each: each[0].hand_over(each[1], at_work=True))
+        with trio.move_on_after(self._drain_timeout, shield=True):  # other tasks may still have producers open
+            for outbox in list(self._outboxes):
+                await outbox.sent()
+
+    async def _until_left(self, consumers: list[Consumer]) -> None:
+        longest = max([self._drain_timeout, *(consumer.options.drain_timeout for consumer in consumers)])
+        with trio.move_on_after(longest, shield=True):
+            for left in [self._consumers[consumer] for consumer in consumers]:
+                await left.wait()
 
 
 def _classes(instance: Instance, provider: bool | TracerProvider) -> tuple[type[Producer], type[Delivery]]:

@@ -6,17 +6,18 @@ import sys
 from importlib import import_module
 
 FOLDERS = {
-    "admin": ("access", "admin_cluster", "admin_groups", "admin_topics", "dead_letters", "elections"),
+    "admin": ("access", "dead_letters", "elections"),
     "consume": ("consumer",),
     "pop": ("lite_consumer", "simple_consumer"),
     "read": ("reader",),
     "send": ("outbox", "producer", "transaction"),
     "values": ("delivery", "filters", "messages", "options"),
 }
+PLACES = {name: f"{folder}.{name}" for folder, names in FOLDERS.items() for name in names}
+PLACES |= dict.fromkeys(("admin_cluster", "admin_groups", "admin_topics"), "admin.results")
 
 
 def register(package: str) -> None:
-    for folder, names in FOLDERS.items():
-        for name in names:
-            module = sys.modules[f"{package}.{name}"] = import_module(f"{package}.{folder}.{name}")
-            setattr(sys.modules[package], name, module)
+    for name, place in PLACES.items():
+        module = sys.modules[f"{package}.{name}"] = import_module(f"{package}.{place}")
+        setattr(sys.modules[package], name, module)

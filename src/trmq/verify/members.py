@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from trmq.client import Client
-from trmq.client.admin.admin import BrokerInfo
+from trmq.client.admin import BrokerInfo
 from trmq.config.fields import peer_entries
 from trmq.errors import ConnectionLost, RequestTimeout, TrmqError
 from trmq.host import Host

@@ -9,7 +9,7 @@ from property.mutants import wrap
 from trmq import kernel
 from trmq.broker.dedup import duplicates
 from trmq.broker.handlers.produce import repeats, send
-from trmq.client.consume.handled import Handled
+from trmq.client.consume.dedup_window import DedupWindow
 from trmq.client.send.group_retry import GroupSender
 from trmq.client.send.sender import Sender
 from trmq.key_window import KeyWindow
@@ -54,12 +54,12 @@ def leaves_the_group_at_once(patch: Patch) -> None:
 
 @mutant("P-ONCE-4", scenarios=CROSS)
 def consumer_forgets_its_acks(patch: Patch) -> None:
-    patch.setattr(Handled, "acked", Handled.not_acked)
+    patch.setattr(DedupWindow, "acked", DedupWindow.not_acked)
 
 
 @mutant("P-ONCE-4", scenarios=CROSS)
 def failed_counts_as_handled(patch: Patch) -> None:
-    patch.setattr(Handled, "not_acked", Handled.acked)
+    patch.setattr(DedupWindow, "not_acked", DedupWindow.acked)
 
 
 @mutant("P-ONCE-5", scenarios=STAYS)

@@ -15,7 +15,7 @@ import trmq
 from client.lab import pair, running, take
 from trmq.broker.handlers.produce import reply as handler
 from trmq.client.core.scopes import open_scope
-from trmq.client.send.features.request import Requests
+from trmq.client.send.request_reply import Requests
 from trmq.message import COMPRESSED
 
 

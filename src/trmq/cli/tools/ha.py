@@ -21,7 +21,7 @@ from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show
 from trmq.cli.base.session import with_client
 from trmq.client import Client
-from trmq.client.admin.admin import BrokerInfo
+from trmq.client.admin import BrokerInfo
 from trmq.client.admin.elections import ControllerReport, controller_addresses
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.config.fields import peer_entries

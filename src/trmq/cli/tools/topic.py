@@ -8,7 +8,7 @@ from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import with_client
 from trmq.client import Client
-from trmq.client.admin.admin_topics import NEW_TOPIC_QUEUES
+from trmq.client.admin.admin import NEW_TOPIC_QUEUES
 from trmq.errors import ConfigError
 from trmq.message import DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
 

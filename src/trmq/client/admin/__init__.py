@@ -2,11 +2,9 @@
 
 from .access import Access, Permission, User
 from .admin import Admin
-from .admin_cluster import BrokerInfo
-from .admin_groups import QueueProgress
-from .admin_topics import QueueStats
 from .dead_letters import DeadLetter, DeadLetters, Outcome, Resent
 from .elections import Elections
+from .results import BrokerInfo, QueueProgress, QueueStats
 
 __all__ = [
     "Access",

@@ -1,7 +1,7 @@
 """`Admin`: queries and changes topics, groups, brokers, messages and offsets.
 
 Each method finds the brokers through the name servers, asks them, and returns plain values. A broker's refusal raises `RemoteRefused` with
-its code and remark. The calls about messages are here. The others are in the base classes: `GroupAdmin`, `TopicAdmin`, `ClusterAdmin`.
+its code and remark.
 
 While a master is down, its slave answers and a warning is logged (`BrokerGroups`). If no broker of a group answers, the call raises
 `ConnectionLost`. Reset and delete need every master, because a returning master would undo a part of the change.
@@ -10,32 +10,504 @@ Source: `DefaultMQAdminExtImpl`, `MQClientAPIImpl`; ref:protocol#11.1, #11.6.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import logging
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import Any
 
 import trio
 
+from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses, without_master
+from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
+from trmq.client.core.routes import MASTER, TopicRoute
+from trmq.client.fetch.offsets import BrokerOffsets
 from trmq.client.values.messages import Received, decode_received
-from trmq.errors import MessageIllegal
-from trmq.message import CHECK_MAX_TOPIC, DEAD_LETTER_ID, TRACE_TOPIC, decode_message_id
-from trmq.wire.codes import RequestCode
-from trmq.wire.names import check_group
+from trmq.client.values.namespace import full_name
+from trmq.client.values.options import whole_ms
+from trmq.errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
+from trmq.message import (
+    AUTO_CREATE_TOPIC,
+    CHECK_MAX_TOPIC,
+    DEAD_LETTER_ID,
+    DLQ_PREFIX,
+    RETRY_PREFIX,
+    TRACE_TOPIC,
+    MessageQueue,
+    decode_message_id,
+)
+from trmq.wire import fastjson
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.report import HARuntimeInfo
+from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.admin import ONLY_GROUP
+from trmq.wire.lite import BIND_TOPIC
+from trmq.wire.names import check_group, check_topic
+from trmq.wire.retry_policy import listed_policy
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
-from .admin_cluster import BrokerInfo, require
-from .admin_groups import GroupAdmin, QueueProgress
-from .admin_topics import QueueStats
+from .access import Access
 from .dead_letters import DeadLetters, Selection
+from .elections import Elections
 from .key_query import QUERY_TIMEOUT, KeyQuery
+from .offset_reset import OffsetReset
+from .results import BrokerInfo, QueueProgress, QueueStats
+from .role_change import change_role
 
-__all__ = ["Admin", "BrokerInfo", "QueueProgress", "QueueStats"]
+logger = logging.getLogger("trmq.client")
 
+NEW_TOPIC_QUEUES = 8
+REGISTRATION_TIMEOUT = 3.0
+REGISTRATION_PAUSE = 0.01
+DELAY_S_MAX = 365 * 86_400
+NEW_GROUP = {
+    "brokerId": 0,
+    "consumeBroadcastEnable": True,
+    "consumeEnable": True,
+    "consumeFromMinEnable": True,
+    "consumeMessageOrderly": False,
+    "consumeTimeoutMinute": 15,
+    "groupSysFlag": 0,
+    "notifyConsumerIdsChangedEnable": True,
+    "retryMaxTimes": 16,
+    "retryQueueNums": 1,
+    "whichBrokerWhenConsumeSlowly": 1,
+}
+SETTINGS = (*NEW_GROUP, "attributes", "groupName", "groupRetryPolicy", "subscriptionDataSet")
 TRACES_MAX = 64
 """The most messages that a broker returns for one key."""
 
 
-class Admin(GroupAdmin):
+class Admin:
     """`client.admin`."""
+
+    def __init__(self, instance: Instance) -> None:
+        self.access = Access(instance, self.cluster)
+        self.elections = Elections(instance, self.broker_config)
+        self.name_servers = instance.name_servers
+        self._instance = instance
+        self._groups = BrokerGroups(instance)
+
+    # --- the cluster and its brokers
+
+    async def cluster(self) -> list[BrokerInfo]:
+        """All brokers, sorted by cluster, name and id.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         (master,) = await mq.admin.masters()
+        ...         print(master.broker_name, await mq.admin.cluster() == [master], (await mq.admin.ha_status(master.address)).master)
+        ...         await mq.admin.update_broker_config(master.address, {"defaultQueryMaxNum": "50"})
+        ...         await mq.admin.change_role(master.address, "SYNC_MASTER")
+        ...         config, runtime = await mq.admin.broker_config(master.address), await mq.admin.broker_runtime(master.address)
+        ...         print(config["defaultQueryMaxNum"], config["brokerRole"], runtime["commitLogMaxOffset"])
+        >>> trio.run(main)
+        broker-a True True
+        50 SYNC_MASTER 0
+        """
+        answer = await self._instance.name_servers.ask(RequestCode.GET_BROKER_CLUSTER_INFO)
+        found = fastjson.loads(answer.body)
+        return sorted(
+            (
+                BrokerInfo(str(data.get("cluster") or ""), str(name), int(member), str(address))
+                for name, data in (found.get("brokerAddrTable") or {}).items()
+                for member, address in (data.get("brokerAddrs") or {}).items()
+            ),
+            key=lambda info: (info.cluster, info.broker_name, info.broker_id),
+        )
+
+    async def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
+        """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
+        found = [info for info in await self.cluster() if info.broker_id == MASTER and cluster in (None, info.cluster)]
+        if not found:
+            raise ConfigError(f"no master broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
+        return found
+
+    async def _broker_groups(self, cluster: str | None = None) -> dict[str, GroupAddresses]:
+        """The broker groups that the name server knows. Raises `ConfigError` when there is none (of that cluster)."""
+        found: dict[str, dict[int, str]] = {}
+        for info in await self.cluster():
+            if cluster in (None, info.cluster):
+                found.setdefault(info.broker_name, {})[info.broker_id] = info.address
+        if not found:
+            raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
+        return dict(found)
+
+    async def _available_masters(self, cluster: str | None, what: str) -> list[str]:
+        """The addresses of the registered masters. A warning names the broker groups that miss the setting `what`."""
+        found, missing = self._groups.masters(await self._broker_groups(cluster))
+        if not found:
+            raise ConnectionLost(without_master(missing), definite=True)
+        if missing:
+            logger.warning("%s: %s is not set there; set it again when the master is back", without_master(missing), what)
+        return found
+
+    async def broker_runtime(self, address: str) -> dict[str, str]:
+        """A broker's runtime statistics (rates, offsets, versions), as text by name."""
+        answer = await self._instance.ask(address, RequestCode.GET_BROKER_RUNTIME_INFO)
+        return {str(name): str(value) for name, value in sorted((fastjson.loads(answer.body).get("table") or {}).items())}
+
+    async def ha_status(self, address: str) -> HARuntimeInfo:
+        """The replication status of a broker. A master reports its slaves; a slave reports its connection to the master."""
+        return decode_body((await self._instance.ask(address, RequestCode.GET_BROKER_HA_STATUS)).body, HARuntimeInfo)
+
+    async def broker_config(self, address: str) -> dict[str, str]:
+        """A broker's configuration, as text by key."""
+        return _properties((await self._instance.ask(address, RequestCode.GET_BROKER_CONFIG)).body)
+
+    async def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
+        """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
+        await change_role(self._instance, address, role, broker_id)
+
+    async def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
+        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+        body = "".join(f"{name}={value}\n" for name, value in values.items()).encode()
+        await self._instance.ask(address, RequestCode.UPDATE_BROKER_CONFIG, {}, body)
+
+    # --- topics
+
+    async def topics(self) -> list[str]:
+        """The names of all topics, sorted. System topics are included."""
+        answer = await self._instance.name_servers.ask(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER)
+        return sorted(fastjson.loads(answer.body).get("topicList") or ())
+
+    async def route(self, topic: str) -> TopicRoute:
+        """The route as it is now. Raises `RouteNotFound`."""
+        await self._instance.refresh(topic)
+        return await self._instance.route(topic)
+
+    async def topic_stats(self, topic: str) -> list[QueueStats]:
+        """Offsets of every queue. Raises `RouteNotFound`."""
+        found = []
+        route = await self.route(topic)
+        if missing := self._groups.gone(route):
+            logger.warning("%s: the result lacks some queues of topic %s", without_master(missing), topic)
+        answers = await self._groups.ask(
+            route.brokers, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic}, nothing=(ResponseCode.TOPIC_NOT_EXIST,)
+        )
+        for answer in answers.values():
+            for queue, stats in (fastjson.loads(answer.body).get("offsetTable") or {}).items():
+                found.append(QueueStats(queue, int(stats["minOffset"]), int(stats["maxOffset"]), int(stats["lastUpdateTimestamp"])))
+        return sorted(found, key=lambda stats: stats.queue)
+
+    async def create_topic(
+        self,
+        topic: str,
+        *,
+        queues: int | None = None,
+        read_queues: int | None = None,
+        perm: int | None = None,
+        order: bool | None = None,
+        cluster: str | None = None,
+        broker: str | None = None,
+        attributes: Mapping[str, str] | None = None,
+        shrink: bool = False,
+    ) -> None:
+        """Create or change a topic on one `broker` (an address) or on every master. Wait until the route shows it, if it is writable.
+
+        `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
+        messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
+        unless you give them. A new topic has 8, 6 and False.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=3)
+        ...         await producer.send("orders", b"o-17", queue=(await mq.admin.route("orders")).publish[2])
+        ...         print([stats.max_offset for stats in await mq.admin.topic_stats("orders")], await mq.admin.hidden("orders", 2))
+        ...         await mq.admin.delete_topic("orders")
+        ...         print("orders" in await mq.admin.topics())
+        >>> trio.run(main)
+        [0, 0, 1] (3, 1)
+        False
+        """
+        _require(check_topic(topic))
+        if (queues is not None and queues < 1) or perm not in (None, *range(8)):
+            raise ConfigError(f"queues={queues}, perm={perm}: queues must be at least 1 and perm one of 2 (write), 4 (read), 6 (both)")
+        before, messages = (0, 0) if shrink and queues else await self.hidden(topic, read_queues or queues, cluster=cluster, broker=broker)
+        if messages and not shrink:
+            problem = f"topic {topic} has {before} queues on a broker; with {read_queues or queues} consumers would not see {messages:,}"
+            if read_queues:
+                raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to do it")
+            logger.warning("%s of its messages: the other queues get no new ones, and stay readable until you give shrink=True", problem)
+            read_queues = before
+        read_queues = read_queues or queues
+        fields = {"topic": topic, "defaultTopic": AUTO_CREATE_TOPIC}
+        if attributes:
+            fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
+        perms = []
+        for address in [broker] if broker else await self._available_masters(cluster, f"topic {topic}"):
+            old = await self._topic_config(address, topic, before or NEW_TOPIC_QUEUES)
+            perms.append(old.perm if perm is None else perm)
+            settings = {
+                "readQueueNums": str(read_queues or old.read_queue_nums),
+                "writeQueueNums": str(queues or old.write_queue_nums),
+                "perm": str(perms[-1]),
+                "order": str(bool(old.order if order is None else order)).lower(),
+                "topicFilterType": old.topic_filter_type,
+                "topicSysFlag": str(old.topic_sys_flag),
+            }
+            await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, fields | settings, timeout=5.0)
+        if any(each & 2 for each in perms):
+            await self._until_known(topic, queues or old.write_queue_nums)
+
+    async def _topic_config(self, address: str, topic: str, queues: int) -> TopicConfig:
+        """The topic's configuration on this broker, or the defaults with `queues` queues if the topic is new."""
+        try:
+            answer = await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
+        except RemoteRefused as error:
+            if error.code not in (ResponseCode.TOPIC_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED):
+                raise
+            return TopicConfig(topic, queues, queues)
+        return decode_body(answer.body, TopicConfig)
+
+    async def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
+        """Returns the topic's largest queue count on one broker, and the number of messages beyond the first `queues` queues."""
+        try:
+            stats = await self.topic_stats(topic)
+        except RouteNotFound:
+            return 0, 0
+        except RemoteRefused as error:
+            if error.code != ResponseCode.TOPIC_NOT_EXIST:
+                raise
+            return 0, 0  # the broker restarted with an empty store, and the name servers still have the route
+        names = {
+            info.broker_name for info in await self.cluster() if (info.address == broker if broker else cluster in (None, info.cluster))
+        }
+        if broker and not names:  # name servers know it by another address
+            names = {(await self.broker_config(broker)).get("brokerName", "")}
+        there = [each for each in stats if each.queue.broker_name in names]
+        most = 1 + max((each.queue.queue_id for each in there), default=-1)
+        return most, sum(each.max_offset - each.min_offset for each in there if queues is not None and each.queue.queue_id >= queues)
+
+    async def _until_known(self, topic: str, queues: int) -> None:
+        """Wait until the route shows the new queue count, for at most `REGISTRATION_TIMEOUT`.
+
+        This polls, because a broker answers before it registers the topic, and name servers do not notify clients.
+        """
+        with trio.move_on_after(REGISTRATION_TIMEOUT):
+            while True:
+                try:
+                    route = await self.route(topic)
+                    per_broker = Counter(queue.broker_name for queue in route.publish)
+                    if per_broker and queues in per_broker.values():
+                        return
+                except RouteNotFound:
+                    pass
+                await trio.sleep(REGISTRATION_PAUSE)
+
+    async def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
+        """Delete the topic with its messages on every master, then on every name server.
+
+        Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
+        """
+        _require(check_topic(topic))
+        route = await self.route(topic)
+        members = await self._broker_groups(cluster)
+        self._groups.every_master({name: members[name] for name in route.brokers if name in members}, self._groups.gone(route))
+        for address in self._groups.masters(members)[0]:
+            await self._instance.ask(address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=5.0)
+        only = {} if cluster is None else {"clusterName": cluster}
+        await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
+        self._instance.forget_route(topic)
+
+    # --- consumer groups and their offsets
+
+    async def groups(self) -> dict[str, dict[str, Any]]:
+        """Settings of every consumer group, by name."""
+        return await self._group_table({})
+
+    async def group(self, group: str) -> dict[str, Any] | None:
+        """Settings of one consumer group, or None if no broker has it. Unlike `groups`, this needs a right only on that group."""
+        return (await self._group_table({ONLY_GROUP: group})).get(group)
+
+    async def _group_table(self, fields: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+        found: dict[str, dict[str, Any]] = {}
+        for answer in (await self._groups.ask(await self._broker_groups(), RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, fields)).values():
+            found |= fastjson.loads(answer.body).get("subscriptionGroupTable") or {}
+        return dict(sorted(found.items()))
+
+    async def create_group(
+        self, group: str, *, cluster: str | None = None, retry_delays: Sequence[float] | None = None, **settings: Any
+    ) -> None:
+        """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
+
+        `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
+        Raises `ConfigError` for an unknown setting.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_group("billing", retryMaxTimes=3, retry_delays=[1, 30])
+        ...         print((await mq.admin.group("billing"))["retryMaxTimes"])
+        ...         for topic in ("orders", "%DLQ%billing"):
+        ...             await mq.admin.create_topic(topic, queues=1)
+        ...         await producer.send("orders", b"o-17")
+        ...         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+        ...             (member,) = await mq.admin.members("billing")
+        ...             print((await mq.admin.running_info("billing", member["clientId"]))["properties"]["PROP_CONSUME_TYPE"])
+        ...             await (await anext(consumer)).nack(delay_level=-1)
+        ...         await mq.admin.reset_offset("billing", "orders", to_ms=0)
+        ...         print(sum(queue.lag for queue in await mq.admin.progress("billing", "orders")), await mq.admin.dead_letters("billing"))
+        ...         await mq.admin.delete_group("billing")
+        ...         print("billing" in await mq.admin.groups())
+        >>> trio.run(main)
+        3
+        CONSUME_PASSIVELY
+        1 1
+        False
+        """
+        _require(check_group(group))
+        _check_settings(settings)
+        if retry_delays is not None:
+            if not all(0 <= delay <= DELAY_S_MAX for delay in retry_delays):
+                raise ConfigError(f"retry_delays={retry_delays}: give seconds from 0 to {DELAY_S_MAX}")
+            settings["groupRetryPolicy"] = listed_policy([round(delay * 1000) for delay in retry_delays])
+        if parent := (settings.get("attributes") or {}).get(f"+{BIND_TOPIC}"):
+            settings["attributes"] = {**settings["attributes"], f"+{BIND_TOPIC}": full_name(self._instance.namespace, parent)}
+        defaults = {**NEW_GROUP, "groupName": group}
+        for address in await self._available_masters(cluster, f"group {group}"):
+            answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
+            before = (fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, defaults)
+            body = fastjson.dumps({**before, "attributes": {}, **settings}, quoted_keys=True)  # "attributes" lists only changes
+            await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
+
+    async def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
+        """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down.
+
+        The dead letters stay, with a warning, if the user may not delete their topic.
+        """
+        _require(check_group(group))
+        for address in self._groups.every_master(await self._broker_groups(cluster)):
+            fields = {"groupName": group, "cleanOffset": "true" if clean_offsets else "false"}
+            await self._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=5.0)
+        for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group):
+            try:
+                await self.delete_topic(topic, cluster=cluster)
+            except RouteNotFound:
+                pass
+            except RemoteRefused as error:
+                if error.code != ResponseCode.NO_PERMISSION:
+                    raise
+                logger.warning("group %s is deleted, but its topic %s stays: %s", group, topic, error.remark)
+
+    async def members(self, group: str) -> list[dict[str, Any]]:
+        """The connections of a group's consumers (clientId, clientAddr, language, version); [] when it is offline."""
+        found: dict[str, dict[str, Any]] = {}
+        answers = await self._groups.ask(
+            await self._broker_groups(),
+            RequestCode.GET_CONSUMER_CONNECTION_LIST,
+            {"consumerGroup": group},
+            nothing=(ResponseCode.CONSUMER_NOT_ONLINE,),
+        )
+        for answer in answers.values():
+            for connection in fastjson.loads(answer.body).get("connectionSet") or ():
+                found[str(connection["clientId"])] = connection
+        return [found[name] for name in sorted(found)]
+
+    async def running_info(self, group: str, client_id: str) -> dict[str, Any]:
+        """The state that one consumer reports. A broker relays it."""
+        fields = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}
+        told = await self._groups.collect(await self._broker_groups(), RequestCode.GET_CONSUMER_RUNNING_INFO, fields, timeout=10.0)
+        for answer in told.answers.values():
+            found: dict[str, Any] = fastjson.loads(answer.body)
+            return found
+        raise next(iter(told.failures.values()))
+
+    async def progress(self, group: str, topic: str | None = None) -> list[QueueProgress]:
+        """Offsets and lag of every queue the group has consumed from, or of `topic`. Warns if an unknown name is why there is none."""
+        fields = {"consumerGroup": group}
+        if topic is not None:
+            fields["topic"] = topic
+        found = []
+        answers = await self._groups.ask(
+            await self._broker_groups(),
+            RequestCode.GET_CONSUME_STATS,
+            fields,
+            timeout=5.0,
+            nothing=(ResponseCode.SYSTEM_ERROR, ResponseCode.TOPIC_NOT_EXIST, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST),
+        )
+        for answer in answers.values():
+            for queue, stats in (fastjson.loads(answer.body).get("offsetTable") or {}).items():
+                found.append(_progress(queue, stats))
+        with suppress(TrmqError):  # Apache's brokers show a group only to a user who may list all
+            if not found and await self.group(group) is None:
+                logger.warning("group %s does not exist, so it shows no lag: check its name", group)
+            elif not found and topic is not None and topic not in await self.topics():
+                logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
+        return sorted(found, key=lambda progress: progress.queue)
+
+    async def dead_letters(self, group: str) -> int:
+        """The number of messages in the group's dead-letter topic."""
+        try:
+            return sum(stats.max_offset - stats.min_offset for stats in await self.topic_stats(DLQ_PREFIX + group))
+        except RouteNotFound:
+            return 0
+
+    async def _dead_letter_queues(self, group: str) -> list[QueueStats]:
+        """A broker creates the topic with the first dead letter, and registers it afterwards. So a missing route does not prove much."""
+        topic = DLQ_PREFIX + group
+        with suppress(RouteNotFound):
+            return await self.topic_stats(topic)
+        if (await self._groups.collect(await self._broker_groups(), RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})).answers:
+            await self._until_known(topic, 1)
+            with suppress(RouteNotFound):
+                return await self.topic_stats(topic)
+        return []
+
+    async def _retry_obstacle(self, group: str) -> str | None:
+        """Why the group would not get a message that is sent to its retry topic, or None."""
+        topic, remedy = RETRY_PREFIX + group, "resend to the original topic (to_origin, --to-origin)"
+        answers = await self._groups.ask(await self._broker_groups(), RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
+        if not any(group in (fastjson.loads(answer.body).get("groupList") or ()) for answer in answers.values()):
+            return f"no consumer has read {topic}: start a consumer of the group, or {remedy}"
+        for member in (await self.members(group))[:1]:
+            with suppress(TrmqError):  # not every client reports its state
+                if (await self.running_info(group, member["clientId"])).get("properties", {}).get("PROP_CONSUMEORDERLY") == "true":
+                    return f"group {group} consumes in order, so a broker makes its retries dead letters: stop its consumers, or {remedy}"
+        return None
+
+    async def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
+        """Move the group to a time in every queue: ms since the epoch, -1 for the end, 0 for the beginning. Returns the new offsets.
+
+        The broker notifies online consumers. The offsets of an offline group are stored directly. Without `force`, offsets only move back.
+        Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
+        """
+        ms = whole_ms("to_ms", to_ms)
+        route = _ordinary(await self.route(topic))
+        masters = self._groups.every_master(route.brokers, self._groups.gone(route))
+        return await OffsetReset(self._instance, group, route, ms, force).run(masters)
+
+    async def clone_offsets(self, source_group: str, target_group: str, topic: str) -> dict[MessageQueue, int]:
+        """Move the target group to the offsets that the source has in the topic, and return them. Its consumers may be online.
+
+        A queue in which the source has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if the target does not
+        exist, and `ConnectionLost` while a master of the topic is down.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         await producer.send("orders", b"o-17")
+        ...         for group in ("billing", "billing-v2"):
+        ...             await mq.admin.create_group(group)
+        ...         await mq.admin.reset_offset("billing", "orders", to_ms=-1)
+        ...         print(*(await mq.admin.clone_offsets("billing", "billing-v2", "orders")).values())
+        >>> trio.run(main)
+        1
+        """
+        route = _ordinary(await self.route(topic))
+        self._groups.every_master(route.brokers, self._groups.gone(route))
+        stored, offsets = BrokerOffsets(self._instance, source_group), {}
+        for stats in await self.topic_stats(topic):
+            if stats.queue in route.subscribe and (offset := await stored.read(stats.queue)) is not None:
+                offsets[stats.queue] = min(max(offset, stats.min_offset), stats.max_offset)
+        if not offsets:
+            raise ConfigError(f"group {source_group} has no offsets in topic {topic}: check both names")
+        await OffsetReset(self._instance, target_group, route, -1, True).move(offsets)
+        return offsets
+
+    # --- messages
 
     async def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
         """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
@@ -119,7 +591,7 @@ class Admin(GroupAdmin):
         >>> trio.run(main)
         []
         """
-        require(check_group(group))
+        _require(check_group(group))
         selection = Selection(frozenset([ids] if isinstance(ids, str) else ids), topic, since_ms, until_ms)
         return DeadLetters(self._instance, self, group, selection)
 
@@ -169,3 +641,34 @@ class Admin(GroupAdmin):
         records = [record for message in messages for record in decode_trace(message.body)]
         found = [record for record in records if key in (*record.message_id.split(","), *record.details.get("keys", "").split())]
         return sorted(found, key=lambda record: (record.time_ms, list(FIELDS).index(record.kind)))
+
+
+def _require(problem: str | None) -> None:
+    if problem is not None:
+        raise ConfigError(problem)
+
+
+def _properties(text: bytes) -> dict[str, str]:
+    pairs = (line.partition("=") for line in text.decode("utf-8", "replace").splitlines() if line and not line.startswith("#"))
+    return dict(sorted((name.strip(), value.strip()) for name, _, value in pairs))
+
+
+def _check_settings(settings: Mapping[str, Any]) -> None:
+    """A broker drops a field that it does not know."""
+    folded = {name.lower(): name for name in (*SETTINGS, "retry_delays", "cluster")}
+    for name in settings:
+        if name not in SETTINGS:
+            near = get_close_matches(name.lower(), folded, 1)
+            remedy = f"did you mean {folded[near[0]]}?" if near else f"the settings are {', '.join(SETTINGS)}"
+            raise ConfigError(f"{name} is not a setting of a group; {remedy}")
+
+
+def _ordinary(route: TopicRoute) -> TopicRoute:
+    if route.leaders:
+        raise ConfigError(f"{route.topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
+    return route
+
+
+def _progress(queue: MessageQueue, stats: Mapping[str, Any]) -> QueueProgress:
+    pulled, last_ms = int(stats.get("pullOffset") or 0), int(stats.get("lastTimestamp") or 0)
+    return QueueProgress(queue, int(stats["brokerOffset"]), int(stats["consumerOffset"]), pulled, last_ms)

@@ -28,7 +28,7 @@ from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properti
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.names import INNER_PRODUCER_GROUP
 
-from .admin_topics import QueueStats
+from .results import QueueStats
 
 PAGE = 32
 NOT_RESENT = frozenset(

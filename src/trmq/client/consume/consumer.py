@@ -39,7 +39,7 @@ from trmq.message import MessageQueue
 from .assignment import Assignment
 from .broker_tasks import BrokerTasks
 from .controls import Controls
-from .handled import Handled
+from .dedup_window import DedupWindow
 from .puller import Puller
 from .ready_queues import ReadyQueues
 from .rebalancer import Rebalancer, Strategy
@@ -82,8 +82,8 @@ class Consumer(Controls, Generic[V]):
         self.assignment = Assignment(instance, options, offsets, self)
         self.ready = ReadyQueues(self.assignment.may_use)
         size, seconds = options.duplicate_window, options.duplicate_window_s
-        self.handled = Handled(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
-        self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
+        self.dedup = DedupWindow(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
+        self.take_nowait = self.ready.take_nowait if self.dedup is None else partial(self.dedup.take, self.ready)
         if options.decode is not None:
             self.take_nowait = partial(self._take_decoded, self.take_nowait, options.decode)
         self._trace: MessageTrace | None = None
@@ -280,8 +280,8 @@ class Consumer(Controls, Generic[V]):
         if to > cache.pull_offset and not reset:
             cache.add((), to)  # keep the cached messages: the broker has deleted them, and those up to `to`
             return
-        if reset and self.handled is not None:
-            self.handled.forget()
+        if reset and self.dedup is not None:
+            self.dedup.forget()
         shorter = not reset and 0 < to == cache.max_offset < cache.pull_offset
         if to < cache.pull_offset and not reset:
             to = min(to, cache.commit_offset)  # unfinished messages below `to` must still be delivered
@@ -292,8 +292,8 @@ class Consumer(Controls, Generic[V]):
 
     def reset(self, table: dict[MessageQueue, int]) -> None:
         """A tool moved the group: drop these queues, store the new offsets and take the queues again."""
-        if self.handled is not None:
-            self.handled.forget()
+        if self.dedup is not None:
+            self.dedup.forget()
         for cache in self.assignment.drop_moved(table):
             self._tasks.start(cache.queue.broker_name, self.assignment.resume_at, cache, table[cache.queue])
 
@@ -309,8 +309,8 @@ class Consumer(Controls, Generic[V]):
     def lost(self, cache: ProcessQueue[Delivery]) -> None:
         if (scope := self._pulls.pop(cache, None)) is not None:
             scope.cancel()
-        if self.handled is not None:
-            self.handled.lost(cache)
+        if self.dedup is not None:
+            self.dedup.lost(cache)
         self.ready.prune(len(self.assignment.caches))
 
     # --- decisions
@@ -322,8 +322,8 @@ class Consumer(Controls, Generic[V]):
         elif self._trace is not None:
             self._trace.handled(self.group, message, success=True)
         self._finish(message)
-        if self.handled is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
-            self.handled.acked(message)
+        if self.dedup is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
+            self.dedup.acked(message)
 
     def _finish(self, message: Delivery) -> None:
         cache = message.cache
@@ -335,8 +335,8 @@ class Consumer(Controls, Generic[V]):
         self.nacked_count += 1
         if self._trace is not None and not self.closed:
             self._trace.handled(self.group, message, success=False)
-        if self.handled is not None:
-            self.handled.not_acked(message)
+        if self.dedup is not None:
+            self.dedup.not_acked(message)
         cache = message.cache
         if cache.dropped:
             cache.free()
@@ -352,8 +352,8 @@ class Consumer(Controls, Generic[V]):
         """The application never sees this message. It stays unfinished until its dead letter is stored."""
         message.failure, message.state = reason, DECIDED
         self.nacked_count += 1
-        if self.handled is not None:
-            self.handled.not_acked(message)
+        if self.dedup is not None:
+            self.dedup.not_acked(message)
         if self.options.broadcasting:
             logger.warning("%r is skipped, because a broadcasting group has no dead letters: %s", message, reason)
             message.cache.finish(message)
@@ -361,8 +361,8 @@ class Consumer(Controls, Generic[V]):
             self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message)
 
     def put_back(self, message: Delivery) -> None:
-        if self.handled is not None:
-            self.handled.not_acked(message)
+        if self.dedup is not None:
+            self.dedup.not_acked(message)
         self._offer_again(message)
 
     def _offer_again(self, message: Delivery) -> None:

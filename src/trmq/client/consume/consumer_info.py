@@ -175,8 +175,8 @@ async def _hand_out(consumer: Consumer, command: Command, message: Delivery) -> 
     consumer.ready.offer_first(cache)
     with trio.move_on_after(DIRECT_TIMEOUT):
         await owner.decided.wait()
-    if consumer.handled is not None:
-        consumer.handled.lost(cache)  # the window does not hear this decision, so no copy may wait for it
+    if consumer.dedup is not None:
+        consumer.dedup.lost(cache)  # the window does not hear this decision, so no copy may wait for it
     if owner.result is None:
         cache.drop()
         remark = f"the application did not decide within {DIRECT_TIMEOUT} s"

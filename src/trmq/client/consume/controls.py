@@ -27,9 +27,26 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.trail import Trail
 
 from .assignment import Assignment
-from .handled import Handled
-from .pauses import Pauses
+from .dedup_window import DedupWindow
 from .ready_queues import ReadyQueues
+
+
+class Pauses:
+    """The queues that the application has paused. It knows nothing of who has them, so it outlasts every rebalance."""
+
+    def __init__(self) -> None:
+        self._others = False
+        self._named: dict[MessageQueue, bool] = {}
+
+    def set(self, queues: Sequence[MessageQueue], *, paused: bool) -> None:
+        """Pause or resume these queues. No queues means all, also those that are not known yet."""
+        if queues:
+            self._named |= dict.fromkeys(queues, paused)
+        else:
+            self._others, self._named = paused, {}
+
+    def __contains__(self, queue: MessageQueue) -> bool:
+        return self._named.get(queue, self._others)
 
 
 class Controls:
@@ -40,7 +57,7 @@ class Controls:
     subscriptions: tuple[Subscription, ...]
     assignment: Assignment
     ready: ReadyQueues
-    handled: Handled | None
+    dedup: DedupWindow | None
 
     def __init__(self, offsets: Offsets, pull: Callable[[ProcessQueue[Delivery], Subscription], None]) -> None:
         self._offsets = offsets
@@ -169,8 +186,8 @@ class Controls:
         masters = {(name := self.instance.home(queue)): self.instance.master(queue.topic, name) for queue in targets}
         if missing := sorted(name for name, at in masters.items() if at is None or self.instance.health.is_lost(at)):
             raise ConnectionLost(f"{without_master(missing)}: no queue was moved; seek again when the master is back", definite=True)
-        if self.handled is not None:
-            self.handled.forget()
+        if self.dedup is not None:
+            self.dedup.forget()
         self.assignment.start_offsets.moved(targets)
         new = [self._replace(cache, targets[cache.queue]) for cache in old]
         stored: set[MessageQueue] = set()

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import wraps
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Unpack
 
 import trio
 
@@ -20,9 +19,10 @@ from trmq.message import PRIORITY, RETRY_PREFIX, MessageQueue
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode
 
-from .features import Call, find_calls
 from .key_order import KeyOrder
 from .outbox import Outbox, PendingSend
+from .recall import recall_message
+from .request_reply import send_reply, send_request
 from .sender import Selector, Sender
 from .transaction import Transaction, as_half, begin
 
@@ -284,49 +284,41 @@ class Producer:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
         return (await self._sender.routes.route(topic)).publish
 
-    # --- signatures of the methods that `add_features` adds
+    async def request(
+        self,
+        topic: str,
+        body: Body,
+        *,
+        timeout: float = 3.0,
+        queue: MessageQueue | None = None,
+        selector: Selector | None = None,
+        **options: Unpack[MessageOptions],
+    ) -> Received:
+        """Send a message and return a consumer's first reply. `timeout` is for the whole call, in seconds.
 
-    if TYPE_CHECKING:
+        Raises `RequestTimeout`, or the errors of `send`.
+        """
+        return await send_request(self._sender, topic, body, timeout, queue, selector, options)
 
-        async def request(
-            self,
-            topic: str,
-            body: Body,
-            *,
-            timeout: float = 3.0,
-            queue: MessageQueue | None = None,
-            selector: Selector | None = None,
-            **options: Unpack[MessageOptions],
-        ) -> Received:
-            """Send a message and return a consumer's reply. Raises `RequestTimeout` after `timeout` seconds, or the errors of `send`."""
-            ...
+    async def reply(
+        self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None
+    ) -> bool:
+        """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
+        return await send_reply(self._sender, request, body, properties, timeout)
 
-        async def reply(
-            self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None
-        ) -> bool:
-            """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
-            ...
+    async def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
+        """Cancel a timer message, and return its `message_id`. `sent` is the result of the send, or its `recall_handle`.
 
-        async def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
-            """Cancel a message that was sent with `delay` or `deliver_at`. `sent` is the send's result, or its `recall_handle`."""
-            ...
+        A second recall does no harm. Raises `RemoteRefused` with code 604 if the message is due within a second, or was delivered.
 
-
-def add_features() -> None:
-    """Make each call in `features/` a method of the class, where `help()` and `mock.create_autospec` find it."""
-    for call in find_calls():
-        setattr(Producer, call.__name__, _as_method(call))
-
-
-def _as_method(call: Call) -> Call:
-    @wraps(call)
-    async def method(self: Producer, *args: Any, **options: Any) -> object:
-        return await call(self._sender, *args, **options)
-
-    return method
-
-
-add_features()
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         sent = await producer.send("orders", b"cancel o-17 if it is not paid", delay=1800)
+        ...         print(await producer.recall(sent) == sent.message_id)
+        >>> trio.run(main)
+        True
+        """
+        return await recall_message(self._sender, sent, timeout)
 
 
 def check_several(bodies: object) -> None:

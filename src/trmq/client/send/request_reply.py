@@ -1,18 +1,21 @@
-"""`producer.request()`: sends a message and waits for a consumer's reply.
+"""`producer.request()` sends a message and waits for the reply that a consumer sends with `producer.reply()`.
 
 A request is an ordinary message with three more properties. The reply is not pulled: a broker pushes it (326) on the connection that
 carried this client's heartbeat. So the brokers get a heartbeat before the first request.
 
-Source: `DefaultMQProducerImpl#request`, `ClientRemotingProcessor#receiveReplyMessage`; ref:client#10.
+The reply goes to the topic `<cluster>_REPLY_TOPIC` with request code 325. Only a broker that is connected to the requester can deliver it.
+So it goes to the broker that stored the request, while that broker is up. (Java's client tries any broker of the cluster.)
+
+Source: `DefaultMQProducerImpl#request`, `ClientRemotingProcessor#receiveReplyMessage`, `MessageUtil#createReplyMessage`,
+`MQClientAPIImpl#sendMessage`; ref:client#10.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from math import ceil, inf
-from typing import Unpack
 from weakref import WeakKeyDictionary
 
 import attrs
@@ -24,14 +27,14 @@ from trmq.client.core.parallel import ask_each
 from trmq.client.core.routes import TopicRoute
 from trmq.client.send.sender import Selector, Sender
 from trmq.client.values.messages import Body, Message, MessageOptions, Received, make_message
-from trmq.errors import ConfigError, MessageIllegal, RequestTimeout, SendFailed
-from trmq.message import MessageQueue, decode_properties, encode_host, encode_properties
+from trmq.errors import ConfigError, MessageIllegal, RemoteRefused, RequestTimeout, SendFailed
+from trmq.message import CLUSTER, REPLY_TOPIC_SUFFIX, MessageQueue, decode_properties, encode_host, encode_properties
 from trmq.remoting import Connection
 from trmq.remoting.pending import catch_up
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import PushReplyMessage
-from trmq.wire.reply import ARRIVE_TIME, CORRELATION_ID, REPLY_TO_CLIENT, TTL
+from trmq.wire.reply import ARRIVE_TIME, CORRELATION_ID, MSG_TYPE, REPLY_TO_CLIENT, TTL, requester_not_found
 
 logger = logging.getLogger("trmq.client")
 
@@ -40,20 +43,9 @@ MAYBE_SENT = "no broker has confirmed the request, but it may be stored"
 STORED = "the request is stored; check that a consumer reads the topic and replies"
 
 
-async def request(
-    sender: Sender,
-    topic: str,
-    body: Body,
-    *,
-    timeout: float = 3.0,
-    queue: MessageQueue | None = None,
-    selector: Selector | None = None,
-    **options: Unpack[MessageOptions],
+async def send_request(
+    sender: Sender, topic: str, body: Body, timeout: float, queue: MessageQueue | None, selector: Selector | None, options: MessageOptions
 ) -> Received:
-    """Send a message and return the first reply. `timeout` is for the whole call, in seconds.
-
-    Raises `RequestTimeout`, or the errors of `send`.
-    """
     message = _make_request(sender.instance, topic, body, timeout, options)
     with sender.in_use(message.unique_key), sender.instance.feature(Requests).expect(message.unique_key) as pending:
         with trio.move_on_after(timeout) as limit:
@@ -174,3 +166,37 @@ def _host(text: str) -> bytes:
         return encode_host((ip.strip("[]"), int(port)))
     except (MessageIllegal, ValueError, OverflowError):
         return bytes(8)
+
+
+async def send_reply(sender: Sender, request: Received, body: Body, properties: Mapping[str, str] | None, timeout: float | None) -> bool:
+    """Returns False if the requester is gone: an error would nack the request again and again."""
+    added = _reply_properties(request)
+    topic = request.properties[CLUSTER] + REPLY_TOPIC_SUFFIX
+    instance = sender.instance
+    message = make_message(topic, body, instance.new_key(), instance.body_bytes_max, properties={**(properties or {}), **added})
+    try:
+        await sender.send(message, timeout=timeout, queue=await _queue(sender, request, topic), code=RequestCode.SEND_REPLY_MESSAGE_V2)
+    except SendFailed as error:
+        if isinstance(error.__cause__, RemoteRefused) and error.__cause__.remark == requester_not_found(added[REPLY_TO_CLIENT]):
+            return False
+        raise
+    return True
+
+
+def _reply_properties(request: Received) -> dict[str, str]:
+    for name in CORRELATION_ID, REPLY_TO_CLIENT, CLUSTER:
+        if name not in request.properties:
+            raise MessageIllegal(f"{request!r} has no property {name}: only a message that was sent with request() can get a reply")
+    return {name: request.properties[name] for name in (CORRELATION_ID, REPLY_TO_CLIENT, TTL) if name in request.properties} | {
+        MSG_TYPE: "reply"
+    }
+
+
+async def _queue(sender: Sender, request: Received, topic: str) -> MessageQueue | None:
+    """The reply queue at the request's broker, or None to let the sender try the other brokers."""
+    route = sender.instance.known_route(topic) or await sender.routes.search(topic, sender.timeout)
+    queue = MessageQueue(topic, sender.instance.home(request.queue), 0)
+    if queue not in route.publish:  # the broker may be newer than the route
+        sender.instance.refresh_soon(topic)
+        return None
+    return None if queue.broker_name in sender.routes.lost(route) else queue

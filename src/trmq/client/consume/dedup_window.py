@@ -1,4 +1,4 @@
-"""`Handled`: a consumer's window over the messages that it has acknowledged. It finds copies that different broker groups have stored.
+"""`DedupWindow`: a consumer's window over the messages that it has acknowledged. It finds copies that different broker groups have stored.
 
 Two messages are copies if topic, UNIQ_KEY, body, flag and the producer's properties are equal. The window keeps 127 bits of their digest.
 
@@ -45,7 +45,7 @@ def digest_of(message: Delivery) -> Digest | None:
     return None
 
 
-class Handled:
+class DedupWindow:
     """`finish(message)` completes a copy without the application. `put_back(message)` makes it the next one of its queue again."""
 
     def __init__(self, window: KeyWindow, finish: Callable[[Delivery], None], put_back: Callable[[Delivery], None]) -> None:

@@ -17,18 +17,7 @@ NOT_THE_MASTER = (ResponseCode.SLAVE_NOT_AVAILABLE, ResponseCode.SERVICE_NOT_AVA
 AGAIN_S = 0.5
 
 
-async def recall(sender: Sender, sent: SendResult | str, *, timeout: float | None = None) -> str:
-    """Cancel a timer message, and return its `message_id`. `sent` is the result of the send, or its `recall_handle`.
-
-    A second recall does no harm. Raises `RemoteRefused` with code 604 if the message is due within a second, or was delivered.
-
-    >>> async def main():
-    ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
-    ...         sent = await producer.send("orders", b"cancel o-17 if it is not paid", delay=1800)
-    ...         print(await producer.recall(sent) == sent.message_id)
-    >>> trio.run(main)
-    True
-    """
+async def recall_message(sender: Sender, sent: SendResult | str, timeout: float | None) -> str:
     text = sent.recall_handle if isinstance(sent, SendResult) else sent
     if not text or (handle := RecallHandle.decode(text)) is None:
         raise MessageIllegal(f"{text!r} is no recall handle: only a send with a `delay` or a `deliver_at` in the future gets one")

@@ -1,0 +1,68 @@
+"""Each name that a release has documented can still be imported from its documented path."""
+
+from __future__ import annotations
+
+from importlib import import_module
+
+import pytest
+
+DOCUMENTED = [
+    "trmq.aio.connect",
+    "trmq.client.access.Access",
+    "trmq.client.access.Permission",
+    "trmq.client.access.User",
+    "trmq.client.admin.Admin",
+    "trmq.client.admin_cluster.BrokerInfo",
+    "trmq.client.admin_groups.QueueProgress",
+    "trmq.client.admin_topics.QueueStats",
+    "trmq.client.client.Client",
+    "trmq.client.consumer.Consumer",
+    "trmq.client.dead_letters.DeadLetter",
+    "trmq.client.dead_letters.DeadLetters",
+    "trmq.client.dead_letters.Outcome",
+    "trmq.client.dead_letters.Resent",
+    "trmq.client.delivery.Delivery",
+    "trmq.client.elections.Elections",
+    "trmq.client.filters.Sql",
+    "trmq.client.health_check.Health",
+    "trmq.client.lite_consumer.LiteConsumer",
+    "trmq.client.messages.Message",
+    "trmq.client.messages.MessageOptions",
+    "trmq.client.messages.Received",
+    "trmq.client.messages.SendResult",
+    "trmq.client.messages.SendStatus",
+    "trmq.client.options.FromWhere",
+    "trmq.client.outbox.PendingSend",
+    "trmq.client.producer.Producer",
+    "trmq.client.reader.Reader",
+    "trmq.client.simple_consumer.SimpleConsumer",
+    "trmq.client.topic.Topic",
+    "trmq.client.transaction.Transaction",
+    "trmq.credentials.Credentials",
+    "trmq.entry.connect",
+    "trmq.errors.ConfigError",
+    "trmq.errors.ConnectionLost",
+    "trmq.errors.MessageIllegal",
+    "trmq.errors.RemoteRefused",
+    "trmq.errors.RequestTimeout",
+    "trmq.errors.RouteNotFound",
+    "trmq.errors.SendFailed",
+    "trmq.errors.TrmqError",
+    "trmq.message.MessageQueue",
+    "trmq.structuring.make_converter",
+    "trmq.sync.connect",
+    "trmq.testing.api.broker",
+    "trmq.testing.api.cluster",
+    "trmq.testing.blocking.RunningBroker",
+    "trmq.testing.nodes.Cluster",
+    "trmq.tls.settings.Tls",
+    "trmq.trio_asyncio.Loop",
+    "trmq.trio_asyncio.open_loop",
+    "trmq.wire.trace.TraceRecord",
+]
+
+
+@pytest.mark.parametrize("path", DOCUMENTED)
+def test_a_documented_name_can_be_imported(path: str) -> None:
+    module, _, name = path.rpartition(".")
+    assert callable(getattr(import_module(module), name))
