@@ -54,7 +54,7 @@ def test_a_damaged_dead_letter_hides_no_other(trmq_broker: Any, capfd: pytest.Ca
     def rotten(data: bytes, *rest: Any) -> Any:
         return decode_pulled(bytes(data).replace(b"damaged", b"DAMAGED"), *rest)
 
-    monkeypatch.setattr("trmq.client.admin.dead_letters.decode_pulled", rotten)
+    monkeypatch.setattr("trmq.client.fetch.pull_source.decode_pulled", rotten)
     with trmq.sync.connect(trmq_broker.namesrv) as mq, mq.producer() as producer:
         mq.admin.create_group("D")
         mq.admin.create_topic("%DLQ%D", queues=1)

@@ -18,6 +18,7 @@ from trmq.broker.service import Broker
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import topics
 from trmq.client.consume.puller import Puller
+from trmq.client.fetch.pull_source import PullSource
 from trmq.client.values.process_queue import ProcessQueue
 from trmq.log import Store
 from trmq.log.follower import Follower
@@ -132,12 +133,13 @@ def slave_renames(patch: Patch) -> None:
     """Messages from the second replica that a consumer reads have other ids (the body's checksum does not cover them)."""
     first: dict[int, str] = {}
 
-    def found(original: Any, self: Puller, answer: Any, choice: Any) -> None:
-        if first.setdefault(id(self), choice.address) != choice.address:
+    async def ask(original: Any, self: PullSource[Any], choice: Any, *args: Any) -> Any:
+        answer = await original(self, choice, *args)
+        if answer is not None and answer.body and first.setdefault(id(self), choice.address) != choice.address:
             answer.body = bytes(answer.body).replace(b"UNIQ_KEY\x010", b"UNIQ_KEY\x01Z")
-        original(self, answer, choice)
+        return answer
 
-    wrap(patch, Puller, "_found", found)
+    wrap(patch, PullSource, "_ask", ask)
 
 
 @mutant("P-HIS-7", scenarios=("a_group_comes_late",))

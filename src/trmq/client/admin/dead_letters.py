@@ -19,9 +19,9 @@ import attrs
 
 from trmq import message as names
 from trmq.client.core.instance import Instance
-from trmq.client.fetch.pull_source import plain_pull
+from trmq.client.fetch.pull_source import plain_pull, read_at
 from trmq.client.send.sender import Sender
-from trmq.client.values.messages import Message, Received, SendStatus, decode_pulled
+from trmq.client.values.messages import Message, Received, SendStatus
 from trmq.client.values.retry import BROKER_ADDS
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properties
@@ -154,15 +154,13 @@ class DeadLetters:
 
     async def _read(self, queue: MessageQueue, offset: int, page_end: int, end: int) -> int:
         """Fill the page, and return the next offset."""
-        fields = plain_pull(queue, offset, page_end - offset)
         try:
-            answer = await self._instance.ask_queue(queue, RequestCode.PULL_MESSAGE, fields)
+            letters = await read_at(self._instance, queue, DeadLetter, offset, page_end - offset)
         except RemoteRefused as error:
             if error.code != ResponseCode.PULL_OFFSET_MOVED:
                 raise
-            first = await self._instance.ask_queue_offset(queue, RequestCode.GET_MIN_OFFSET, fields)
+            first = await self._instance.ask_queue_offset(queue, RequestCode.GET_MIN_OFFSET, plain_pull(queue, offset, 1))
             return first if first > offset else end  # retention, or the topic's deletion
-        letters, _ = decode_pulled(answer.body, queue, DeadLetter, offset, page_end)
         if not letters and page_end > offset + 1:  # the damage may be in the next record
             return await self._read(queue, offset, offset + 1, end)
         following, intact = letters[-1].offset + 1 if letters else page_end, {letter.offset for letter in letters}

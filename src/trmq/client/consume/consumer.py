@@ -23,7 +23,8 @@ import trio
 from trmq.client.core.first_routes import first_routes
 from trmq.client.core.parallel import ask_each
 from trmq.client.fetch.filter_check import check_filters
-from trmq.client.fetch.offsets import BrokerOffsets, Offsets
+from trmq.client.fetch.membership import GroupMembership
+from trmq.client.fetch.offsets import Offsets
 from trmq.client.fetch.stall_warnings import StallWarnings
 from trmq.client.send.message_trace import MessageTrace
 from trmq.client.send.sender import Sender
@@ -78,6 +79,7 @@ class Consumer(Controls, Generic[V]):
         if not options.broadcasting:
             wanted.append(subscribe(options.retry_topic, "*", self.started_ms))
         self.subscriptions: tuple[Subscription, ...] = tuple(wanted)
+        self._membership = GroupMembership(instance, self, self.group, self.subscriptions, self.rebalance_soon)
         self.stall_warnings = StallWarnings(options.group)
         self.assignment = Assignment(instance, options, offsets, self)
         self.ready = ReadyQueues(self.assignment.may_use)
@@ -102,24 +104,17 @@ class Consumer(Controls, Generic[V]):
 
     async def open(self) -> None:
         """Register the group with the brokers and start."""
-        self._refuse_second()
+        self._membership.refuse_second()
         await first_routes(self.instance, [subscription.topic for subscription in self.options.subscriptions], self.group)
         await check_filters(self.instance, self.options.subscriptions, self.group)
-        self._refuse_second()  # another one may have been opened meanwhile
         if self.ready.stopped:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
-        self.instance.consumers[self.group] = self
+        self._membership.join()
         self.opened = True
-        for subscription in self.subscriptions:
-            self.instance.watch(subscription.topic, self.rebalance_soon)
         await self.instance.heartbeats.send()
         self._pull_nursery.start_soon(self._rebalancer.run, self._tasks.nursery)
         self._pull_nursery.start_soon(self._keep_committing)
         await self._rebalancer.begin()
-
-    def _refuse_second(self) -> None:
-        if self.group in self.instance.consumers:
-            raise ConfigError(f"group {self.group!r} has a consumer in this connection; open another trmq.connect() for a second member")
 
     def stop(self) -> None:
         """Deliver no more messages: every `async for` over this consumer ends."""
@@ -136,7 +131,7 @@ class Consumer(Controls, Generic[V]):
         try:
             await ask_each(sorted(names), partial(self._hand_over, left / 2), patience=left * 3 / 4)
         finally:  # if the time is over, the group is unregistered after the next heartbeat
-            self._withdraw()  # first, or the next heartbeat would bring the group back
+            self._membership.withdraw()
             await self.instance.heartbeats.unregister(consumer=self.group)
 
     async def _hand_over(self, patience: float, broker_name: str) -> None:
@@ -147,12 +142,11 @@ class Consumer(Controls, Generic[V]):
             await self._mark_retry_topic(broker_name)
 
     async def _mark_retry_topic(self, broker_name: str) -> None:
-        """Give the group an offset in its retry topic, which is too new to have a route. A resend of dead letters looks for that offset."""
         instance = self.instance
         for subscription in self.options.subscriptions:
             name = instance.home(MessageQueue(subscription.topic, broker_name, 0))  # an offset at any one broker is enough
             if (master := instance.master(subscription.topic, name)) is not None and not instance.health.is_lost(master):
-                await BrokerOffsets(instance, self.group).store_first(master, MessageQueue(self.options.retry_topic, name, 0))
+                await self._membership.mark_retry_topic(name, master)
                 return
 
     def detach(self) -> None:
@@ -161,13 +155,7 @@ class Consumer(Controls, Generic[V]):
         self._tasks.cancel()
         for cache in self.assignment.held():
             cache.drop()
-        self._withdraw()
-
-    def _withdraw(self) -> None:
-        if self.instance.consumers.get(self.group) is self:
-            del self.instance.consumers[self.group]
-            for subscription in self.subscriptions:
-                self.instance.unwatch(subscription.topic, self.rebalance_soon)
+        self._membership.withdraw()
 
     # --- iteration
 
@@ -403,13 +391,4 @@ class Consumer(Controls, Generic[V]):
         self.assignment.rebalance_soon()
 
     def heartbeat(self) -> dict[str, Any]:
-        """ConsumerData of a heartbeat."""
-        options = self.options
-        return {
-            "consumeFromWhere": options.from_where.value,
-            "consumeType": "CONSUME_PASSIVELY",
-            "groupName": options.group,
-            "messageModel": "BROADCASTING" if options.broadcasting else "CLUSTERING",
-            "subscriptionDataSet": [subscription.to_wire() for subscription in self.subscriptions],
-            "unitMode": False,
-        }
+        return self._membership.consumer_data("CONSUME_PASSIVELY", self.options.from_where, broadcasting=self.options.broadcasting)

@@ -20,18 +20,16 @@ import trio
 from trmq.client.core.broker_health import BrokerChoice
 from trmq.client.core.instance import Instance
 from trmq.client.core.routes import MASTER
-from trmq.client.fetch.pull_source import ERROR_DELAY, PullSource, decode_logical, start_trail
+from trmq.client.fetch.pull_source import ERROR_DELAY, Damaged, Empty, Found, Moved, PullSource, Refused, pull_fields, start_trail
 from trmq.client.fetch.stall_warnings import StallWarnings
 from trmq.client.values.delivery import OPEN, Delivery, DeliveryOwner
 from trmq.client.values.filters import Subscription
-from trmq.client.values.messages import set_namespace
 from trmq.client.values.options import ConsumerOptions
 from trmq.client.values.process_queue import ProcessQueue
-from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RemoteRefused, RequestTimeout, TrmqError
+from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
 from trmq.wire.bodies.mapping import LOGICAL
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command
-from trmq.wire.headers.pull import OFFSET_RESET, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
+from trmq.wire.headers.pull import PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND
 
 from .assignment import Assignment
 from .ready_queues import ReadyQueues
@@ -43,7 +41,6 @@ PULL_TIMEOUT = 30.0
 FLOW_CONTROL_DELAY = 0.02
 DAMAGED_TRIES = 3
 """A damaged record is requested alone this many times before it is skipped."""
-NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED})
 FORGOTTEN = frozenset(
     {ResponseCode.SUBSCRIPTION_NOT_EXIST, ResponseCode.SUBSCRIPTION_NOT_LATEST, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST}
 )
@@ -73,30 +70,18 @@ class Puller:
         self._instance = consumer.instance
         self._cache = cache
         self._subscription = subscription
-        self._source = PullSource(consumer.instance, cache.queue, consumer.group, cache.trail)
+        self._source = PullSource(
+            consumer.instance, cache.queue, subscription, consumer.options.delivery_class, consumer.group, cache.trail
+        )
         self._damaged_at = -1
         """The pull offset at which the next record is known to be damaged."""
         self._damaged_tries = 0
         self._failed_at = -1
         """The offset of the last pull that failed. Only its first failure is a warning."""
-        self._last_code = 0
-        """The code of the previous answer."""
-        self._delta: int | None = None
-        queue = cache.queue
-        self._commits = consumer.commits_with_pull and not queue.broker_name.startswith(LOGICAL)
+        self._last_refusal = 0
+        """The code of the previous response, if it was a refusal."""
+        self._commits = consumer.commits_with_pull and not cache.queue.broker_name.startswith(LOGICAL)
         """Not in a static topic, where Apache's broker would store the logical offset as a physical one."""
-        self._fixed = {
-            "consumerGroup": consumer.group,
-            "topic": queue.topic,
-            "queueId": str(queue.queue_id),
-            "bname": queue.broker_name,
-            "maxMsgNums": str(consumer.pull_batch),
-            "maxMsgBytes": str(256 << 10),
-            "suspendTimeoutMillis": str(HOLD_MS),
-            "subVersion": str(subscription.version),
-            "expressionType": subscription.kind,
-            "subscription": subscription.expression,
-        }
 
     async def run(self) -> None:
         cache = self._cache
@@ -127,38 +112,34 @@ class Puller:
         if at_master and not (self._consumer.assignment.is_ours(cache) or await self._consumer.assignment.check_stored_offset(cache)):
             return
         commit = cache.commit_offset if self._commits and at_master else 0  # only masters take offsets with a pull
-        fields = {
-            **self._fixed,
-            "queueOffset": str(cache.pull_offset),
+        position, subscription = cache.pull_offset, self._subscription
+        count = 1 if position == self._damaged_at else self._consumer.pull_batch
+        fields = pull_fields(self._consumer.group, cache.queue, position, count, HOLD_MS, subscription.kind, subscription.expression) | {
+            "maxMsgBytes": str(256 << 10),
+            "subVersion": str(subscription.version),
             # Send the filter with each pull. Otherwise the broker uses the heartbeat of the member whose clock is ahead.
             "sysFlag": str(PULL_SUBSCRIPTION | PULL_SUSPEND | (PULL_COMMIT_OFFSET if commit > 0 else 0)),
             "commitOffset": str(commit),
         }
-        if cache.pull_offset == self._damaged_at:
-            fields["maxMsgNums"] = "1"
-        started = trio.current_time()
-        cache.last_pull = started
-        answer = await source.ask(choice, fields, PULL_TIMEOUT)
-        if answer is None or cache.dropped:
+        started = cache.last_pull = trio.current_time()
+        outcome = await source.fetch(choice, fields, PULL_TIMEOUT)
+        if outcome is None or cache.dropped:
             return
-        code, position = answer.code, cache.pull_offset
-        last_code, self._last_code = self._last_code, code
-        if code == ResponseCode.SUCCESS:
-            self._found(answer, choice)
-            await source.back_off(choice, started, moved=cache.pull_offset > position)
-        elif code == ResponseCode.PULL_OFFSET_MOVED and at_master:
-            self._consumer.moved(cache, self._take_hints(answer), reset=answer.remark == OFFSET_RESET)
-        elif code in NOTHING:
-            told = self._take_hints(answer)
-            filtered = self._subscription.selects and code != ResponseCode.PULL_OFFSET_MOVED
-            await self._pass_over(source.next_offset(choice, position, told, filtered=filtered))
-            await source.back_off(choice, started, moved=cache.pull_offset > position)
-        elif code == ResponseCode.FLOW_CONTROL:
-            await trio.sleep(FLOW_CONTROL_DELAY)
-        else:
-            level = logging.DEBUG if code == last_code else logging.INFO  # a deleted topic is refused every second
-            logger.log(level, "pull of %s refused by %s: %s (code %d)", cache.queue, choice.address, answer.remark, code)
-            await self._refused(choice, answer, started)
+        if isinstance(outcome, Refused):
+            await self._refused(choice, outcome, started)
+            return
+        cache.max_offset, self._last_refusal = source.max_offset, 0
+        match outcome:
+            case Found():
+                self._found(outcome, choice)
+            case Empty():
+                await self._pass_over(outcome.next_offset)
+            case Damaged():
+                cache.add((), self._past_damage(outcome, choice))
+            case Moved():
+                self._consumer.moved(cache, outcome.next_offset, reset=outcome.reset)
+                return
+        await source.back_off(choice, started, moved=cache.pull_offset > position)
 
     async def _pass_over(self, to: int) -> None:
         """Skip filtered messages. A broadcasting consumer needs a trail here, so that a broker that loses them can move it back."""
@@ -168,38 +149,34 @@ class Puller:
                 await start_trail(self._instance, cache.queue, to, cache.trail)
         cache.add((), to)
 
-    async def _refused(self, choice: BrokerChoice, answer: Command, started: float) -> None:
-        code = answer.code
+    async def _refused(self, choice: BrokerChoice, refusal: Refused, started: float) -> None:
+        code = refusal.code
+        level = logging.DEBUG if code == self._last_refusal else logging.INFO  # a deleted topic is refused every second
+        self._last_refusal = code
+        if code == ResponseCode.FLOW_CONTROL:
+            await trio.sleep(FLOW_CONTROL_DELAY)
+            return
+        logger.log(level, "pull of %s refused by %s: %s (code %d)", self._cache.queue, choice.address, refusal.remark, code)
         if code in FORGOTTEN:
             await self._instance.health.introduce(choice.address)  # a restarted broker has forgotten us
             await trio.sleep(FLOW_CONTROL_DELAY)
             if not await self._source.back_off(choice, started, moved=False):
                 return
         self._instance.refresh_soon(self._cache.queue.topic)
-        self._consumer.stall_warnings.refused(self._cache.queue.topic, code, answer.remark)
+        self._consumer.stall_warnings.refused(self._cache.queue.topic, code, refusal.remark)
         if not self._source.refused(choice, code):
             await trio.sleep(ERROR_DELAY)
 
-    def _found(self, answer: Command, choice: BrokerChoice) -> None:
-        cache = self._cache
-        next_offset = self._take_hints(answer)
-        if next_offset < cache.pull_offset:
-            raise RemoteProtocolError(f"asked for messages from offset {cache.pull_offset} on, the answer ends at {next_offset}")
-        kind = self._consumer.options.delivery_class
-        messages, problem = decode_logical(answer.body, cache.queue, kind, cache.pull_offset, next_offset, self._delta)
-        if problem is not None:
-            next_offset = self._to_damage(messages[-1].offset + 1) if messages else self._past_damage(problem, choice, next_offset)
-        if messages:
-            last = messages[-1]
+    def _found(self, found: Found[Delivery], choice: BrokerChoice) -> None:
+        cache, messages = self._cache, found.messages
+        if found.then_damaged:
+            self._to_damage(found.next_offset)
+        if (last := found.last) is not None:
             cache.trail.add(last.offset, last.phy_offset, last.store_ms)
-        tags = self._subscription.tags
-        if tags:
-            messages = [message for message in messages if message.tag in tags]
-        set_namespace(messages, self._instance.namespace)
         owner = self._consumer
         for message in messages:
             message.cache, message.owner, message.served_by, message.state = cache, owner, choice.address, OPEN
-        cache.add(messages, next_offset)
+        cache.add(messages, found.next_offset)
         if messages:
             cache.newest_ms = messages[-1].store_ms
             self._consumer.ready.offer(cache, len(messages))
@@ -209,28 +186,21 @@ class Puller:
         self._damaged_at, self._damaged_tries = offset, 0
         return offset
 
-    def _past_damage(self, problem: CorruptRecord, choice: BrokerChoice, next_offset: int) -> int:
-        """The next pull offset, when the first record of an answer is damaged. Raises `problem` to request the record again."""
+    def _past_damage(self, damaged: Damaged, choice: BrokerChoice) -> int:
+        """The next pull offset, when the first record of an answer is damaged. Raises its problem to request the record again."""
         cache = self._cache
         if cache.pull_offset != self._damaged_at:
             return self._to_damage(cache.pull_offset)
         self._damaged_tries += 1
         if self._damaged_tries < DAMAGED_TRIES or choice.broker_id != MASTER:  # only the master may skip a record
             self._source.mark_corrupt(choice)
-            raise problem
+            raise damaged.problem
         logger.error(
             "a message of %s is skipped (offset %d up to %d): it is damaged on broker %s (%s); run `trmq store check` there",
             cache.queue,
             cache.pull_offset,
-            next_offset,
+            damaged.next_offset,
             choice.address,
-            problem,
+            damaged.problem,
         )
-        return max(next_offset, cache.pull_offset + 1)
-
-    def _take_hints(self, answer: Command) -> int:
-        """Record the suggested broker and the queue's end, and return the next pull offset. Raises `RemoteProtocolError`."""
-        header = answer.header(PullMessageResponse)
-        self._source.wanted = header.suggest_which_broker_id
-        self._cache.max_offset, self._delta = header.max_offset, header.offset_delta
-        return header.next_begin_offset
+        return max(damaged.next_offset, cache.pull_offset + 1)

@@ -1,4 +1,4 @@
-"""`PullSource`: chooses the master or slave from which one queue is pulled.
+"""`PullSource`: pulls one queue. It chooses the master or a slave, and turns each response into an `Outcome`.
 
 Each pull answer suggests the next broker. For example, a master suggests a slave to a consumer that lags far behind. The client follows the
 suggestion if that broker answers. Otherwise it asks the master, then any slave. A slave that refuses is avoided for a while.
@@ -12,19 +12,22 @@ Source: `PullAPIWrapper#pullKernelImpl`; ref:client#4.1. Upholds P-SLV-4.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Generic, TypeAlias
 
+import attrs
 import trio
 
 from trmq.client.core.broker_health import BrokerChoice
 from trmq.client.core.instance import Instance
 from trmq.client.core.routes import MASTER
-from trmq.client.values.messages import R, Received, decode_pulled
-from trmq.errors import ConnectionLost, CorruptRecord, RequestTimeout
+from trmq.client.values.filters import Subscription
+from trmq.client.values.messages import R, Received, decode_pulled, set_namespace
+from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RequestTimeout
 from trmq.message import MessageQueue
 from trmq.message_filter import TAG
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PullMessageResponse
+from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OFFSET_RESET, OWN_PLACE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Trail
 
@@ -40,17 +43,74 @@ IDLE_FREE = 3
 IDLE_DELAY = 0.02
 BUSY = frozenset({ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.GO_AWAY})
 """After these refusals by a master, a slave may still serve the pull. Any other refusal counts for the whole broker group."""
+NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED})
 
 
-class PullSource:
+@attrs.frozen
+class Found(Generic[R]):
+    """`messages` have passed the tag filter. `last` is the last intact record, wanted or not. With `then_damaged` the record at
+    `next_offset` is damaged."""
+
+    messages: list[R]
+    next_offset: int
+    last: R | None
+    then_damaged: bool
+
+
+@attrs.frozen
+class Empty:
+    """No messages, with this response `code`. `next_offset` lies behind the messages that the broker's filter left out."""
+
+    next_offset: int
+    code: int
+
+
+@attrs.frozen
+class Moved:
+    """The master corrects the offset, because it is outside the queue or was `reset`."""
+
+    next_offset: int
+    reset: bool
+
+
+@attrs.frozen
+class Damaged:
+    """The first record is damaged. Only if it was pulled alone is `next_offset` the offset after it."""
+
+    problem: CorruptRecord
+    next_offset: int
+
+
+@attrs.frozen
+class Refused:
+    code: int
+    remark: str | None
+
+
+Outcome: TypeAlias = Found[R] | Empty | Moved | Damaged | Refused
+
+
+class PullSource(Generic[R]):
     """The source of one queue for one consumer `group` (None: brokers need no heartbeat first). `trail` names the last messages read. It is
     sent to each broker until that broker returns messages."""
 
-    def __init__(self, instance: Instance, queue: MessageQueue, group: str | None = None, trail: Trail | None = None) -> None:
+    def __init__(
+        self,
+        instance: Instance,
+        queue: MessageQueue,
+        subscription: Subscription,
+        kind: type[R],
+        group: str | None = None,
+        trail: Trail | None = None,
+    ) -> None:
         self.instance = instance
         self.queue = queue
         self.wanted = MASTER
         """The id of the broker that was suggested last."""
+        self.max_offset = 0
+        """The queue's end in the last response that was no refusal."""
+        self._subscription = subscription
+        self._kind = kind
         self._group = group
         self.trail = trail or Trail()
         self._refused: dict[str, float] = {}
@@ -82,8 +142,41 @@ class PullSource:
         with trio.move_on_after(ERROR_DELAY):
             await self.instance.health.wait_for_change()
 
-    async def ask(self, choice: BrokerChoice, fields: Mapping[str, str], timeout: float) -> Command | None:
-        """Send a pull. None: choose a broker again. Raises `ConnectionLost` or `RequestTimeout`, and marks the broker as lost."""
+    async def fetch(self, choice: BrokerChoice, fields: Mapping[str, str], timeout: float) -> Outcome[R] | None:
+        """Send a pull. None: choose a broker again. Raises `RemoteProtocolError`. After `ConnectionLost` or `RequestTimeout` the broker
+        counts as lost."""
+        response = await self._ask(choice, fields, timeout)
+        if response is None:
+            return None
+        code, position = response.code, int(fields["queueOffset"])
+        if code != ResponseCode.SUCCESS and code not in NOTHING:
+            return Refused(code, response.remark)
+        header = response.header(PullMessageResponse)
+        self.wanted, self.max_offset = header.suggest_which_broker_id, header.max_offset
+        if code == ResponseCode.SUCCESS:
+            return self._decode(response.body, position, header)
+        told, outside = header.next_begin_offset, code == ResponseCode.PULL_OFFSET_MOVED
+        if outside and choice.broker_id == MASTER:
+            return Moved(told, reset=response.remark == OFFSET_RESET)
+        may_skip = choice.broker_id == MASTER or (self._subscription.selects and not outside)
+        return Empty(max(position, told) if may_skip else position, code)
+
+    def _decode(self, body: bytes, position: int, header: PullMessageResponse) -> Found[R] | Damaged:
+        end = header.next_begin_offset
+        if end < position:
+            raise RemoteProtocolError(f"asked for messages from offset {position} on, the answer ends at {end}")
+        messages, problem = _decode_logical(body, self.queue, self._kind, position, end, header.offset_delta)
+        last = messages[-1] if messages else None
+        if problem is not None:
+            if last is None:
+                return Damaged(problem, end)
+            end = last.offset + 1
+        if tags := self._subscription.tags:
+            messages = [message for message in messages if message.tag in tags]
+        set_namespace(messages, self.instance.namespace)
+        return Found(messages, end, last, problem is not None)
+
+    async def _ask(self, choice: BrokerChoice, fields: Mapping[str, str], timeout: float) -> Command | None:
         health = self.instance.health
         deadline = trio.current_time() + timeout
         try:
@@ -114,10 +207,6 @@ class PullSource:
         """This broker returned a damaged record. Prefer another one, which may have a good copy."""
         self._refused[choice.address] = trio.current_time()
 
-    def next_offset(self, choice: BrokerChoice, position: int, told: int, *, filtered: bool) -> int:
-        """The next position after an answer without messages. `told` is the offset that the broker suggested."""
-        return max(position, told) if choice.broker_id == MASTER or filtered else position
-
     async def back_off(self, choice: BrokerChoice, started: float, *, moved: bool) -> bool:
         """Pause if a broker repeatedly answers at once without progress, and return whether it paused. This prevents a tight loop. Such a
         slave is also avoided for a while. `moved`: the answer changed the offset."""
@@ -133,28 +222,30 @@ class PullSource:
         return True
 
 
-def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
-    """The header of a pull without a group, a filter or a wait."""
+def pull_fields(group: str, queue: MessageQueue, offset: int, count: int, hold_ms: int, kind: str, expression: str) -> dict[str, str]:
+    """The header of a pull that commits nothing."""
     return {
-        "consumerGroup": READER_GROUP,
+        "consumerGroup": group,
         "topic": queue.topic,
         "queueId": str(queue.queue_id),
         "bname": queue.broker_name,
         "queueOffset": str(offset),
         "maxMsgNums": str(count),
-        "sysFlag": str(PULL_SUBSCRIPTION),
+        "sysFlag": str(PULL_SUBSCRIPTION | (PULL_SUSPEND if hold_ms else 0)),
         "commitOffset": "0",
-        "suspendTimeoutMillis": "0",
-        "subscription": "*",
+        "suspendTimeoutMillis": str(hold_ms),
+        "subscription": expression,
         "subVersion": "0",
-        "expressionType": TAG,
-        LAST_READ: "",
-        OFFSET_CHOSEN: "true",
-        OWN_PLACE: "true",
+        "expressionType": kind,
     }
 
 
-def decode_logical(
+def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
+    """The header of a pull without a group, a filter or a wait."""
+    return pull_fields(READER_GROUP, queue, offset, count, 0, TAG, "*") | {LAST_READ: "", OFFSET_CHOSEN: "true", OWN_PLACE: "true"}
+
+
+def _decode_logical(
     data: bytes, queue: MessageQueue, kind: type[R], first: int, end: int, delta: int | None
 ) -> tuple[list[R], CorruptRecord | None]:
     """`decode_pulled` for an answer that may have an `offsetDelta`. A static topic's records have physical offsets and queue ids."""
@@ -166,9 +257,14 @@ def decode_logical(
     return messages, problem
 
 
+async def read_at(instance: Instance, queue: MessageQueue, kind: type[R], offset: int, count: int) -> list[R]:
+    """A single lookup, with no position to keep: the messages from `offset` on, up to the first damaged one. Raises `RemoteRefused` if
+    there is none, and other `TrmqError`s."""
+    response = await instance.ask_queue(queue, RequestCode.PULL_MESSAGE, plain_pull(queue, offset, count))
+    return _decode_logical(response.body, queue, kind, offset, offset + count, response.header(PullMessageResponse).offset_delta)[0]
+
+
 async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
     """Add the message before `offset` to the trail. It identifies the log of an offset that no read led to. Raises `TrmqError`."""
-    fields = plain_pull(queue, offset - 1, 1)
-    answer = await instance.ask_queue(queue, RequestCode.PULL_MESSAGE, fields)
-    for message in decode_logical(answer.body, queue, Received, offset - 1, offset, answer.header(PullMessageResponse).offset_delta)[0]:
+    for message in await read_at(instance, queue, Received, offset - 1, 1):
         trail.add(message.offset, message.phy_offset, message.store_ms)

@@ -21,12 +21,12 @@ from trmq.client.core.calls import API_TIMEOUT
 from trmq.client.core.first_routes import first_routes
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
-from trmq.client.fetch.offsets import BrokerOffsets
+from trmq.client.fetch.membership import GroupMembership
 from trmq.client.values.delivery import DECIDED, Delivery
 from trmq.client.values.filters import Subscription, subscribe
 from trmq.client.values.options import FromWhere
 from trmq.errors import ConfigError, ConnectionLost, TrmqError
-from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL, RETRY_PREFIX, MessageQueue
+from trmq.message import DELAY_LEVELS_MS, FIRST_RETRY_LEVEL, RETRY_PREFIX
 from trmq.wire.headers.pop import FROM_FIRST, FROM_LAST, PopMessage
 from trmq.wire.pop import MESSAGES_MAX
 
@@ -99,6 +99,7 @@ class SimpleConsumer:
         self._buffer = PopBuffer(
             self._requests, self._decisions, [(self._pop_of(one), one.tags) for one in self._subscriptions], self._adopt, options.batch
         )
+        self._membership = GroupMembership(instance, self, self.group, self._subscriptions, self._buffer.routes_changed)
 
     def _pop_of(self, one: Subscription) -> PopMessage:
         options = self.options
@@ -191,11 +192,8 @@ class SimpleConsumer:
     async def open(self, nursery: trio.Nursery) -> None:
         instance, topics = self.instance, [one.topic for one in self.options.subscriptions]
         await first_routes(instance, topics, self.group)
-        if self.group in instance.consumers:
-            raise ConfigError(f"this client has a consumer of group {self.group!r} already: let several tasks share it")
-        instance.consumers[self.group] = self
+        self._membership.join()
         for one in self._subscriptions:
-            instance.watch(one.topic, self._buffer.routes_changed)
             if one.topic in instance.table.borrowed:
                 logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", one.topic, self.group)
         self._buffer.routes_changed()
@@ -216,18 +214,17 @@ class SimpleConsumer:
             pause = min(2 * pause, ROUTE_AGAIN_S_MAX)
 
     async def _mark_retry_topic(self) -> None:
-        """Give the group an offset in its retry topic. A resend of dead letters looks for one, at any broker."""
         route = self.instance.known_route(self.options.subscriptions[0].topic)
         for name, master in route.masters().items() if route else ():
             with suppress(TrmqError):
-                await BrokerOffsets(self.instance, self.group).store_first(master, MessageQueue(self._retry_topic, name, 0))
+                await self._membership.mark_retry_topic(name, master)
                 return
 
     def problems(self) -> list[str]:
         """For `Client.health`."""
         if self._buffer.stopped:
             return [f"the consumer of group {self.group} is stopping"]
-        if self.instance.consumers.get(self.group) is not self:
+        if not self._membership.joined:
             return [f"the consumer of group {self.group} waits for its cluster"]
         return self._buffer.refusals()
 
@@ -235,19 +232,14 @@ class SimpleConsumer:
         """Stop, leave the group, and send the decisions."""
         self.stop()
         self._closed = True
-        if self.instance.consumers.get(self.group) is self:
-            del self.instance.consumers[self.group]
-            for one in self._subscriptions:
-                self.instance.unwatch(one.topic, self._buffer.routes_changed)
+        if self._membership.joined:
+            self._membership.withdraw()
             await self._decisions.sent()
             if not self.instance.remoting.closed:
                 await self.instance.heartbeats.unregister(consumer=self.group)
 
     def heartbeat(self) -> dict[str, Any]:
-        """ConsumerData of a heartbeat."""
-        subscriptions = [one.to_wire() for one in self._subscriptions]
-        about = {"consumeFromWhere": self.options.from_where.value, "consumeType": "CONSUME_POP", "messageModel": "CLUSTERING"}
-        return about | {"groupName": self.group, "subscriptionDataSet": subscriptions, "unitMode": False}
+        return self._membership.consumer_data("CONSUME_POP", self.options.from_where)
 
     def rebalance_soon(self) -> None:
         """The members of its group share all queues."""

@@ -9,15 +9,13 @@ import trio
 
 from trmq.client.core.broker_health import BrokerChoice
 from trmq.client.core.instance import Instance
-from trmq.client.core.routes import MASTER
-from trmq.client.fetch.pull_source import READER_GROUP, PullSource, decode_logical, start_trail
+from trmq.client.fetch.pull_source import READER_GROUP, Damaged, Empty, Found, Moved, Outcome, PullSource, Refused, pull_fields, start_trail
 from trmq.client.values.filters import Subscription
-from trmq.client.values.messages import Received, set_namespace
+from trmq.client.values.messages import Received
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteRefused, RequestTimeout, TrmqError
 from trmq.message import MessageQueue
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command
-from trmq.wire.headers.pull import CHOSEN_AGO_MS, LAST_READ, OFFSET_CHOSEN, OWN_PLACE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse
+from trmq.wire.headers.pull import CHOSEN_AGO_MS, LAST_READ, OFFSET_CHOSEN, OWN_PLACE
 from trmq.wire.trail import Trail
 
 from .batch import Batch
@@ -27,9 +25,6 @@ LATE = 1.0
 """Seconds to wait for a lost broker. Other brokers also get only this long once the batch has messages."""
 ANSWER = 3.0
 """The time limit, in seconds, of a pull that the broker does not hold."""
-ANSWERS = frozenset(
-    {ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED}
-)
 
 
 class ReaderPuller:
@@ -40,11 +35,13 @@ class ReaderPuller:
         self._subscription = subscription
         self.group = group
         self.positions = positions
-        self._sources: dict[MessageQueue, PullSource] = {}
+        self._sources: dict[MessageQueue, PullSource[Received]] = {}
 
     async def pull(self, batch: Batch, queue: MessageQueue, hold_ms: int) -> bool:
         """Pull one queue into `batch`, and say whether a broker answered."""
-        source = self._sources.get(queue) or self._sources.setdefault(queue, PullSource(self._instance, queue))
+        source = self._sources.get(queue) or self._sources.setdefault(
+            queue, PullSource(self._instance, queue, self._subscription, Received)
+        )
         damaged = doubted = False
         while batch.room:
             started, position = trio.current_time(), batch.position(queue)
@@ -58,44 +55,36 @@ class ReaderPuller:
             found = await self._ask(source, fields, hold_ms)
             if found is None:
                 return False
-            choice, answer = found
-            code = answer.code
-            if code not in ANSWERS:
-                if source.refused(choice, code) and not choice.alone and source.choose() is not None:
-                    continue
-                if await self._lost(queue):
-                    return True
-                if code == ResponseCode.NOT_LEADER_FOR_QUEUE and choice.address not in {one.address for one in source.order()}:
-                    continue  # the queue of a static topic has moved
-                raise RemoteRefused(code, answer.remark)
-            header = answer.header(PullMessageResponse)
-            source.wanted = header.suggest_which_broker_id
-            told = header.next_begin_offset
-            if code == ResponseCode.SUCCESS:
-                messages, problem = decode_logical(answer.body, queue, Received, position, told, header.offset_delta)
-                if problem is not None and messages:
-                    told = messages[-1].offset + 1
-                elif problem is not None and damaged:
-                    raise CorruptRecord(f"{queue} has a damaged message before offset {told} ({problem}); go on with seek(queue, {told})")
-                elif problem is not None:
+            choice, outcome = found
+            match outcome:
+                case Refused(code, remark):
+                    if source.refused(choice, code) and not choice.alone and source.choose() is not None:
+                        continue
+                    if await self._lost(queue):
+                        return True
+                    if code == ResponseCode.NOT_LEADER_FOR_QUEUE and choice.address not in {one.address for one in source.order()}:
+                        continue  # the queue of a static topic has moved
+                    raise RemoteRefused(code, remark)
+                case Damaged(problem, told):
+                    if damaged:
+                        raise CorruptRecord(
+                            f"{queue} has a damaged message before offset {told} ({problem}); go on with seek(queue, {told})"
+                        )
                     damaged = True  # request the record alone, to learn the offset after it
                     continue
-                set_namespace(messages, self._instance.namespace)
-                tags = self._subscription.tags
-                if wanted := [message for message in messages if message.tag in tags] if tags else messages:
-                    return batch.add(queue, wanted, told)
-            elif code == ResponseCode.PULL_NOT_FOUND or choice.broker_id != MASTER:
-                filtered = self._subscription.selects and code != ResponseCode.PULL_OFFSET_MOVED
-                told = source.next_offset(choice, position, told, filtered=filtered)
+                case Found(messages, told) if messages:
+                    return batch.add(queue, messages, told)
+            told, empty = outcome.next_offset, outcome.code if isinstance(outcome, Empty) else None
+            outside = isinstance(outcome, Moved) or empty == ResponseCode.PULL_OFFSET_MOVED
             moved = told != position
-            corrected = code == ResponseCode.PULL_OFFSET_MOVED and not doubted  # a reset may name the same position: ask once more
+            corrected = outside and not doubted  # a reset may name the same position: ask once more
             doubted = doubted or corrected  # then each move needs a new trail, or the broker would undo it
-            if (moved and (doubted or not fields[LAST_READ])) or (chosen and told == header.max_offset):
+            if (moved and (doubted or not fields[LAST_READ])) or (chosen and told == source.max_offset):
                 batch.trails[queue] = await self.trail_to(queue, told)
             batch.moved[queue] = told
             if hold_ms:
                 await source.back_off(choice, started, moved=moved)
-            if not (moved or corrected) or code == ResponseCode.PULL_NOT_FOUND:
+            if not (moved or corrected) or empty == ResponseCode.PULL_NOT_FOUND:
                 return True
         return True
 
@@ -113,8 +102,10 @@ class ReaderPuller:
             await self._instance.refresh(self._subscription.topic)
         return self.positions.is_gone(queue)
 
-    async def _ask(self, source: PullSource, fields: Mapping[str, str], hold_ms: int) -> tuple[BrokerChoice, Command] | None:
-        """The first broker that answers, and its answer.
+    async def _ask(
+        self, source: PullSource[Received], fields: Mapping[str, str], hold_ms: int
+    ) -> tuple[BrokerChoice, Outcome[Received]] | None:
+        """The first broker that answers, and the outcome.
 
         A held pull skips lost brokers, and gives None after a pause if no broker is left. Any other pull asks the lost brokers too, and
         then raises `ConnectionLost` or `RequestTimeout`.
@@ -131,13 +122,13 @@ class ReaderPuller:
             choice = left[0]
             patience = hold_ms / 1000 + 15.0 if hold_ms else LATE if health.is_lost(choice.address) else ANSWER
             try:
-                answer = await source.ask(choice, fields, patience)
+                outcome = await source.fetch(choice, fields, patience)
             except (ConnectionLost, RequestTimeout) as error:
                 problem = error
                 tried.add(choice.address)
                 continue
-            if answer is not None:
-                return choice, answer
+            if outcome is not None:
+                return choice, outcome
             if health.is_lost(choice.address):
                 tried.add(choice.address)
         if hold_ms:
@@ -148,21 +139,8 @@ class ReaderPuller:
     def _fields(self, queue: MessageQueue, position: int, count: int, hold_ms: int) -> dict[str, str]:
         # a broker tracks trail checks and resets per group and connection, so do not use the group of an open consumer
         group = READER_GROUP if self.group in self._instance.consumers else self.group
-        return {
-            "consumerGroup": group,
-            "topic": queue.topic,
-            "queueId": str(queue.queue_id),
-            "queueOffset": str(position),
-            "maxMsgNums": str(count),
-            "sysFlag": str(PULL_SUBSCRIPTION | (PULL_SUSPEND if hold_ms else 0)),
-            "commitOffset": "0",
-            "suspendTimeoutMillis": str(hold_ms),
-            "subscription": self._subscription.expression,
-            "subVersion": "0",
-            "expressionType": self._subscription.kind,
-            "bname": queue.broker_name,
-            OWN_PLACE: "true",
-        }
+        kind, expression = self._subscription.kind, self._subscription.expression
+        return pull_fields(group, queue, position, count, hold_ms, kind, expression) | {OWN_PLACE: "true"}
 
     def suspect(self, broker_name: str) -> None:
         """The broker did not answer during `getmany`: check whether it is alive."""
