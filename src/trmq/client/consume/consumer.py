@@ -23,7 +23,8 @@ import trio
 from trmq.client.core.first_routes import first_routes
 from trmq.client.core.parallel import ask_each
 from trmq.client.fetch.filter_check import check_filters
-from trmq.client.fetch.offsets import BrokerOffsets, Offsets
+from trmq.client.fetch.membership import GroupMembership
+from trmq.client.fetch.offsets import Offsets
 from trmq.client.fetch.stall_warnings import StallWarnings
 from trmq.client.send.message_trace import MessageTrace
 from trmq.client.send.sender import Sender
@@ -39,7 +40,7 @@ from trmq.message import MessageQueue
 from .assignment import Assignment
 from .broker_tasks import BrokerTasks
 from .controls import Controls
-from .handled import Handled
+from .dedup_window import DedupWindow
 from .puller import Puller
 from .ready_queues import ReadyQueues
 from .rebalancer import Rebalancer, Strategy
@@ -78,12 +79,13 @@ class Consumer(Controls, Generic[V]):
         if not options.broadcasting:
             wanted.append(subscribe(options.retry_topic, "*", self.started_ms))
         self.subscriptions: tuple[Subscription, ...] = tuple(wanted)
+        self._membership = GroupMembership(instance, self, self.group, self.subscriptions, self.rebalance_soon)
         self.stall_warnings = StallWarnings(options.group)
         self.assignment = Assignment(instance, options, offsets, self)
         self.ready = ReadyQueues(self.assignment.may_use)
         size, seconds = options.duplicate_window, options.duplicate_window_s
-        self.handled = Handled(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
-        self.take_nowait = self.ready.take_nowait if self.handled is None else partial(self.handled.take, self.ready)
+        self.dedup = DedupWindow(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
+        self.take_nowait = self.ready.take_nowait if self.dedup is None else partial(self.dedup.take, self.ready)
         if options.decode is not None:
             self.take_nowait = partial(self._take_decoded, self.take_nowait, options.decode)
         self._trace: MessageTrace | None = None
@@ -102,24 +104,17 @@ class Consumer(Controls, Generic[V]):
 
     async def open(self) -> None:
         """Register the group with the brokers and start."""
-        self._refuse_second()
+        self._membership.refuse_second()
         await first_routes(self.instance, [subscription.topic for subscription in self.options.subscriptions], self.group)
         await check_filters(self.instance, self.options.subscriptions, self.group)
-        self._refuse_second()  # another one may have been opened meanwhile
         if self.ready.stopped:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
-        self.instance.consumers[self.group] = self
+        self._membership.join()
         self.opened = True
-        for subscription in self.subscriptions:
-            self.instance.watch(subscription.topic, self.rebalance_soon)
         await self.instance.heartbeats.send()
         self._pull_nursery.start_soon(self._rebalancer.run, self._tasks.nursery)
         self._pull_nursery.start_soon(self._keep_committing)
         await self._rebalancer.begin()
-
-    def _refuse_second(self) -> None:
-        if self.group in self.instance.consumers:
-            raise ConfigError(f"group {self.group!r} has a consumer in this connection; open another trmq.connect() for a second member")
 
     def stop(self) -> None:
         """Deliver no more messages: every `async for` over this consumer ends."""
@@ -136,7 +131,7 @@ class Consumer(Controls, Generic[V]):
         try:
             await ask_each(sorted(names), partial(self._hand_over, left / 2), patience=left * 3 / 4)
         finally:  # if the time is over, the group is unregistered after the next heartbeat
-            self._withdraw()  # first, or the next heartbeat would bring the group back
+            self._membership.withdraw()
             await self.instance.heartbeats.unregister(consumer=self.group)
 
     async def _hand_over(self, patience: float, broker_name: str) -> None:
@@ -147,12 +142,11 @@ class Consumer(Controls, Generic[V]):
             await self._mark_retry_topic(broker_name)
 
     async def _mark_retry_topic(self, broker_name: str) -> None:
-        """Give the group an offset in its retry topic, which is too new to have a route. A resend of dead letters looks for that offset."""
         instance = self.instance
         for subscription in self.options.subscriptions:
             name = instance.home(MessageQueue(subscription.topic, broker_name, 0))  # an offset at any one broker is enough
             if (master := instance.master(subscription.topic, name)) is not None and not instance.health.is_lost(master):
-                await BrokerOffsets(instance, self.group).store_first(master, MessageQueue(self.options.retry_topic, name, 0))
+                await self._membership.mark_retry_topic(name, master)
                 return
 
     def detach(self) -> None:
@@ -161,13 +155,7 @@ class Consumer(Controls, Generic[V]):
         self._tasks.cancel()
         for cache in self.assignment.held():
             cache.drop()
-        self._withdraw()
-
-    def _withdraw(self) -> None:
-        if self.instance.consumers.get(self.group) is self:
-            del self.instance.consumers[self.group]
-            for subscription in self.subscriptions:
-                self.instance.unwatch(subscription.topic, self.rebalance_soon)
+        self._membership.withdraw()
 
     # --- iteration
 
@@ -280,8 +268,8 @@ class Consumer(Controls, Generic[V]):
         if to > cache.pull_offset and not reset:
             cache.add((), to)  # keep the cached messages: the broker has deleted them, and those up to `to`
             return
-        if reset and self.handled is not None:
-            self.handled.forget()
+        if reset and self.dedup is not None:
+            self.dedup.forget()
         shorter = not reset and 0 < to == cache.max_offset < cache.pull_offset
         if to < cache.pull_offset and not reset:
             to = min(to, cache.commit_offset)  # unfinished messages below `to` must still be delivered
@@ -292,8 +280,8 @@ class Consumer(Controls, Generic[V]):
 
     def reset(self, table: dict[MessageQueue, int]) -> None:
         """A tool moved the group: drop these queues, store the new offsets and take the queues again."""
-        if self.handled is not None:
-            self.handled.forget()
+        if self.dedup is not None:
+            self.dedup.forget()
         for cache in self.assignment.drop_moved(table):
             self._tasks.start(cache.queue.broker_name, self.assignment.resume_at, cache, table[cache.queue])
 
@@ -309,8 +297,8 @@ class Consumer(Controls, Generic[V]):
     def lost(self, cache: ProcessQueue[Delivery]) -> None:
         if (scope := self._pulls.pop(cache, None)) is not None:
             scope.cancel()
-        if self.handled is not None:
-            self.handled.lost(cache)
+        if self.dedup is not None:
+            self.dedup.lost(cache)
         self.ready.prune(len(self.assignment.caches))
 
     # --- decisions
@@ -322,8 +310,8 @@ class Consumer(Controls, Generic[V]):
         elif self._trace is not None:
             self._trace.handled(self.group, message, success=True)
         self._finish(message)
-        if self.handled is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
-            self.handled.acked(message)
+        if self.dedup is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
+            self.dedup.acked(message)
 
     def _finish(self, message: Delivery) -> None:
         cache = message.cache
@@ -335,8 +323,8 @@ class Consumer(Controls, Generic[V]):
         self.nacked_count += 1
         if self._trace is not None and not self.closed:
             self._trace.handled(self.group, message, success=False)
-        if self.handled is not None:
-            self.handled.not_acked(message)
+        if self.dedup is not None:
+            self.dedup.not_acked(message)
         cache = message.cache
         if cache.dropped:
             cache.free()
@@ -352,8 +340,8 @@ class Consumer(Controls, Generic[V]):
         """The application never sees this message. It stays unfinished until its dead letter is stored."""
         message.failure, message.state = reason, DECIDED
         self.nacked_count += 1
-        if self.handled is not None:
-            self.handled.not_acked(message)
+        if self.dedup is not None:
+            self.dedup.not_acked(message)
         if self.options.broadcasting:
             logger.warning("%r is skipped, because a broadcasting group has no dead letters: %s", message, reason)
             message.cache.finish(message)
@@ -361,8 +349,8 @@ class Consumer(Controls, Generic[V]):
             self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message)
 
     def put_back(self, message: Delivery) -> None:
-        if self.handled is not None:
-            self.handled.not_acked(message)
+        if self.dedup is not None:
+            self.dedup.not_acked(message)
         self._offer_again(message)
 
     def _offer_again(self, message: Delivery) -> None:
@@ -403,13 +391,4 @@ class Consumer(Controls, Generic[V]):
         self.assignment.rebalance_soon()
 
     def heartbeat(self) -> dict[str, Any]:
-        """ConsumerData of a heartbeat."""
-        options = self.options
-        return {
-            "consumeFromWhere": options.from_where.value,
-            "consumeType": "CONSUME_PASSIVELY",
-            "groupName": options.group,
-            "messageModel": "BROADCASTING" if options.broadcasting else "CLUSTERING",
-            "subscriptionDataSet": [subscription.to_wire() for subscription in self.subscriptions],
-            "unitMode": False,
-        }
+        return self._membership.consumer_data("CONSUME_PASSIVELY", self.options.from_where, broadcasting=self.options.broadcasting)
