@@ -39,7 +39,7 @@ def filled(header: Any) -> dict[str, str]:
 
 
 async def test_each_line_needs_the_rights_that_it_names(autojump_clock: MockClock) -> None:
-    """A new line with topics or groups fails here until `access/rules.py` lists it."""
+    """A new line with topics or groups fails here until `server/rules.py` lists it."""
     body = msgspec.json.encode(EVERYTHING | NESTED)
     async with running(**SECURED) as lab:
         await (await signing(lab, ROOT)).send("T")

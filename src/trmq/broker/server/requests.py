@@ -93,7 +93,7 @@ class Request(NamedTuple):
     """`master`: a slave refuses it, and so does a master that was replaced or is leaving (`refusals`)."""
     action: Literal["Pub", "Sub", "Create", "Update", "Delete", "Get", "List"]
     resource: Literal["topic", "group", "both", "cluster", "super", "anyone"]
-    """With `action` the permission, in the words of Apache's ACL 2.0; `both` is topic and group. See `access/rules.py`."""
+    """With `action` the permission, in the words of Apache's ACL 2.0; `both` is topic and group. See `server/rules.py`."""
     pace: Literal["now", "steps", "table"] = "steps"
     """`now`: the handler is cheap for every input, and runs at once. `steps`: the body's size is limited, and other connections get their
     turn after it. `table`: also waits for its turn first if tables are large, since it copies a table's keys."""
