@@ -95,7 +95,8 @@ class Feature:
     # --- the master's work
 
     async def run(self) -> None:
-        """After `DiskFull` or `Held` it is called again, when the disk may be ready. Any other error stops the broker."""
+        """After `DiskFull` or `Held` it is called again, when the disk may be ready; a child task needs its own `with_room` for that.
+        Any other error stops the broker."""
 
     def start(self, nursery: trio.Nursery) -> None:
         self.working, self._scope, self._ended = True, trio.CancelScope(), trio.Event()

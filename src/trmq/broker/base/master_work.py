@@ -32,6 +32,7 @@ async def with_room(attempt: Callable[[], Awaitable[T]]) -> T:
         except (Held, DiskFull) as error:
             refusal = error.with_traceback(None)  # the frames may hold all state of the attempt
         await wait_for_disk(refusal)
+        await trio.lowlevel.checkpoint_if_cancelled()  # as in `write_all`
 
 
 async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awaitable[None]]) -> list[T]:
@@ -49,6 +50,7 @@ async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awa
                 over = held.over
             await commit()
             await over()
+            await trio.lowlevel.checkpoint_if_cancelled()  # the step that ended the wait may have deposed this master
     await commit()
     return results
 

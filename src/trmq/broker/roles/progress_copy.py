@@ -44,8 +44,6 @@ class ProgressCopy:
         """topic -> queues that had messages, by the master's offsets. All may have expired before this slave joined."""
         self._first = True
         self._unsaved = False
-        self._moved_back = False
-        """The master has moved a group back, and this slave has not saved that yet."""
         self._commits = broker.offsets.become_slave()
 
     async def save_offsets(self) -> None:
@@ -128,7 +126,7 @@ class ProgressCopy:
         newest = await finished(decode_table(answer.body, OffsetsAndResets))
         broker.offsets.heard = newest.offset_table
         await finished(broker.offsets.follow_beginnings(newest))
-        self._moved_back |= await finished(broker.offsets.follow_rewinds(newest.rewound))
+        await finished(broker.offsets.follow_rewinds(newest.rewound))
         end, found = await self._source.newest_with_log(answer, newest, self._early_offsets)
         if found is None:
             return
@@ -143,10 +141,10 @@ class ProgressCopy:
         self._first, self._offsets_end = False, end
         self._follower.begun = {queue: phy for queue, phy in self._follower.begun.items() if phy >= end}
         await self._hand_back_all(ahead, found, newest)
-        if self._moved_back and found is newest:  # the master's answer to the seek waits for this
+        if broker.offsets.unsaved_rewind and found is newest:  # the master's answer to the seek waits for this
             broker.metadata.mark(offsets.PATH)
             await broker.metadata.confirmed()
-            self._moved_back = False
+            broker.offsets.unsaved_rewind = False
 
     async def _hand_back_all(self, ahead: dict[str, dict[int, int]], found: OffsetsAndResets, newest: OffsetsAndResets) -> None:
         for key, queues in ahead.items():

@@ -148,6 +148,8 @@ class OffsetTable(Table):
         """The queues whose start is provisional, each with the time (ms) that gave the start."""
         self.rewound: dict[str, int] = {}
         """When (ms) groups were last reset or moved back. A slave that learns of a later time drops the commits that it owes."""
+        self.unsaved_rewind = False
+        """The master has moved a group back, and this slave has not saved that yet."""
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
 
@@ -178,16 +180,14 @@ class OffsetTable(Table):
     def note_rewind(self, key: str) -> None:
         self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
 
-    def follow_rewinds(self, master: dict[str, int]) -> Steps[bool]:
-        """Returns whether a group was moved since the last call."""
-        news, pace = False, Pace()
+    def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
+        pace = Pace()
         for key, ms in master.items():
             if ms > self.rewound.get(key, 0):
-                self.rewound[key], self.dirty, news = ms, True, True
+                self.rewound[key], self.dirty, self.unsaved_rewind = ms, True, True
                 self.owed.pop(key, None)
             if pace.due():
                 yield
-        return news
 
     def since_ms(self, group: str, topic: str) -> int | None:
         """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""
