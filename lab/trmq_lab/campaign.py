@@ -46,11 +46,14 @@ class Tally:
     simulated_s: float = 0.0
     busy_s: float = 0.0
     """Processor time."""
+    played_s: float = 0.0
+    """The part of it without the judging."""
     hits: Counter[str] = attrs.Factory(Counter)
     sometimes: Counter[str] = attrs.Factory(Counter)
     witnesses: Counter[str] = attrs.Factory(Counter)
     cells: dict[str, Counter[str]] = attrs.Factory(dict)
     """By "mode|flush|fault": the runs, the hits, and the messages that were lost where that is allowed."""
+    cell_witnesses: dict[str, Counter[str]] = attrs.Factory(dict)
     violations: list[dict[str, Any]] = attrs.Factory(list)
     """The first witness of each violated clause in each run."""
 
@@ -67,12 +70,13 @@ class Tally:
             self.violations.append({"clause": clause, "witness": str(witness)[:500]})
 
     def merge(self, other: Tally) -> None:
-        for name in ("seeds", "judged_by_all", "events", "simulated_s", "busy_s"):
+        for name in ("seeds", "judged_by_all", "events", "simulated_s", "busy_s", "played_s"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         for name in ("hits", "sometimes", "witnesses"):
             getattr(self, name).update(getattr(other, name))
-        for key, cell in other.cells.items():
-            self.cells.setdefault(key, Counter()).update(cell)
+        for mine, theirs in (self.cells, other.cells), (self.cell_witnesses, other.cell_witnesses):
+            for key, cell in theirs.items():
+                mine.setdefault(key, Counter()).update(cell)
         self.violations += other.violations
 
 
@@ -81,6 +85,8 @@ class Campaign(ABC, Generic[Plan, Run]):
 
     level: str
     """The name in reports, and in `coverage_goals`."""
+    plan_field = "plan"
+    """The field of a violation that has its plan."""
 
     @abstractmethod
     def draw(self, seed: int) -> Plan: ...
@@ -99,6 +105,13 @@ class Campaign(ABC, Generic[Plan, Run]):
     def options(self) -> dict[str, Any]:
         """Searches can be merged if these are equal."""
         return {"every": 1, "length": 0}
+
+    def figures(self, tally: Tally) -> dict[str, Any]:
+        """The totals for `--out`. Its fields are public."""
+        figures = attrs.asdict(tally, recurse=False)
+        witnesses = figures.pop("cell_witnesses")
+        cells = {key: {**cell, "witnesses": witnesses[key]} if key in witnesses else cell for key, cell in tally.cells.items()}
+        return figures | {"cells": cells}
 
     def missed_goals(self, tally: Tally) -> list[str]:
         return coverage_goals.never(self.level, tally.sometimes)
@@ -120,14 +133,17 @@ class Campaign(ABC, Generic[Plan, Run]):
         return tally
 
     def _try_seed(self, seed: int) -> Tally:
-        plan = self.draw(seed)
+        plan, began = self.draw(seed), time.process_time()
         try:
-            tally = self.judge(plan, self.play(plan))
+            run = self.play(plan)
+            played_s = time.process_time() - began
+            tally = self.judge(plan, run)
+            tally.played_s = played_s
         except Exception as error:
             tally = Tally(seeds=1)
             tally.broke(f"raised {type(root(error)).__name__}", root(error))
         for found in tally.violations:
-            found.update(seed=seed, plan=self.describe(plan))
+            found.update({"seed": getattr(plan, "seed", seed), self.plan_field: self.describe(plan)})
         return tally
 
 
@@ -166,7 +182,7 @@ def search_all(campaign: Campaign[Any, Any], seeds: Sequence[int], jobs: int) ->
         for part in parts:
             tally.merge(part)
             for found in part.violations:
-                say(f"VIOLATION of {found['clause']} by seed {found['seed']}: {found['witness']}\n{found['plan']}")
+                say(f"VIOLATION of {found['clause']} by seed {found['seed']}: {found['witness']}\n{found[campaign.plan_field]}")
             if len(tally.violations) >= VIOLATIONS_MAX:
                 break
             if time.monotonic() - said >= 10:
@@ -198,7 +214,7 @@ def conduct(campaign: Campaign[Any, Any], seeds: Sequence[int], jobs: int, out: 
     little = "" if campaign.is_enough(tally) else " (expected: few seeds, or fixed options)"
     say(f"coverage goals missed{little}: {', '.join(missed) or 'none'}")
     if out is not None:
-        figures = attrs.asdict(tally, recurse=False) | {"wall_s": wall_s, "never": missed, "level": campaign.level}
+        figures = campaign.figures(tally) | {"wall_s": wall_s, "never": missed, "level": campaign.level}
         figures |= {"first_seed": seeds[0] if seeds else 0, "date": f"{datetime.now(UTC):%Y-%m-%d}", "profile": "long", "commit": ""}
         figures = {key: round(value, 1) if isinstance(value, float) else value for key, value in figures.items()}
         write_figures(out, figures | campaign.options() | labels)

@@ -29,6 +29,7 @@ class Scenarios(Campaign[Scenario, ScenarioRun]):
     faults: tuple[str, ...] | None = None
     length: int = 12
     every: int = 1
+    plan_field = "scenario"
 
     def draw(self, seed: int) -> Scenario:
         return atlas.draw(seed, self.mode, self.flush, self.faults, length=self.length)
@@ -44,7 +45,8 @@ class Scenarios(Campaign[Scenario, ScenarioRun]):
         found = judging.summarize(run, self.clauses() if whole else judging.ALWAYS)
         tally = Tally(1, whole, run.events, run.simulated_s, hits=run.hits, sometimes=run.sometimes, witnesses=found.witnesses)
         for fault in plan.comment.removeprefix("faults: ").split(", "):
-            tally.cells[f"{plan.mode}|{plan.flush}|{fault}"] = Counter(runs=1, hits=run.hits[fault], lost=found.lost)
+            cell = f"{plan.mode}|{plan.flush}|{fault}"
+            tally.cells[cell], tally.cell_witnesses[cell] = Counter(runs=1, hits=run.hits[fault], lost=found.lost), found.witnesses
         for clause, witness in found.violations:
             tally.broke(clause, witness)
         return tally

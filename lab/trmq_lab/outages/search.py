@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from typing import Any
 
 from trmq_lab import coverage_goals
 from trmq_lab.campaign import Campaign, Tally, command, parser_of
@@ -36,6 +37,9 @@ class Outages(Campaign[Plan, OutageResult]):
         if run.behind:
             tally.broke(BEHIND, "at the end")
         return tally
+
+    def figures(self, tally: Tally) -> dict[str, Any]:
+        return super().figures(tally) | {"runs": tally.seeds, "cuts": tally.hits[CUTS]}
 
     def missed_goals(self, tally: Tally) -> list[str]:
         return [name for name in coverage_goals.OUTAGES if not tally.sometimes[name]]

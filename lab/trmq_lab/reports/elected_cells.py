@@ -63,7 +63,7 @@ def lost(history: History) -> int:
 class ElectedCells(Elections):
     """Each cell has `SEEDS_A_CELL` seeds in a row."""
 
-    level = "shell"
+    level, plan_field = "shell", "scenario"
 
     def draw(self, seed: int) -> Plan:
         mode, flush, fault = CELLS[seed // SEEDS_A_CELL]
@@ -78,7 +78,8 @@ class ElectedCells(Elections):
         cell, history = CELLS[plan.seed // SEEDS_A_CELL], run.history
         tally = judge(attrs.evolve(run, sometimes=Counter()), ELECTIONS if DEPLOYMENTS[cell[0]].all_ack else WITHOUT_ALL_ACK)
         hit = any(ack.at <= history.last_time(NodeStopped) for ack in history.all(SendAcknowledged))
-        tally.cells["|".join(cell)] = Counter(runs=1, hits=int(hit), lost=lost(history))
+        figures = Counter(runs=1, hits=int(hit), lost=lost(history), events=tally.events, simulated_s=round(tally.simulated_s))
+        tally.cells["|".join(cell)] = figures
         return tally
 
     def options(self) -> dict[str, Any]:

@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING, cast
 import attrs
 import trio
 
+from trmq import message
 from trmq.client import Message, Producer
-from trmq.client.values import messages
-from trmq.client.values.forwarding import CONTROL, OF_A_RETRY
 from trmq.errors import MessageIllegal
 
 if TYPE_CHECKING:
@@ -71,8 +70,31 @@ CONSUMED = {
     "reason",
 }
 """Extra fields that `consume` and `dlq export` print. `produce` ignores them, so that it accepts that output."""
-RESERVED = messages.RESERVED | CONTROL | OF_A_RETRY | {"__BORNHOST", "BORN_TIMESTAMP"}
-"""The properties of a printed message that its copy does not get."""
+RESERVED = {
+    message.UNIQ_KEY,
+    message.WAIT,
+    message.MSG_REGION,
+    message.TRACE_ON,
+    message.CLUSTER,
+    message.MIN_OFFSET,
+    message.MAX_OFFSET,
+    message.TAGS,
+    message.KEYS,
+    message.DELAY,
+    message.RETRY_TOPIC,
+    message.ORIGIN_MESSAGE_ID,
+    message.RECONSUME_TIME,
+    message.MAX_RECONSUME_TIMES,
+    message.REAL_TOPIC,
+    message.REAL_QID,
+    "CONSUME_START_TIME",
+    message.SHARDING_KEY,
+    message.TRAN_MSG,
+    message.PRODUCER_GROUP,
+    "__BORNHOST",
+    "BORN_TIMESTAMP",
+    message.DEAD_LETTER_REASON,
+}
 
 
 async def lines() -> AsyncIterator[bytes]:
