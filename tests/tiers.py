@@ -26,11 +26,9 @@ FIRST = (
     "chaos/test_kept_scenarios.py",
     "chaos/test_event_sim.py::test_fresh_seeds",
     "failover/test_clauses.py::test_random_faults_break_no_clause",
-    "features/test_clauses.py::test_random_faults_break_no_clause",
     "controller/test_service.py",
     "levels/test_l1_model_checker.py",
     # the command line, real processes and Java
-    "cli/test_words.py",
     "cli/servers/test_serve.py::test_a_signal_ends_serve_cleanly",
     "process/test_bad_input.py",
     "integrations/test_faststream.py::test_request_and_reply",

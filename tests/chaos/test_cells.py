@@ -31,7 +31,7 @@ def test_every_clause_holds_in_every_cell(mode: Mode, flush: Flush, profile: str
     for fault in FAULTS:
         tally = Cells("shell").search(range(CELLS.index((mode, flush, fault)), runs * len(CELLS), len(CELLS)))
         violations = tally.violations
-        assert not violations, "\n".join(f"{found['clause']} {found['witness']}\n{found['plan']}" for found in violations[:3])
+        assert not violations, "\n".join(f"{found['clause']} {found['witness']}\n{found['scenario']}" for found in violations[:3])
         cell = tally.cells[f"{mode}|{flush}|{fault}"]
         print(f"{mode}, {flush}, {fault}: {cell['runs']} runs, {cell['hits']} hits, {cell['lost']} lost as may be")
         assert cell["hits"] or runs == 1, f"{fault} never struck anything in {runs} runs"

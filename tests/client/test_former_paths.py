@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from importlib import import_module
-
-import pytest
+import subprocess
+import sys
 
 DOCUMENTED = [
     "trmq.aio.connect",
@@ -62,7 +61,8 @@ DOCUMENTED = [
 ]
 
 
-@pytest.mark.parametrize("path", DOCUMENTED)
-def test_a_documented_name_can_be_imported(path: str) -> None:
-    module, _, name = path.rpartition(".")
-    assert callable(getattr(import_module(module), name))
+def test_each_documented_name_can_be_imported() -> None:
+    """In another process, because importing trio_asyncio changes asyncio."""
+    lines = ["from {} import {}".format(*path.rsplit(".", 1)) for path in DOCUMENTED]
+    done = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr

@@ -11,7 +11,7 @@ from typing import Any, cast
 from trmq.broker.base import turns
 from trmq.broker.dedup import duplicates, recent_keys
 from trmq.broker.handlers.produce import repeats
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.detours import Draft, PutHooks
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.config import BrokerConfig
 from trmq.message import UNIQ_KEY
@@ -60,7 +60,7 @@ def first_offset(answer: SendAnswer) -> int:
 class Window:
     """One for each process. It stands for those members of `BrokerState`, `StoreService` and `Watermark` that the window uses."""
 
-    detours, deleted, send_ok = (), NOTHING_DELETED, staticmethod(send_ok)
+    put_hooks, deleted, send_ok = PutHooks(), NOTHING_DELETED, staticmethod(send_ok)
 
     def __init__(self, config: BrokerConfig, log: MemoryLog) -> None:
         self.config, self.store, self.disk = config, log, log.disk
