@@ -16,7 +16,7 @@ from trio.testing import MockClock
 import test_log_output as output
 from broker.features import test_delay
 from real_host import test_files, test_network
-from trmq.broker.write.detours import RealTopics
+from trmq.broker.write.put_hooks import RealTopics
 from trmq.errors import DiskFailed
 from trmq.log_output import BackgroundHandler
 from trmq.real_host import RealDisk, RealFile, listener, os_errors

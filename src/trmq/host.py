@@ -69,7 +69,7 @@ class NotInMemory(Exception):
         self.size = size
 
 
-class Held(Exception):
+class WouldBlock(Exception):
     """The system blocks a write, because the disk is slow or a snapshot is being taken. The write continues in the background."""
 
     def __init__(self, over: Callable[[], Awaitable[None]]) -> None:
@@ -98,8 +98,8 @@ class Disk(Protocol):
         ...
 
     def write(self, writes: Sequence[Write]) -> None:
-        """Do the writes in order, without blocking the event loop for long. Raises the errors of `write_at`, or `Held`. After `Held`,
-        the files stay open until the write is `over`."""
+        """Do the writes in order, without blocking the event loop for long. Raises the errors of `write_at`, or `WouldBlock`. After
+        `WouldBlock`, the files stay open until the write is `over`."""
         ...
 
     async def ready(self) -> None:

@@ -8,7 +8,7 @@ import trio
 from failover.clients.test_consumer_offsets import NEVER_FLUSHES
 from failover.group import MODES, OK, Group, group, until
 from failover.test_returning import FILLER, SMALL, expire
-from trmq.broker.failover.controller_link import ControllerTalk
+from trmq.broker.failover.controller_link import ControllerSession
 from trmq.raft.election import COMPARE_S
 
 both_modes = pytest.mark.parametrize("mode", MODES)
@@ -82,7 +82,7 @@ async def test_a_heartbeat_from_before_a_power_cut_wins_no_election(autojump_clo
         master, rebooted, sound = await whole(made)
         assert await made.send(master, b"1") == [OK]
         await trio.sleep(2)
-        monkeypatch.setattr(ControllerTalk, "_heartbeat", lambda *_: trio.lowlevel.checkpoint())
+        monkeypatch.setattr(ControllerSession, "_heartbeat", lambda *_: trio.lowlevel.checkpoint())
         made.cut(master, f"broker-{rebooted}")
         made.crash(rebooted, "power", kept="none")
         await made.start(rebooted)

@@ -13,7 +13,7 @@ import trio
 
 from log.store_world import SMALL, Machine, everything, put, serving
 from trmq.errors import DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.log.commitlog.checksums import read_groups
 from trmq.log.follower import Follower
@@ -22,10 +22,10 @@ from trmq.sim.disk import Crash
 LARGE = attrs.evolve(SMALL, segment_size=64 << 10)
 
 
-def held_for(machine: Machine, service: StoreService, seconds: float) -> Held:
+def held_for(machine: Machine, service: StoreService, seconds: float) -> WouldBlock:
     """Commit with a write that blocks."""
     machine.disk.hold = lambda: seconds
-    with pytest.raises(Held) as caught:
+    with pytest.raises(WouldBlock) as caught:
         service.store.commit()
     machine.disk.hold = None
     return caught.value
@@ -39,7 +39,7 @@ async def test_what_is_held_is_there_when_it_is_over(autojump_clock: object) -> 
         put(service, "A", 0, b"two")
         put(service, "B", 0, b"three")
         assert everything(service) == {}
-        with pytest.raises(Held):
+        with pytest.raises(WouldBlock):
             service.store.commit()
         await held.over()
         service.store.commit()
@@ -75,7 +75,7 @@ async def test_only_so_much_is_gathered_while_a_write_is_held(autojump_clock: ob
         held = held_for(machine, service, 4.0)
         for _ in range(4):
             put(service, "A", 0, bytes(100))
-        with pytest.raises(Held):
+        with pytest.raises(WouldBlock):
             put(service, "A", 0, bytes(600))
         service.store.rollback()  # drops the buffered records; the held write stays
         assert put(service, "A", 0, b"two").queue_offset == 1
@@ -116,7 +116,7 @@ async def test_a_crash_while_writes_are_held_loses_nothing_that_was_committed(au
                 try:
                     service.store.commit()
                     kept, waiting = kept + waiting, []
-                except Held as held:
+                except WouldBlock as held:
                     if rng.random() < 0.2:
                         break
                     await held.over()
@@ -184,19 +184,19 @@ async def test_no_checksum_is_lost_because_others_were_held(autojump_clock: obje
             if size:
                 try:
                     follower.append(at, view[:size])
-                except Held:
+                except WouldBlock:
                     await service.settle()
             try:
                 while follower.dispatch(rng.choice((500, 1 << 20))):
                     pass
-            except Held as held:
+            except WouldBlock as held:
                 if rng.random() < 0.5:
                     await held.over()
         while True:
             try:
                 if not follower.dispatch(1 << 20):
                     break
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
         slave.disk.hold = None
         await service.checkpoint_now()
@@ -216,7 +216,7 @@ async def test_several_wait_for_what_is_held_and_one_of_them_writes_more(autojum
         async def settle_and_write(writes: Callable[[], object]) -> None:
             await service.settle()
             machine.disk.hold = lambda: 1.0
-            with suppress(Held):
+            with suppress(WouldBlock):
                 writes()
 
         async with trio.open_nursery() as nursery:

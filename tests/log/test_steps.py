@@ -11,7 +11,7 @@ import trio
 
 from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from log.test_cleaner import QueuesPerStep
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNIT
@@ -116,7 +116,7 @@ async def test_a_long_queue_is_opened_in_steps(who: str, autojump_clock: object,
             while follower.waiting:
                 try:
                     follower.dispatch(1 << 20)
-                except Held as held:
+                except WouldBlock as held:
                     await held.over()
             assert store.indexes.ends() == {("T", 0): (290_000, 290_002), ("U", 0): (0, 1)}
         assert rows.longest < 1 << 20
@@ -159,7 +159,7 @@ async def test_a_slave_that_is_far_behind_does_not_wait_for_the_disk(autojump_cl
         while follower.waiting:
             try:
                 follower.dispatch(1000)
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
         monkeypatch.undo()
         assert not machine.disk.struck["cold-read"]

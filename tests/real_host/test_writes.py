@@ -17,7 +17,7 @@ import trio
 import trio.testing
 
 from trmq.errors import DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.real_host import RealDisk
 from trmq.real_host import file as real_file
 from trmq.real_host import threads as disk_threads
@@ -34,7 +34,7 @@ async def test_a_write_that_the_system_keeps_waiting_goes_on_by_itself(tmp_path:
         return real(fd, data, offset)
 
     monkeypatch.setattr(os, "pwrite", frozen)
-    with pytest.raises(Held) as caught:
+    with pytest.raises(WouldBlock) as caught:
         disk.write([(other, 0, b"one"), (file, 0, b"two")])
     held = caught.value
     assert not held.done
@@ -48,7 +48,7 @@ async def test_a_write_that_the_system_keeps_waiting_goes_on_by_itself(tmp_path:
         try:
             disk.write([(file, 3, b"three")])
             break
-        except Held as again:
+        except WouldBlock as again:
             await again.over()
     file.close()
     assert (tmp_path / "log").read_bytes() == b"twothree"
@@ -63,7 +63,7 @@ async def test_what_a_held_write_runs_into_is_told_later(tmp_path: Path, monkeyp
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(os, "pwrite", no_room)
-    with pytest.raises(Held) as caught:
+    with pytest.raises(WouldBlock) as caught:
         disk.write([(file, 0, b"one")])
     full.set()
     await caught.value.over()
@@ -144,7 +144,7 @@ async def test_a_write_just_after_a_few_others_is_no_stream(tmp_path: Path, monk
     for number in range(real_writes.STREAM_MIN + 8):
         try:
             disk.write([(file, number, b"x")])
-        except Held as held:
+        except WouldBlock as held:
             await held.over()
             disk._writes._slow_until = 0.0
             disk._writes._quick_until = 1e18
@@ -180,7 +180,7 @@ async def test_a_write_that_a_sync_holds_up_keeps_nobody_waiting_even_in_a_strea
     disk = RealDisk(tmp_path)
     file, begun, thaw = disk.open("log"), trio.Event(), threading.Event()
     real, token = os.pwrite, trio.lowlevel.current_trio_token()
-    with suppress(Held):
+    with suppress(WouldBlock):
         disk.write([(file, 0, b"one")])
     await file.sync()
 
@@ -199,7 +199,7 @@ async def test_a_write_that_a_sync_holds_up_keeps_nobody_waiting_even_in_a_strea
         await begun.wait()
         monkeypatch.setattr(os, "pwrite", frozen)
         try:
-            with pytest.raises(Held) as caught:
+            with pytest.raises(WouldBlock) as caught:
                 disk.write([(file, 3, b"two")])
         finally:
             thaw.set()
@@ -214,7 +214,7 @@ async def test_the_end_of_a_held_write_is_seen_while_names_are_looked_up_in_vain
     shared.total_tokens = 1
     disk_goes_on = threading.Event()
     writer = real_writes.WriteThread("writer")
-    with pytest.raises(Held) as caught:
+    with pytest.raises(WouldBlock) as caught:
         writer.write([(MagicMock(write_at=lambda *_: disk_goes_on.wait()), 0, b"")])
     async with shared, trio.open_nursery() as nursery:
         nursery.start_soon(caught.value.over)

@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from remoting.helpers import Echo, hub_of, request, serving
-from trmq.host import Held
-from trmq.remoting import Answer, Budget, Connection, Job, Steps
+from trmq.host import WouldBlock
+from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job
 from trmq.remoting.delay_histogram import LoopDelay
 from trmq.sim.sockets import SimStream
 from trmq.wire.command import Command, encode_request, encode_response
@@ -57,13 +57,13 @@ async def test_a_request_counts_while_it_waits(autojump_clock: MockClock, how: s
     budget: Budget[Connection] = Budget()
     over = trio.Event()
 
-    def steps() -> Steps:
+    def steps() -> HandlerSteps:
         yield over.wait
         return None
 
     def handle(conn: Connection, command: Command) -> Answer:
         if how == "held" and not over.is_set():
-            raise Held(over.wait)
+            raise WouldBlock(over.wait)
         return steps() if how == "steps" else Job(over.wait)
 
     async with serving(Echo(code10=handle), budget=budget) as bench:
@@ -85,7 +85,7 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
         def before_io_wait(self, timeout: float) -> None:
             self.number += 1
 
-    def one_step(conn: Connection, command: Command) -> Steps:
+    def one_step(conn: Connection, command: Command) -> HandlerSteps:
         yield from ()
         taken[rounds.number] += 1
         return encode_response(command, 0)
@@ -103,7 +103,7 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
 
 @pytest.mark.parametrize("size", [10, 30_000])
 async def test_whom_the_server_keeps_waiting_is_not_closed_for_those_who_pile_up_jobs(autojump_clock: MockClock, size: int) -> None:
-    def steps(conn: Connection, command: Command) -> Steps:
+    def steps(conn: Connection, command: Command) -> HandlerSteps:
         yield trio.sleep_forever
         return None
 
@@ -119,7 +119,7 @@ async def test_senders_wait_when_a_disk_that_stalls_has_filled_the_memory(autoju
 
     def handle(conn: Connection, command: Command) -> bytes:
         if not over.is_set():
-            raise Held(over.wait)
+            raise WouldBlock(over.wait)
         return encode_response(command, 0)
 
     async with serving(Echo(code10=handle), budget=Budget(bytes_max=16 * MIB)) as bench:
@@ -150,7 +150,7 @@ async def test_the_last_read_of_a_large_frame_counts_while_it_waits_for_its_turn
 
 @pytest.mark.parametrize("size", [100, MIB])
 async def test_a_frame_that_came_slowly_has_no_deadline_once_it_is_complete(autojump_clock: MockClock, size: int) -> None:
-    def steps(conn: Connection, command: Command) -> Steps:
+    def steps(conn: Connection, command: Command) -> HandlerSteps:
         yield lambda: trio.sleep(20)
         return encode_response(command, 0)
 
@@ -191,7 +191,7 @@ async def test_a_sender_that_waits_is_not_closed_for_having_read_a_large_answer(
 
     def handle(conn: Connection, command: Command) -> bytes:
         if not over.is_set():
-            raise Held(over.wait)
+            raise WouldBlock(over.wait)
         return encode_response(command, 0)
 
     budget: Budget[Connection] = Budget(bytes_max=16 * MIB)

@@ -1,7 +1,7 @@
 """Level 2 for a group that elects its master: the shipped decisions on an event queue, without Trio's scheduler.
 
     world       coroutines on the event queue     voting       drives `Election`, `Voter` and `VoteFile`
-    store       a log and files in memory         talking      drives `ControllerTalk` and `claim_id`
+    store       a log and files in memory         talking      drives `ControllerSession` and `claim_id`
     group       the observer and the clients      controller   drives `Rules`, `Elector`, `Liveness` and `State`
     faults      their moments and their ends      broker       drives `Failover` through the rounds
     play        one run                           master       drives the `CommitRule`, `MasterSessions` and `PendingAcks`

@@ -7,7 +7,7 @@ from functools import cache
 from typing import cast
 
 from trmq.broker.failover.broker_id import PATH, claim_id, saved_id
-from trmq.broker.failover.controller_link import NO_ANSWER, PAUSE_S, ControllerTalk
+from trmq.broker.failover.controller_link import NO_ANSWER, PAUSE_S, ControllerSession
 from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout
 from trmq.route.controller_client import ASK_S, ControllerClient
 from trmq_lab.election_sim.controller import Answer, ControllerNode
@@ -58,7 +58,7 @@ class Calls:
             self.line.close()
 
 
-class Talking(ControllerTalk):
+class Talking(ControllerSession):
     def __init__(self, node: Node, controller: ControllerNode) -> None:
         self._node, self._beat_now, self.calls = node, Wake(), Calls(node, controller)
         super().__init__(node.config(1), node, node.failover, cast(ControllerClient, self.calls), node.world.clock)

@@ -11,8 +11,8 @@ from typing import Any, cast
 from trmq.broker.base import turns
 from trmq.broker.dedup import duplicates, recent_keys
 from trmq.broker.handlers.produce import repeats
-from trmq.broker.write.detours import Draft, PutHooks
 from trmq.broker.write.pending_acks import SendAnswer
+from trmq.broker.write.put_hooks import PutHooks, PutRequest
 from trmq.config import BrokerConfig
 from trmq.message import UNIQ_KEY
 from trmq.wire.command import Command, send_ok
@@ -48,8 +48,8 @@ def window_config(keys: int, ms: int = 120_000) -> BrokerConfig:
 
 
 @cache
-def _draft(id: str) -> Draft:
-    return Draft(TOPIC, 0, id.encode(), {UNIQ_KEY: id})
+def _draft(id: str) -> PutRequest:
+    return PutRequest(TOPIC, 0, id.encode(), {UNIQ_KEY: id})
 
 
 def first_offset(answer: SendAnswer) -> int:

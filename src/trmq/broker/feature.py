@@ -28,9 +28,9 @@ from .tables.groups import GroupTable
 from .tables.metadata import Metadata
 from .tables.offsets import OffsetTable
 from .tables.topics import TopicTable
-from .write.commits import Commits
-from .write.detours import Draft, Encoded, PutHooks
-from .write.no_room import NoRoom
+from .write.batcher import WriteBatcher
+from .write.disk_full import DiskFullReporter
+from .write.put_hooks import Encoded, PutHooks, PutRequest
 
 NOTHING = 1 << 63
 """The log offset from which a feature needs the log if it needs none of it."""
@@ -51,12 +51,12 @@ class BrokerServices(Protocol):
     holds: HoldDriver[Connection]
     guard: Guard
     stats: BrokerStats
-    commits: Commits
-    no_room: NoRoom
+    commits: WriteBatcher
+    no_room: DiskFullReporter
     put_hooks: PutHooks
 
-    def put(self, draft: Draft) -> Put: ...
-    def put_as_it_is(self, draft: Draft) -> Put: ...
+    def put(self, draft: PutRequest) -> Put: ...
+    def put_as_it_is(self, draft: PutRequest) -> Put: ...
     def put_encoded(self, message: Encoded) -> Put: ...
     async def commit(self) -> None: ...
     def now_ms(self) -> int: ...
@@ -82,7 +82,7 @@ class Feature:
 
     # --- the write path; these must be cheap, and must not wait
 
-    def put_hook(self, draft: Draft) -> Draft | None:
+    def put_hook(self, draft: PutRequest) -> PutRequest | None:
         """The message to store instead, or None. It also sees those that ask for other hooks. Raises a `TrmqError` to refuse one."""
         return None
 
@@ -95,7 +95,7 @@ class Feature:
     # --- the master's work
 
     async def run(self) -> None:
-        """After `DiskFull` or `Held` it is called again, when the disk may be ready; a child task needs its own `with_room` for that.
+        """After `DiskFull` or `WouldBlock` it is called again, when the disk may be ready; a child task needs its own `with_room` for that.
         Any other error stops the broker."""
 
     def start(self, nursery: trio.Nursery) -> None:

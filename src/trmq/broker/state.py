@@ -20,7 +20,7 @@ from msgspec.structs import astuple
 from trmq.config import BrokerConfig, Loaded, read_updates, updated, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Address, Held, Host
+from trmq.host import Address, Host, WouldBlock
 from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.base.config_file import load_json_text
@@ -41,10 +41,10 @@ from .access import users
 from .access.guard import Guard
 from .base.settings import store_config
 from .base.transitions import Transitions
-from .clients.departures import Departures
 from .clients.holds import HoldDriver, Holds
+from .clients.housekeeping import ClientHousekeeping
 from .clients.locks import QueueLocks
-from .clients.notices import Notices
+from .clients.notices import RebalanceNotifier
 from .clients.registry import Clients
 from .cluster.answers import committed_frames
 from .cluster.mandate import Failover
@@ -77,10 +77,10 @@ from .tables.topics import TopicTable
 from .timers.service import TimerService
 from .transactions.service import Transactions
 from .write.ack_service import AckService
-from .write.commits import Commits
-from .write.detours import Draft, Encoded, PutHooks
-from .write.no_room import NoRoom
+from .write.batcher import WriteBatcher
+from .write.disk_full import DiskFullReporter
 from .write.pending_acks import PendingBatch
+from .write.put_hooks import Encoded, PutHooks, PutRequest
 
 ROLE_FROM_UPDATE = f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
 Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
@@ -149,9 +149,9 @@ class BrokerState:
 
     def _make_services(self, config: BrokerConfig) -> None:
         self.clients: Clients[Connection] = Clients(config.channel_expired_timeout / 1000)
-        self.notices = Notices(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
+        self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
         self.holds: HoldDriver[Connection] = HoldDriver(Holds(config.holds_max), Connection.flush_now)
-        self.departures = Departures(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
+        self.departures = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
         self.long_work = trio.Lock()  # held by jobs that read or write large data in steps
         self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
@@ -159,9 +159,9 @@ class BrokerState:
         self.routes = Routes()
         self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
         self.registration = Registration(self.host, config, self.topics)
-        self.no_room = NoRoom(lambda: self.store.refuse_writes)
+        self.no_room = DiskFullReporter(lambda: self.store.refuse_writes)
         self.write_held = Signal()
-        self.commits = Commits(self._commit, self.refuse)
+        self.commits = WriteBatcher(self._commit, self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
         self.send_ok = send_ok_for(config.region_id, config.trace_on)
@@ -289,14 +289,14 @@ class BrokerState:
         """A UNIQ_KEY for a message that came without one."""
         return self._unique_keys.next(self.host.wall_ms())
 
-    def put(self, draft: Draft) -> Put:
+    def put(self, draft: PutRequest) -> Put:
         """Append a message, or what a put hook makes of it. `commit` writes it; a handler leaves that to its port.
 
         Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a hook.
         """
         return self.put_as_it_is(self.put_hooks.apply(draft))
 
-    def put_as_it_is(self, draft: Draft) -> Put:
+    def put_as_it_is(self, draft: PutRequest) -> Put:
         """`put` for a message that has passed the put hooks."""
         stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
@@ -338,7 +338,7 @@ class BrokerState:
             for feature in self.features:
                 feature.refused()
             raise
-        except Held:
+        except WouldBlock:
             self.write_held.set()
             raise
         finally:

@@ -21,7 +21,7 @@ from trmq.host import Address, Host
 from trmq.raft.election import Timeouts
 from trmq.raft.group import parse_group
 from trmq.raft.node import CannotVoteYet, Node, NotLeader
-from trmq.remoting import Answer, Budget, Connection, Job, Limits, Steps, serve_remoting, server_budget
+from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job, Limits, serve_remoting, server_budget
 from trmq.remoting.one_user import OneUser
 from trmq.tls import server_host
 from trmq.wire.bodies import decode_in_steps, encode_body
@@ -190,7 +190,7 @@ class Controller:
             liveness.closed(group.name, last.link)
         return decision
 
-    def _with_body(self, command: Command) -> Steps:
+    def _with_body(self, command: Command) -> HandlerSteps:
         size_max = min(BODY_BYTES_MAX, self.config.request_body_bytes_max)
         if len(command.body) > size_max:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max}"

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 
 from trmq.errors import CorruptRecord, DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.commitlog.segment import Segment
 from trmq.log.index.key_index import Indexed
@@ -78,7 +78,7 @@ class Follower:
 
     def append(self, offset: int, records: memoryview) -> int:
         """Write whole records that continue the log, and return its new end. `SlaveEnd` has checked their body CRCs. Raises `DiskFull`
-        (nothing was added), `DiskFailed`, or `Held`: `StoreService.settle` then waits for the write."""
+        (nothing was added), `DiskFailed`, or `WouldBlock`: `StoreService.settle` then waits for the write."""
         log = self.store.log
         if log.max_phy != offset and self.end is None:
             log.begin_at(offset)
@@ -102,7 +102,7 @@ class Follower:
         """Index the records of the next `bytes_max` bytes or a little more; True if there is more to do.
 
         Raises `CorruptRecord` if the network or the disk damaged a record, `CorruptIndex` if a queue contradicts the log, `DiskFull` if a
-        queue cannot be opened now, or `Held` while checksums, a queue or the log wait for the disk. `confirm` stays then.
+        queue cannot be opened now, or `WouldBlock` while checksums, a queue or the log wait for the disk. `confirm` stays then.
         """
         store, log, limit = self.store, self.store.log, self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
@@ -153,14 +153,14 @@ class Follower:
         return at
 
     def _read_nowait(self, segment: Segment, at: int, size: int) -> memoryview:
-        """Raises `Held` if the bytes are no longer in the page cache."""
+        """Raises `WouldBlock` if the bytes are no longer in the page cache."""
         return read_nowait(self.store.disk, partial(segment.file.read_at, at - segment.base, size))
 
     def write_checksums(self) -> int:
         """Write the waiting checksums. Returns the offset below which every record has one. That is less than `confirm` if the disk is full
         or the write is delayed. Checksums may lag, because recovery checks a record without one by its own fields."""
         log = self.store.log
-        with suppress(DiskFull, Held):
+        with suppress(DiskFull, WouldBlock):
             if log.checksums is not None:
                 log.checksums.settle()
             self._write_checks()

@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from trmq.errors import DiskFull, LogError, MessageIllegal
-from trmq.host import Buffer, Disk, Held
+from trmq.host import Buffer, Disk, WouldBlock
 from trmq.inner_batch import inner_count
 from trmq.log.base.clock import stamp_ms
 from trmq.log.base.cold_reads import read_nowait
@@ -81,7 +81,7 @@ class Store(StoreReader):
         self.refuse_writes: str | None = None
         """Why puts are refused (disk too full), None if they are not."""
         self.paused: Callable[[], Awaitable[None]] | None = None
-        """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `Held`."""
+        """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `WouldBlock`."""
         self.closed = False
         self._now_ms = now_ms
         self._queues: dict[tuple[str, int], Queue] = {}
@@ -136,8 +136,8 @@ class Store(StoreReader):
         again: bool = False,
         decoded: Mapping[str, str] | None = None,
     ) -> Put:
-        """Gather one record. Raises `MessageIllegal`, `DiskFull`, `LogError` when closed, or `Held`; nothing has changed then. `again`
-        means that the body was accepted before, so it may exceed the present size limit. In a timed topic, `decoded` may hold the
+        """Gather one record. Raises `MessageIllegal`, `DiskFull`, `LogError` when closed, or `WouldBlock`; nothing has changed then.
+        `again` means that the body was accepted before, so it may exceed the present size limit. In a timed topic, `decoded` may hold the
         properties that decide the time.
 
         Records of prepared and rolled-back transactions get no queue unit and queue offset 0 (ref:store#2).
@@ -273,7 +273,7 @@ class Store(StoreReader):
         if self.refuse_writes is not None:
             raise DiskFull(self.refuse_writes)
         if self.paused is not None and not self._batch:
-            raise Held(self.paused)
+            raise WouldBlock(self.paused)
         self.last_store_ms = self._group_ms = stamp_ms(self._now_ms(), self.last_store_ms)
         return self._group_ms
 
@@ -284,8 +284,8 @@ class Store(StoreReader):
 
     def commit(self) -> int:
         """Write the gathered records, dispatch up to `confirm` and return `max_phy`. Raises `DiskFull` (none of them exists), `DiskFailed`
-        or `Held`. After `Held`, wait and call again to get the result of the same group. If that group is refused, records appended
-        meanwhile are dropped too. Otherwise the following call commits them."""
+        or `WouldBlock`. After `WouldBlock`, wait and call again to get the result of the same group. If that group is refused, records
+        appended meanwhile are dropped too. Otherwise the following call commits them."""
         if self.log.held is not None:
             return self._settle()
         batch = self._batch
@@ -296,7 +296,7 @@ class Store(StoreReader):
         except DiskFull:
             self.rollback()
             raise
-        except Held:
+        except WouldBlock:
             self._held = batch, [(queue, queue.committed_next) for queue in self._touched]
             self._take_as_committed()
             raise
@@ -305,7 +305,7 @@ class Store(StoreReader):
         return end
 
     def _settle(self) -> int:
-        """Finish the held group. Raises `Held` while its write is running."""
+        """Finish the held group. Raises `WouldBlock` while its write is running."""
         batch, before = self._held
         try:
             end = self.log.commit()
@@ -430,7 +430,7 @@ class Store(StoreReader):
         return self.open_queue_nowait(topic, queue_id)
 
     def open_queue_nowait(self, topic: str, queue_id: int) -> Queue:
-        """`open_queue` without waiting for the disk. Raises `Held`: then ask again."""
+        """`open_queue` without waiting for the disk. Raises `WouldBlock`: then ask again."""
         return self._queues.get((topic, queue_id)) or read_nowait(self.disk, partial(self.open_queue, topic, queue_id))
 
     def open_queue(self, topic: str, queue_id: int) -> Queue:

@@ -18,7 +18,7 @@ from typing import cast
 
 import trio
 
-from trmq.host import Held, Write
+from trmq.host import WouldBlock, Write
 
 from .file import OPEN_FLAGS, RealFile
 from .positional import calls
@@ -76,7 +76,7 @@ class WriteScheduler:
         writer = self._writer or self.start_thread()
         try:
             writer.write(writes)
-        except Held:
+        except WouldBlock:
             if now >= self._quick_until and writer.delayed_by_disk:
                 self._slow_until = now + AFTER_SLOW_S
             self._quick_until = 0.0
@@ -110,7 +110,7 @@ class WriteThread:
     """A thread for writes that the system may block."""
 
     def __init__(self, name: str) -> None:
-        self._asked: SimpleQueue[tuple[Sequence[Write], Held, threading.Lock] | None] = SimpleQueue()
+        self._asked: SimpleQueue[tuple[Sequence[Write], WouldBlock, threading.Lock] | None] = SimpleQueue()
         self.delayed_by_disk = False
         """The disk delayed the last write, and not a busy machine."""
         self._watchers = trio.CapacityLimiter(SYNCS_MAX)  # name lookups may use up Trio's default limiter
@@ -118,10 +118,10 @@ class WriteThread:
         self._thread.start()
 
     def write(self, writes: Sequence[Write]) -> None:
-        """Return when everything is written. Raises `Held` if that takes too long."""
+        """Return when everything is written. Raises `WouldBlock` if that takes too long."""
         running = threading.Lock()  # ten times cheaper than an event
         running.acquire()
-        held = Held(partial(_released, running, self._watchers))
+        held = WouldBlock(partial(_released, running, self._watchers))
         self._asked.put((writes, held, running))
         try:
             deadline = time.perf_counter() + SLOW_S

@@ -7,18 +7,18 @@ from trmq.remoting.delay_histogram import loop_delay
 from trmq.remoting.hub import close_by_turns
 from trmq.remoting.limits import Limits
 from trmq.remoting.server import serve_remoting, server_budget
-from trmq.remoting.service import Answer, Deferred, Job, Service, Steps, Wait, failure
+from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, Wait, failure
 
 __all__ = [
     "Answer",
     "Budget",
     "Connection",
     "Deferred",
+    "HandlerSteps",
     "Job",
     "Limits",
     "RemotingClient",
     "Service",
-    "Steps",
     "Wait",
     "close_by_turns",
     "failure",

@@ -17,7 +17,7 @@ from trmq.remoting.budget import TURN_S, Budget
 from trmq.remoting.connection import Connection
 from trmq.remoting.delay_histogram import LoopDelay
 from trmq.remoting.limits import Limits
-from trmq.remoting.service import Answer, Deferred, Steps
+from trmq.remoting.service import Answer, Deferred, HandlerSteps
 from trmq.signals import Signal
 from trmq.wire.frame import FrameDecoder
 
@@ -68,7 +68,7 @@ class Hub:
         decoder = FrameDecoder(self.limits.frame_bytes_max, self.limits.header_bytes_max, DECODED_AT_ONCE)
         return Connection(stream, local, peer, decoder, self.host, self.limits, self.budget, self.nursery, self.mark)
 
-    async def take_steps(self, steps: Steps, code: int) -> Answer:
+    async def take_steps(self, steps: HandlerSteps, code: int) -> Answer:
         """Run all steps of a handler and return its answer. Other tasks run after each step. After the first step, one request per code is
         active at a time, and the active requests share one step per round.
 
@@ -88,7 +88,7 @@ class Hub:
             await wait()
         return await self._take_later_steps(steps, code)
 
-    async def _take_later_steps(self, steps: Steps, code: int) -> Answer:
+    async def _take_later_steps(self, steps: HandlerSteps, code: int) -> Answer:
         async with self._begun[code]:
             while True:
                 async with self._active[code]:

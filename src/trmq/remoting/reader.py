@@ -17,12 +17,12 @@ from types import GeneratorType
 import trio
 
 from trmq.errors import DiskFailed
-from trmq.host import Buffer, Held
+from trmq.host import Buffer, WouldBlock
 from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.connection import Connection
 from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.jobs import Jobs
-from trmq.remoting.service import Answer, Deferred, Job, Service, Steps, failure
+from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, failure
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import SendRun, in_turn
@@ -123,7 +123,7 @@ class ConnectionReader:
                 answer = handle(conn, command)
             except AssertionError:
                 raise
-            except Held as held:
+            except WouldBlock as held:
                 ready, deferred = await self._deliver(ready, deferred)
                 hub.keep_waiting(conn, conn.request_bytes)
                 answer = await self._handle_after(held, command)
@@ -157,7 +157,7 @@ class ConnectionReader:
         await self._conn.write_answers(ready)
         return [], []
 
-    async def _take_steps(self, steps: Steps, command: Command) -> None:
+    async def _take_steps(self, steps: HandlerSteps, command: Command) -> None:
         """Do the work of a handler in its steps, and write its answer."""
         answer: Answer
         self._hub.keep_waiting(self._conn, self._conn.request_bytes)
@@ -165,7 +165,7 @@ class ConnectionReader:
             answer = await self._unless_interrupted(steps, command)
         except AssertionError:
             raise
-        except Held as held:
+        except WouldBlock as held:
             answer = await self._handle_after(held, command)
             if isinstance(answer, GeneratorType):
                 await self._take_steps(answer, command)
@@ -182,7 +182,7 @@ class ConnectionReader:
         else:
             assert answer is None, f"the steps of request {command.code} ended with {type(answer).__name__}"
 
-    async def _unless_interrupted(self, steps: Steps, command: Command) -> Answer:
+    async def _unless_interrupted(self, steps: HandlerSteps, command: Command) -> Answer:
         if self._conn.steps is None:
             self._conn.steps = Jobs()
         with self._conn.steps.add(0) as scope:
@@ -198,7 +198,7 @@ class ConnectionReader:
             self._service.disk_failed(error)
         return failure(command, error)
 
-    async def _handle_after(self, held: Held, command: Command) -> Answer:
+    async def _handle_after(self, held: WouldBlock, command: Command) -> Answer:
         """Repeat a request that had to wait for an earlier write. The connection waits with it, which bounds the peer's input."""
         while True:
             await held.over()
@@ -207,7 +207,7 @@ class ConnectionReader:
                 return self._service.handle(self._conn, command)
             except AssertionError:
                 raise
-            except Held as again:
+            except WouldBlock as again:
                 held = again
             except Exception as error:
                 return self.failed(command, error)

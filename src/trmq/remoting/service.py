@@ -33,18 +33,18 @@ class Job:
 Wait: TypeAlias = Callable[[], Awaitable[None]]
 """A function that a handler in steps yields to wait, usually for the disk."""
 
-Steps: TypeAlias = Generator[Any, None, "bytes | Deferred | Job | None"]
+HandlerSteps: TypeAlias = Generator[Any, None, "bytes | Deferred | Job | None"]
 """A handler that works in steps and returns its answer at the end. Other connections run at each `yield`. It yields None, or a `Wait` that
 must finish before the next step."""
 
-Answer: TypeAlias = bytes | Deferred | Job | Steps | None
+Answer: TypeAlias = bytes | Deferred | Job | HandlerSteps | None
 """The result of a handler.
 
-    bytes      the answer's frame, which is written with the others of the read batch
-    Deferred   `Service.finish` gives the frame at the end of the read batch
-    Job        a task of its own gives the frame, while the connection goes on
-    Steps      the work is done in steps, and the connection's next request waits for it
-    None       no answer now: the request is one-way, or the service calls `Connection.post` later
+    bytes         the answer's frame, which is written with the others of the read batch
+    Deferred      `Service.finish` gives the frame at the end of the read batch
+    Job           a task of its own gives the frame, while the connection goes on
+    HandlerSteps  the work is done in steps, and the connection's next request waits for it
+    None          no answer now: the request is one-way, or the service calls `Connection.post` later
 """
 
 

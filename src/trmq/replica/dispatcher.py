@@ -11,7 +11,7 @@ import logging
 import trio
 
 from trmq.errors import CorruptRecord, DiskFull, Unreadable
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
 from trmq.signals import Signal
@@ -42,7 +42,7 @@ class Dispatcher:
         try:
             if read_size >= FLOOD_BYTES or self._follower.waiting > FLOOD_BYTES or self._follower.dispatch(FLOOD_BYTES):
                 self.work.set()
-        except (DiskFull, Held):
+        except (DiskFull, WouldBlock):
             self.work.set()  # the task waits until the disk has space again, or responds
         except (CorruptRecord, CorruptIndex) as error:
             raise self._repair(error) from error
@@ -58,7 +58,7 @@ class Dispatcher:
             except DiskFull:  # the records are in the log; only their indexes wait
                 await trio.sleep(PAUSE_MAX_S)
                 self.work.set()
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
                 self.work.set()
 
@@ -77,7 +77,7 @@ class Dispatcher:
         while more:
             try:
                 more = self._follower.dispatch(1 << 20)
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
             await trio.lowlevel.checkpoint()
 

@@ -18,7 +18,7 @@ import trio
 
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError, ReplicaError, Unreadable
-from trmq.host import Held, Host
+from trmq.host import Host, WouldBlock
 from trmq.log import StoreService
 from trmq.log.base.retention import copying_stops
 from trmq.log.follower import Follower
@@ -247,7 +247,7 @@ class Slave:
             await self._host.disk.ready()
         try:
             self._follower.append(offset, records)
-        except Held:
+        except WouldBlock:
             await service.settle()
         if service.durable_flushed < service.store.log.min_phy:  # the flush saves a checkpoint that says where this log begins
             await service.flush()

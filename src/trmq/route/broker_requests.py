@@ -10,7 +10,7 @@ import attrs
 import trio
 
 from trmq.record import CRC_MASK
-from trmq.remoting import Connection, Steps
+from trmq.remoting import Connection, HandlerSteps
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body, in_order
 from trmq.wire.bodies.route import DataVersion, TopicConfigSerializeWrapper, TopicQueues
@@ -36,7 +36,7 @@ class BrokerRequests:
     _order_topics: Callable[[], fastjson.Steps[bytes]]
     _new_master: Callable[[str, str], None]
 
-    def register(self, conn: Connection, command: Command) -> Steps:
+    def register(self, conn: Connection, command: Command) -> HandlerSteps:
         header = command.header(headers.RegisterBroker)
         if header.body_crc32 and zlib.crc32(command.body) & CRC_MASK != header.body_crc32:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="crc32 not match")
@@ -80,7 +80,7 @@ class BrokerRequests:
             fields = headers.NotifyMinBrokerIdChange(member.broker_id, member.broker_name, member.address)
             done.replaced.oneway(RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE, fields)
 
-    def _registered(self, command: Command, member: BrokerMember, done: Registered, *, new: bool) -> Steps:
+    def _registered(self, command: Command, member: BrokerMember, done: Registered, *, new: bool) -> HandlerSteps:
         if member.broker_id == MASTER_ID and done.master_address is not None:
             log.info(
                 "broker %s at %s is no longer the master: the new master is at %s", member.broker_name, member.address, done.master_address
@@ -91,7 +91,7 @@ class BrokerRequests:
         body = (yield from self._order_topics()) if self._registry.config.return_order_topic_config_to_broker else b""
         return encode_response(command, ResponseCode.SUCCESS, told, body=body)
 
-    def unregister(self, conn: Connection, command: Command) -> Steps:
+    def unregister(self, conn: Connection, command: Command) -> HandlerSteps:
         """Without an address, an operator retires a group that is down. Apache's name server finds nothing to remove then."""
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
@@ -109,7 +109,7 @@ class BrokerRequests:
             yield
         self._tell(self._registry.unregister([member]))
 
-    def data_version(self, conn: Connection, command: Command) -> Steps:
+    def data_version(self, conn: Connection, command: Command) -> HandlerSteps:
         header = command.header(headers.QueryDataVersion)
         version = yield from decode_in_steps(command.body, DataVersion)
         member = _member(header)
@@ -129,7 +129,7 @@ class BrokerRequests:
             command, ResponseCode.SUCCESS, body=encode_body(self._registry.member_group(header.cluster_name, header.broker_name))
         )
 
-    def register_topic(self, conn: Connection, command: Command) -> Steps:
+    def register_topic(self, conn: Connection, command: Command) -> HandlerSteps:
         header = command.header(headers.RegisterTopic)
         if command.body:
             found = yield from decode_in_steps(command.body, TopicQueues)

@@ -11,7 +11,7 @@ import trio
 from trmq.config import properties_text
 from trmq.durable_file import read_file, replace_file
 from trmq.host import Disk
-from trmq.remoting import Connection, Job, Steps
+from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
@@ -58,7 +58,7 @@ class ConfigRequests:
             return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark=remark)
         return encode_response(command, ResponseCode.SUCCESS, headers.GetKVConfigResponse(value=value))
 
-    def list_kv(self, conn: Connection, command: Command) -> Steps:
+    def list_kv(self, conn: Connection, command: Command) -> HandlerSteps:
         namespace = command.header(headers.GetKVListByNamespace).namespace
         body = yield from self.kv.body(namespace)
         if not body:

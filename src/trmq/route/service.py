@@ -21,7 +21,7 @@ from trmq.config import NamesrvConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.pacing import step_clock
-from trmq.remoting import Answer, Budget, Connection, Deferred, Limits, Steps, serve_remoting, server_budget
+from trmq.remoting import Answer, Budget, Connection, Deferred, HandlerSteps, Limits, serve_remoting, server_budget
 from trmq.tls import server_host
 from trmq.wire import fastjson
 from trmq.wire.bodies import encode_in_steps
@@ -106,7 +106,7 @@ class NameServer:
             return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {command.code} not supported")
         return handler(conn, command) if command.code in AT_ONCE else self._in_steps(handler, conn, command)
 
-    def _in_steps(self, handler: Callable[[Connection, Command], Answer], conn: Connection, command: Command) -> Steps:
+    def _in_steps(self, handler: Callable[[Connection, Command], Answer], conn: Connection, command: Command) -> HandlerSteps:
         """Handle a request in steps, because a large body or table may make it slow."""
         size_max = self.config.request_body_bytes_max
         if len(command.body) > size_max and command.code != RequestCode.REGISTER_BROKER:
@@ -156,7 +156,7 @@ class NameServer:
         body = encode_route(keep_zone(route, header.zone_name or ""), quoted_keys=False) if route is not None else None
         return _route_answer(command, header.topic, body)
 
-    def _cluster_info(self, conn: Connection, command: Command) -> Steps:
+    def _cluster_info(self, conn: Connection, command: Command) -> HandlerSteps:
         yield  # thousands of requests may wait here, so copy the table afterwards
         info = self.registry.cluster_info(with_down=command.ext.get(WITH_DOWN) == "true")
         body = yield from encode_in_steps(info, quoted_keys=command.version >= VERSION_STANDARD_JSON)
@@ -165,7 +165,7 @@ class NameServer:
     def _list(
         self, enabled: Callable[[NamesrvConfig], bool], make: Callable[[Command], TopicList | fastjson.Steps[TopicList]]
     ) -> Callable[[Connection, Command], Answer]:
-        def handler(conn: Connection, command: Command) -> Steps:
+        def handler(conn: Connection, command: Command) -> HandlerSteps:
             if not enabled(self.config):
                 return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="disable")
             yield  # as in `_cluster_info`
@@ -177,13 +177,13 @@ class NameServer:
         return handler
 
     # ------------------------------------------------------------------------------------------- administration
-    def _wipe_write(self, conn: Connection, command: Command) -> Steps:
+    def _wipe_write(self, conn: Connection, command: Command) -> HandlerSteps:
         name = command.header(headers.WipeWritePermOfBroker).broker_name
         count = yield from self.registry.queues.wipe_write_perm(name)
         log.info("write permission of %s wiped on %d topics by %s", name, count, conn.peer)
         return encode_response(command, ResponseCode.SUCCESS, headers.WipeWritePermOfBrokerResponse(wipe_topic_count=count))
 
-    def _add_write(self, conn: Connection, command: Command) -> Steps:
+    def _add_write(self, conn: Connection, command: Command) -> HandlerSteps:
         name = command.header(headers.AddWritePermOfBroker).broker_name
         count = yield from self.registry.queues.add_write_perm(name)
         log.info("write permission of %s given to %d topics by %s", name, count, conn.peer)

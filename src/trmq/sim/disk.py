@@ -25,7 +25,7 @@ from typing import Literal
 import trio
 
 from trmq.errors import DiskFailed, DiskFull, StoreLocked
-from trmq.host import File, Held, NotInMemory, Write
+from trmq.host import File, NotInMemory, WouldBlock, Write
 from trmq.sim.device import Call, Dead, SimDevice, text_of
 from trmq.sim.file import SimFile
 from trmq.sim.platter import Change, Kept, Node, Platter, apply_names, folder_of, lose_power, parents_of
@@ -98,7 +98,7 @@ class SimDisk(SimDevice):
                 except (DiskFull, DiskFailed) as error:
                     held.error = error
 
-        held = Held(over)
+        held = WouldBlock(over)
         raise held
 
     async def ready(self) -> None:

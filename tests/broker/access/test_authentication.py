@@ -93,14 +93,14 @@ async def test_the_nonce_can_be_required(autojump_clock: MockClock) -> None:
 
 
 async def test_a_request_that_waits_for_the_disk_is_no_replay(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    from trmq.host import Held
+    from trmq.host import WouldBlock
 
     async with running(**SECURED) as lab:
         client, append = await member(lab, "shop", "Topic:T Pub"), lab.broker.store.append
 
         def held(*args: object) -> None:
             monkeypatch.setattr(lab.broker.store, "append", append)
-            raise Held(trio.lowlevel.checkpoint)
+            raise WouldBlock(trio.lowlevel.checkpoint)
 
         monkeypatch.setattr(lab.broker.store, "append", held)
         assert (await client.send("T")).code == 0

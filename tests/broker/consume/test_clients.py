@@ -7,7 +7,8 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from broker.harness import running
-from trmq.broker.clients import departures, registry
+from trmq.broker.clients import housekeeping as departures
+from trmq.broker.clients import registry
 from trmq.broker.clients.registry import ClientMembership, Clients
 from trmq.broker.clients.subscription import from_heartbeat, parse
 from trmq.errors import ConnectionLost, RemoteProtocolError

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import bodies, running
 from broker.stopping import stops
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import ConnectionLost
 from trmq.log.durability import cleaner
 from trmq.sim.world import World
@@ -122,7 +122,7 @@ async def test_a_query_that_meets_a_cold_key_index_takes_no_key_of_those_that_wa
     async with running(world, **settings) as lab:  # the index's file has slots on the disk now
         client, store = await lab.client(), lab.broker.store
         for number in range(6):
-            lab.broker.put(Draft("T", 0, b"x", {"KEYS": " ".join(f"k{number}-{i}" for i in range(1000))}))
+            lab.broker.put(PutRequest("T", 0, b"x", {"KEYS": " ".join(f"k{number}-{i}" for i in range(1000))}))
         store.commit()
         assert store.index is not None
         assert store.index.keys_waiting

@@ -7,7 +7,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from trmq.broker.base.master_work import with_room, write_all
-from trmq.host import Held
+from trmq.host import WouldBlock
 
 
 @pytest.mark.parametrize("helper", ["write_all", "with_room"])
@@ -17,7 +17,7 @@ async def test_a_wait_that_ends_in_the_step_of_the_cancellation_is_followed_by_n
     def append():
         tries.append(resumed.is_set())
         if not resumed.is_set():
-            raise Held(resumed.wait)
+            raise WouldBlock(resumed.wait)
 
     async def attempt():
         append()

@@ -13,7 +13,7 @@ from trmq.broker.base.master_work import write_all
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.feature import BrokerServices, Feature, Features
 from trmq.broker.state import BrokerState
-from trmq.broker.write.detours import Draft, RealTopics
+from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.record import decode_records
 from trmq.signals import Signal
 from trmq.sim.world import World
@@ -29,7 +29,7 @@ class Slow(Feature):
         super().__init__(broker)
         self._real_topics, self._arrival = RealTopics(broker.topics, broker.deleted, broker.put), Signal()
 
-    def put_hook(self, draft: Draft) -> Draft | None:
+    def put_hook(self, draft: PutRequest) -> PutRequest | None:
         return draft.via(self.topic, 0, draft.properties) if "SLOW" in draft.properties and not draft.again else None
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
@@ -46,7 +46,7 @@ class Slow(Feature):
                 continue
             (message,) = decode_records(b"".join(found.slices))
             deliver = partial(self._real_topics.deliver, message, message.properties)
-            await write_all([deliver, partial(broker.put, Draft(self.topic, 1, b"done", {}))], broker.commit)
+            await write_all([deliver, partial(broker.put, PutRequest(self.topic, 1, b"done", {}))], broker.commit)
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from broker.harness import BrokerRig, running
 from broker.popping import ack, fill, misdirect, pop, seen
 from broker.stopping import stops
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.sim.world import World
 
 REVIVE = "rmq_sys_REVIVE_LOG_C"
@@ -20,7 +20,7 @@ REVIVE = "rmq_sys_REVIVE_LOG_C"
 
 async def leave(lab: BrokerRig, tag: str, in_ms: int, **fields: Any) -> None:
     body = json.dumps({"bn": "b", "c": "g", "q": 0, "so": 0, "pt": 7, "t": "T"} | fields).encode()
-    lab.broker.put(Draft(REVIVE, 3, body, {"TAGS": tag, "TIMER_DELIVER_MS": str(lab.broker.now_ms() + in_ms)}))
+    lab.broker.put(PutRequest(REVIVE, 3, body, {"TAGS": tag, "TIMER_DELIVER_MS": str(lab.broker.now_ms() + in_ms)}))
     await lab.broker.commit()
 
 

@@ -12,7 +12,7 @@ from broker.harness import running
 from trmq.broker.base.queue_cursor import Cursor, QueueUnit
 from trmq.broker.delay.queue_worker import BATCH_MAX, QueueWork, QueueWorker
 from trmq.broker.state import BrokerState
-from trmq.broker.write.detours import Draft, RealTopics
+from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import DiskFull
 from trmq.message import DELAY, HALF_TOPIC, OP_HALF_TOPIC, TIMER_DELAY_SEC, TRAN_MSG, StoredMessage
 from trmq.record import decode_records
@@ -33,12 +33,12 @@ class Halves(QueueWork[Cursor]):
         broker.put_hooks._hooks.insert(0, self.detour)
         broker.system_queues[HALF_TOPIC] = self.worker.arrived
 
-    def detour(self, draft: Draft) -> Draft | None:
+    def detour(self, draft: PutRequest) -> PutRequest | None:
         return draft.via(HALF_TOPIC, 0, draft.properties) if TRAN_MSG in draft.properties and not draft.again else None
 
     def handle(self, cursor: Cursor, unit: QueueUnit, message: StoredMessage) -> bool:
         delivered = self.real_topics.deliver(message, message.properties)
-        self.broker.put(Draft(OP_HALF_TOPIC, 0, b"%d," % unit.offset, {}))
+        self.broker.put(PutRequest(OP_HALF_TOPIC, 0, b"%d," % unit.offset, {}))
         return delivered
 
     async def commit(self) -> None:
@@ -49,7 +49,7 @@ class Halves(QueueWork[Cursor]):
 
     async def send(self, *bodies: bytes) -> None:
         for body in bodies:
-            self.broker.put(Draft("T", 0, body, {TRAN_MSG: "true"}))
+            self.broker.put(PutRequest("T", 0, body, {TRAN_MSG: "true"}))
         await self.broker.commit()
 
     @asynccontextmanager
@@ -103,7 +103,7 @@ async def test_a_stopped_worker_runs_again_from_within_its_queue(autojump_clock:
 
 async def test_a_message_without_a_real_topic_is_counted_and_passed_over(autojump_clock: MockClock) -> None:
     async with running() as lab, (halves := Halves(lab.broker)).working():
-        lab.broker.put(Draft(HALF_TOPIC, 0, b"stray", {}))
+        lab.broker.put(PutRequest(HALF_TOPIC, 0, b"stray", {}))
         await halves.send(b"a")
         await trio.sleep(1)
         assert (halves.worker.handled, halves.worker.lost, stored(lab.broker, "T")) == (1, 1, [b"a"])
@@ -111,9 +111,9 @@ async def test_a_message_without_a_real_topic_is_counted_and_passed_over(autojum
 
 async def test_the_first_detour_decides(autojump_clock: MockClock) -> None:
     async with running() as lab:
-        lab.broker.put(Draft("T", 0, b"half", {TRAN_MSG: "true", DELAY: "1", "PGROUP": "p"}))
-        lab.broker.put(Draft("T", 0, b"level", {TIMER_DELAY_SEC: "500", DELAY: "1"}))
-        lab.broker.put(Draft("T", 0, b"retry of a committed one", {TRAN_MSG: "true", DELAY: "1"}, again=True))
+        lab.broker.put(PutRequest("T", 0, b"half", {TRAN_MSG: "true", DELAY: "1", "PGROUP": "p"}))
+        lab.broker.put(PutRequest("T", 0, b"level", {TIMER_DELAY_SEC: "500", DELAY: "1"}))
+        lab.broker.put(PutRequest("T", 0, b"retry of a committed one", {TRAN_MSG: "true", DELAY: "1"}, again=True))
         await lab.broker.commit()
         await trio.sleep(2)
         assert stored(lab.broker, "T") == [b"level", b"retry of a committed one"]

@@ -14,9 +14,9 @@ from broker.pair import pair
 from broker.stopping import stops
 from broker.timed import RESTFUL, after, later, messages, recall
 from trmq.broker.timers import wheel, worker
-from trmq.broker.timers.agenda import BLOCK, Agenda
+from trmq.broker.timers.heap import BLOCK, TimerHeap
 from trmq.broker.timers.wheel import Checkpoint
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.durable_file import read_file
 from trmq.log.base import dispatch
 from trmq.message import TIMER_TOPIC
@@ -26,7 +26,7 @@ LOG = f"commitlog/{0:020d}"
 
 
 def test_an_agenda_is_a_sorted_list(seed: int) -> None:
-    rng, agenda, model = random.Random(seed), Agenda(), list[tuple[int, int]]()
+    rng, agenda, model = random.Random(seed), TimerHeap(), list[tuple[int, int]]()
     offsets = list(range(BLOCK - 300, BLOCK + 300))
     while offsets:
         count = rng.choice((1, 1, 40))
@@ -44,7 +44,7 @@ def test_an_agenda_is_a_sorted_list(seed: int) -> None:
 
 
 def test_an_agenda_gives_runs_in_the_order_of_its_entries(seed: int) -> None:
-    rng, agenda, model = random.Random(seed), Agenda(), list[tuple[int, int]]()
+    rng, agenda, model = random.Random(seed), TimerHeap(), list[tuple[int, int]]()
     for start in range(BLOCK - 320, BLOCK + 320, 16):
         at_ms = rng.randrange(5)
         agenda.add(new := [(at_ms if rng.random() < 0.9 else rng.randrange(5), offset) for offset in range(start, start + 16)])
@@ -226,7 +226,7 @@ async def test_a_timer_that_an_earlier_release_has_passed_over_comes_once(autoju
     async with running(world := World(7)) as lab:
         await later(await lab.client(), 5)
         await lab.broker.timers.stopped()
-        lab.broker.put(Draft(TIMER_TOPIC, 1, b'{"floor":1,"done":[],"owed":[0],"eras":[]}', {}))
+        lab.broker.put(PutRequest(TIMER_TOPIC, 1, b'{"floor":1,"done":[],"owed":[0],"eras":[]}', {}))
         await lab.broker.commit()
     for _ in range(2):
         async with running(world) as lab:
@@ -238,7 +238,7 @@ async def test_more_timers_than_a_block_at_one_time_come_once_and_in_order(autoj
         await (await lab.client()).send("T", b"first")
         properties = {"TIMER_DELIVER_MS": str(lab.broker.now_ms() + 5000)}
         for number in range(BLOCK + 100):
-            lab.broker.put(Draft("T", 0, b"%d" % number, properties))
+            lab.broker.put(PutRequest("T", 0, b"%d" % number, properties))
             if number % 500 == 0:
                 await lab.broker.commit()
         await lab.broker.commit()
@@ -258,7 +258,7 @@ async def test_apaches_store_is_taken_over_by_its_checkpoint(autojump_clock: Moc
             await some_timers(lab)
             late = await lab.broker.timers._queue.read(0)
             assert late is not None
-            lab.broker.put(Draft.copy_of(late, TIMER_TOPIC, 0, {**late.properties, "TIMER_ROLL_TIMES": "1"}))
+            lab.broker.put(PutRequest.copy_of(late, TIMER_TOPIC, 0, {**late.properties, "TIMER_ROLL_TIMES": "1"}))
             await lab.broker.commit()
             await wheel.save_apache_progress(lab.disk, Checkpoint(lab.broker.now_ms() // 1000 * 1000, 5))
             lab.disk.open(f"timerlog/{0:020d}").write_at(0, b"\0\0\0\x34torn")

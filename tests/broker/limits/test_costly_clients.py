@@ -14,7 +14,7 @@ from broker.harness import Client, bodies, running
 from broker.limits.test_large_requests import name_server, short_steps
 from trmq import kernel
 from trmq.broker.tables.groups import GroupTable
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -104,7 +104,7 @@ async def test_delay_levels_that_are_due_together_take_turns(autojump_clock: Moc
             return put(*args, **named)
 
         for level in "112233":
-            lab.broker.put(Draft("T", 0, level.encode(), {"DELAY": level}))
+            lab.broker.put(PutRequest("T", 0, level.encode(), {"DELAY": level}))
         await lab.broker.commit()
         monkeypatch.setattr(lab.broker.store, "append", costly)
         await trio.sleep(2)
@@ -134,7 +134,7 @@ async def test_nothing_is_kept_of_held_pulls_that_were_answered(autojump_clock: 
 
 
 async def test_what_is_remembered_of_pulls_is_limited_for_all_together(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.broker.clients.departures.HISTORIES_MAX", 25, raising=False)
+    monkeypatch.setattr("trmq.broker.clients.housekeeping.HISTORIES_MAX", 25, raising=False)
     monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 25)
     async with running() as lab:
         lab.broker.topics.create("T", 20)
@@ -152,7 +152,7 @@ async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: 
     monkeypatch.setattr("trmq.log.reader.STEP_BYTES", 1)
     async with running(mapped_file_size_commit_log=32 << 20) as lab:
         for _ in range(8):
-            lab.broker.put(Draft("T", 0, b"x" * 100_000, {"KEYS": "k"}))
+            lab.broker.put(PutRequest("T", 0, b"x" * 100_000, {"KEYS": "k"}))
             await lab.broker.commit()
         clients = [await lab.client(f"c{number}") for number in range(24)]
         asked = {"topic": "T", "key": "k", "maxNum": "64", "beginTimestamp": "0", "endTimestamp": str(1 << 60)}

@@ -16,10 +16,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from broker.harness import Client, bodies, running, slave_role_of
 from trmq.broker.stats import BrokerStats
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.config import NamesrvConfig
 from trmq.errors import RemoteProtocolError
-from trmq.remoting import RemotingClient, Steps
+from trmq.remoting import HandlerSteps, RemotingClient
 from trmq.route import NameServer, capacity
 from trmq.route.answers import encode_route
 from trmq.route.registry import Registry
@@ -97,7 +97,7 @@ async def test_what_a_tool_asks_of_a_large_group_is_done_in_steps(name: str) -> 
             broker.topics.create(f"T{number}", 10_000)
             broker.offsets.table[f"T{number}@g"] = dict.fromkeys(range(10_000), 0)
         for _ in range(3_000):
-            broker.put(Draft("T0", 0, b"x", {}))
+            broker.put(PutRequest("T0", 0, b"x", {}))
         await broker.commit()
         fields = {"topic": "T0", "queueId": "0", "index": "0", "count": "10000", "consumerGroup": "g", "compareGroup": "h"}
         if name == "CLONE_GROUP_OFFSET":
@@ -131,7 +131,7 @@ async def test_a_heartbeat_with_many_groups_does_not_wait_for_a_long_request() -
     async with running() as lab:
         client, admin, began, steps = await lab.client(), await lab.client("admin"), trio.Event(), iter(range(2_000))
 
-        def long(*_: object) -> Steps:
+        def long(*_: object) -> HandlerSteps:
             began.set()
             for _step in steps:
                 yield
@@ -310,7 +310,7 @@ async def test_topics_are_gathered_for_a_registration_in_steps(monkeypatch: pyte
 async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer() -> None:
     async with running(mapped_file_size_commit_log=32 << 20) as lab:
         for number in range(5):
-            lab.broker.put(Draft("T", 0, b"%d" % number * 3_500_000, {"KEYS": "k"}))
+            lab.broker.put(PutRequest("T", 0, b"%d" % number * 3_500_000, {"KEYS": "k"}))
             await lab.broker.commit()
         asked = {"topic": "T", "key": "k", "maxNum": "64", "beginTimestamp": "0", "endTimestamp": str(1 << 60)}
         answer = await (await lab.client()).ask(RequestCode.QUERY_MESSAGE, asked)

@@ -24,7 +24,7 @@ from trmq.broker.access.users import User
 from trmq.broker.server.ports import MainPort
 from trmq.broker.server.requests import REQUESTS
 from trmq.broker.tables.deletion import DeletedTopics
-from trmq.remoting import Connection, RemotingClient, Steps
+from trmq.remoting import Connection, HandlerSteps, RemotingClient
 from trmq.sim.disk import SimDisk
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command, encode_response
@@ -263,7 +263,7 @@ async def test_a_lock_does_not_wait_for_the_long_request_of_another(autojump_clo
         client, admin, began = await lab.client(), await lab.client("admin"), trio.Event()
         steps = iter(range(2_000))
 
-        def long(*_: object) -> Steps:
+        def long(*_: object) -> HandlerSteps:
             began.set()
             for _step in steps:
                 yield

@@ -13,7 +13,7 @@ from broker.harness import bodies, running
 from broker.limits.test_large_requests import short_steps
 from broker.tables.test_deletion import consumed
 from trmq.broker.handlers.admin import topic
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.sim.world import World
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, SubscriptionData
@@ -157,7 +157,7 @@ async def test_keys_of_delayed_messages_do_not_pile_up(autojump_clock: MockClock
         index, waiting = lab.broker.store.index, []
         assert index is not None
         for _ in range(400):
-            lab.broker.put(Draft("T", 0, b"x", {"DELAY": "3", "KEYS": " ".join("abcdefghij")}))
+            lab.broker.put(PutRequest("T", 0, b"x", {"DELAY": "3", "KEYS": " ".join("abcdefghij")}))
         await lab.broker.commit()
         await lab.broker.store_service.keys_indexed()
         monkeypatch.setattr(lab.broker.holds, "arrived", lambda *_: waiting.append(len(index.waiting)))
@@ -181,7 +181,7 @@ async def test_costly_delayed_messages_are_delivered_few_in_a_step(autojump_cloc
     async with running() as lab:
         put, ends = lab.broker.store.append, []
         for _ in range(6):
-            lab.broker.put(Draft("T", 0, b"x", {"DELAY": "1"}))
+            lab.broker.put(PutRequest("T", 0, b"x", {"DELAY": "1"}))
         await lab.broker.commit()
 
         def costly(*args: Any, **named: Any) -> Any:

@@ -12,11 +12,11 @@ import trio.testing
 
 from broker.harness import CONFIG, BrokerRig, Client, bodies, running
 from trmq.broker.service import Broker
-from trmq.broker.write import commits
+from trmq.broker.write import batcher as commits
 from trmq.broker.write.pending_acks import PendingBatch
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.remoting import RemotingClient
 from trmq.replica.quorum import Quorum
 from trmq.sim.world import World
@@ -190,7 +190,7 @@ async def test_a_large_group_is_answered_before_what_was_stored_after_it(monkeyp
     """The broker answers the group in steps. A message stored between two steps comes after the group in the log."""
     monkeypatch.setattr(commits, "ANSWERS_A_STEP", 2)
     answered: list[int] = []
-    held: list[Held] = []
+    held: list[WouldBlock] = []
 
     class Peer:
         def post(self, frame: bytes, *, soon: bool) -> None: ...
@@ -208,14 +208,14 @@ async def test_a_large_group_is_answered_before_what_was_stored_after_it(monkeyp
     def store(number: int) -> None:
         one.add(cast(Any, Peer()), [], Quorum(number))
 
-    one = commits.Commits(commit, lambda batch, error: [])
+    one = commits.WriteBatcher(commit, lambda batch, error: [])
     one.committed = settle
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
         store(0)
         await trio.testing.wait_all_tasks_blocked()
         over = trio.Event()
-        held.append(Held(over.wait))
+        held.append(WouldBlock(over.wait))
         for number in range(1, 10):
             store(number)
         over.set()

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from broker.harness import running, send_header
 from trmq.errors import DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.store import Store
 from trmq.wire.command import encode_response
 from trmq.wire.headers.send import SendMessage
@@ -53,7 +53,7 @@ async def test_a_reply_is_pushed_once_when_the_disk_is_full_or_busy(
 ) -> None:
     def fail_once(*args: object) -> None:
         monkeypatch.undo()
-        raise DiskFull("full") if full else Held(trio.lowlevel.checkpoint)
+        raise DiskFull("full") if full else WouldBlock(trio.lowlevel.checkpoint)
 
     async with running() as lab:
         asking, replier = await requester(lab, 0), await lab.client()

@@ -16,7 +16,7 @@ from broker.harness import bodies
 from broker.pair import OK, Pair, pair, put
 from trmq.broker import service
 from trmq.broker.base.transitions import RoleChange
-from trmq.broker.clients import departures
+from trmq.broker.clients import housekeeping as departures
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError

@@ -13,7 +13,7 @@ from broker.harness import bodies
 from broker.pair import NO_SLAVE, OK, pair, put
 from broker.stopping import last_words
 from trmq.broker.roles.truncation import RETRY_S
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.log.commitlog import limits
 from trmq.log.commitlog.scan import look_torn
 from trmq.log.commitlog.segment import blank
@@ -69,7 +69,7 @@ async def test_zeros_that_are_stored_again_survive_a_power_cut_of_both(autojump_
         await two.slave(flush_disk_type="SYNC_FLUSH")
         await put(client)
         await trio.sleep(40)
-        master.put(Draft("T", 0, b"again", {"note": "\0" * 1100}, again=True))
+        master.put(PutRequest("T", 0, b"again", {"note": "\0" * 1100}, again=True))
         await master.commit()
         assert (await put(client)).code == OK
         for name in "broker-a", "broker-a1":

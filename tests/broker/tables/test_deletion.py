@@ -13,7 +13,7 @@ from broker.harness import bodies, running
 from broker.pair import OK, pair
 from trmq.broker.handlers.admin import consumption
 from trmq.broker.roles.slave_role import SlaveRole
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.deleted_topics import PATH
 from trmq.sim.disk import SimDisk
@@ -325,7 +325,7 @@ async def test_a_topic_that_is_used_again_while_unused_ones_are_cleaned_up_keeps
     async with running(World(7)) as lab:
         client, producer, broker = await lab.client(), await lab.client("producer"), lab.broker
         for number in range(50):
-            broker.put(Draft(f"X{number:02}", 0, b"left by an older broker", {}))
+            broker.put(PutRequest(f"X{number:02}", 0, b"left by an older broker", {}))
         broker.store.commit()
         await sleep(10)
         lab.disk.latency = lambda op, path: 0.02 if "sync" in op else 0.0

@@ -22,7 +22,7 @@ from trmq.broker.server.requests import REQUESTS
 from trmq.broker.service import Broker
 from trmq.broker.tables import metadata
 from trmq.broker.tables.offsets import PATH, OffsetTable
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.client.consume import rebalancer
 from trmq.client.consume.assignment import Assignment
 from trmq.client.consume.consumer import Consumer
@@ -245,7 +245,7 @@ def with_put(patch: Patch, change: Any) -> None:
     def send_back(original: Any, broker: Broker, conn: Any, command: Any) -> Any:
         put = broker.put
 
-        def changed(draft: Draft) -> Any:
+        def changed(draft: PutRequest) -> Any:
             return change(put, draft)
 
         broker.put = changed  # type: ignore[method-assign]
@@ -259,7 +259,7 @@ def with_put(patch: Patch, change: Any) -> None:
 
 @mutant("P-RTY-1", scenarios=("handlers_fail",))
 def retry_keeps_the_count(patch: Patch) -> None:
-    def change(put: Any, draft: Draft) -> Any:
+    def change(put: Any, draft: PutRequest) -> Any:
         return put(replace(draft, reconsume_times=draft.reconsume_times - 1))
 
     with_put(patch, change)
@@ -279,7 +279,7 @@ def taken_back_and_dropped(patch: Patch) -> None:
 
 @mutant("P-RTY-4", scenarios=("handlers_fail",))
 def dlq_loses_key(patch: Patch) -> None:
-    def change(put: Any, draft: Draft) -> Any:
+    def change(put: Any, draft: PutRequest) -> Any:
         if draft.topic.startswith("%DLQ%"):
             draft = replace(draft, properties={name: value for name, value in draft.properties.items() if name not in (UNIQ_KEY, KEYS)})
         return put(draft)
@@ -289,7 +289,7 @@ def dlq_loses_key(patch: Patch) -> None:
 
 @mutant("P-RTY-4", scenarios=("handlers_fail",))
 def dlq_loses_origin(patch: Patch) -> None:
-    def change(put: Any, draft: Draft) -> Any:
+    def change(put: Any, draft: PutRequest) -> Any:
         if draft.topic.startswith("%DLQ%"):
             draft = replace(draft, properties={name: value for name, value in draft.properties.items() if name != ORIGIN_MESSAGE_ID})
         return put(draft)
@@ -375,7 +375,7 @@ def a_stop_leaves_slaves_behind(patch: Patch) -> None:
 def taken_back_twice(patch: Patch) -> None:
     """A send-back is stored twice."""
 
-    def change(put: Any, draft: Draft) -> Any:
+    def change(put: Any, draft: PutRequest) -> Any:
         put(draft)
         return put(draft)
 

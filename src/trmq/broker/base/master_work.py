@@ -9,34 +9,34 @@ from typing import TypeVar
 import trio
 
 from trmq.errors import DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 
 T = TypeVar("T")
 
 
-async def wait_for_disk(error: Held | DiskFull) -> None:
+async def wait_for_disk(error: WouldBlock | DiskFull) -> None:
     """Return when what has raised this error is worth another attempt."""
-    if isinstance(error, Held):
+    if isinstance(error, WouldBlock):
         await error.over()
     else:
         await trio.sleep(SPACE_RETRY_S)  # no event reports free space
 
 
 async def with_room(attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeat `attempt` until it raises neither `Held` nor `DiskFull`."""
+    """Repeat `attempt` until it raises neither `WouldBlock` nor `DiskFull`."""
     while True:
         try:
             return await attempt()
-        except (Held, DiskFull) as error:
+        except (WouldBlock, DiskFull) as error:
             refusal = error.with_traceback(None)  # the frames may hold all state of the attempt
         await wait_for_disk(refusal)
         await trio.lowlevel.checkpoint_if_cancelled()  # as in `write_all`
 
 
 async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awaitable[None]]) -> list[T]:
-    """Call each of `appends`, and commit. One that raises `Held` is called again, after those before it are committed.
+    """Call each of `appends`, and commit. One that raises `WouldBlock` is called again, after those before it are committed.
 
     Raises `DiskFull`: then the records since the last such wait are gone.
     """
@@ -46,7 +46,7 @@ async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awa
             try:
                 results.append(append())
                 break
-            except Held as held:
+            except WouldBlock as held:
                 over = held.over
             await commit()
             await over()

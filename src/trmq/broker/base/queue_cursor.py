@@ -59,5 +59,5 @@ class Cursor:
         self.usable = True
 
     def read(self, store: Store, unit: QueueUnit) -> memoryview | None:
-        """The unit's record, None if it is gone. Raises `Held` if it is not in memory."""
+        """The unit's record, None if it is gone. Raises `WouldBlock` if it is not in memory."""
         return read_nowait(store.disk, partial(store.record, unit.phy, unit.size))

@@ -30,7 +30,7 @@ LOGGED_MAX = 20
 """Groups that one round names in the log."""
 
 
-class Notices:
+class RebalanceNotifier:
     """Sends the notices while `enabled` returns True. Broadcasting groups get none."""
 
     def __init__(self, clients: Clients[Connection], enabled: Callable[[], bool]) -> None:

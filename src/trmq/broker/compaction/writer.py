@@ -18,7 +18,7 @@ import trio
 
 from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.base.queue_cursor import unit_at
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
 from trmq.log import Put, Queue
 from trmq.log.base.cold_reads import loaded
@@ -68,7 +68,12 @@ class SnapshotWriter:
     """`dispatched` is set when records reach `COMPACTED_TOPIC`."""
 
     def __init__(
-        self, snapshots: Snapshots, queue: Queue, put: Callable[[Draft], Put], commit: Callable[[], Awaitable[None]], dispatched: Signal
+        self,
+        snapshots: Snapshots,
+        queue: Queue,
+        put: Callable[[PutRequest], Put],
+        commit: Callable[[], Awaitable[None]],
+        dispatched: Signal,
     ) -> None:
         self._snapshots, self._store, self._queue = snapshots, snapshots.store, queue
         self._put, self._commit, self._dispatched = put, commit, dispatched
@@ -173,7 +178,7 @@ class SnapshotWriter:
         def append() -> Put:
             self._check_topic()
             with beyond_the_disk_limit(self._store):
-                return self._put(Draft(COMPACTED_TOPIC, queue_id, body, properties, again=True))
+                return self._put(PutRequest(COMPACTED_TOPIC, queue_id, body, properties, again=True))
 
         await trio.lowlevel.checkpoint()
         return (await write_all([append], self._commit))[0]

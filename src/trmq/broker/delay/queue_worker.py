@@ -25,7 +25,7 @@ import trio
 from trmq.broker.base.master_work import with_room
 from trmq.broker.base.queue_cursor import Cursor, QueueUnit, unit_at
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
@@ -62,7 +62,7 @@ class QueueWork(ABC, Generic[C]):
     def handle(self, cursor: C, unit: QueueUnit, message: StoredMessage) -> bool:
         """Append the records that follow from a message. The worker commits them together.
 
-        False or `MessageIllegal` gives the message up. After `DiskFull` or `Held` the message comes again.
+        False or `MessageIllegal` gives the message up. After `DiskFull` or `WouldBlock` the message comes again.
         """
 
 
@@ -105,7 +105,7 @@ class QueueWorker(Generic[C]):
         self._idle: set[int] = set()  # ids of the queues that were found empty
         self._arrival, self._moved = Signal(), Signal()
         self._first = 0  # position of the cursor with which the next round begins
-        self._held: Held | None = None  # a message that is due waits for the disk, or for room behind a held write
+        self._held: WouldBlock | None = None  # a message that is due waits for the disk, or for room behind a held write
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         """Messages have reached a queue of the topic. Cheap: the store calls this in the middle of a commit."""
@@ -219,7 +219,7 @@ class QueueWorker(Generic[C]):
             if cursor.index is None or cursor.offset >= cursor.index.min_offset:
                 return self._fill(cursor, batch)
             batch.lost = cursor.index.min_offset - cursor.offset  # they expired while the broker was down
-        except Held as held:
+        except WouldBlock as held:
             self._held = held
         except DiskFull:
             return trio.current_time() + SPACE_RETRY_S
@@ -255,7 +255,7 @@ class QueueWorker(Generic[C]):
             self.on_moved()
 
     async def _retry(self, queue_id: int, offset: int, skipped_s: float) -> None:
-        """Handle a skipped message, if it is due. Raises `DiskFull`, `Held`, or one of `UNUSABLE`."""
+        """Handle a skipped message, if it is due. Raises `DiskFull`, `WouldBlock`, or one of `UNUSABLE`."""
         store, cursor, batch = self._store, self.cursors[queue_id], _Batch()
         if not cursor.usable:
             return

@@ -28,7 +28,7 @@ from msgspec import UNSET
 from trmq.broker.base.queue_cursor import QueueUnit
 from trmq.broker.base.version import next_version
 from trmq.broker.feature import BrokerServices, Feature
-from trmq.broker.write.detours import Draft, RealTopics
+from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.dispatch import level_of
 from trmq.log.commitlog.scan import Scanned
@@ -85,7 +85,7 @@ class DelayService(Feature, QueueWork[Level]):
 
     # --- into the schedule topic
 
-    def put_hook(self, draft: Draft) -> Draft | None:
+    def put_hook(self, draft: PutRequest) -> PutRequest | None:
         """Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
         level = self._asked_level(draft)
         if not level:
@@ -98,7 +98,7 @@ class DelayService(Feature, QueueWork[Level]):
         self._store.log.must_fit(record_size(*sizes, HOST_V6_SIZE, HOST_V6_SIZE))
         return moved
 
-    def _asked_level(self, draft: Draft) -> int:
+    def _asked_level(self, draft: PutRequest) -> int:
         """The level of its DELAY property, 0 for none. Raises `RemoteProtocolError` if that is no number in a new message."""
         text = draft.properties.get(DELAY)
         try:

@@ -11,7 +11,7 @@ from contextlib import suppress
 import trio
 
 from trmq.errors import DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 
 PAUSE_S = 30.0
 """The pause after a message that is not due, or finds no room."""
@@ -51,6 +51,6 @@ class Skipped:
                     with suppress(DiskFull):
                         try:
                             await retry(*place, trio.current_time() - self._since[place])
-                        except Held as held:
+                        except WouldBlock as held:
                             await held.over()
                 await trio.sleep(PAUSE_S if place in self._since else 0)

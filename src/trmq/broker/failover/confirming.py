@@ -8,7 +8,7 @@ from functools import partial
 from trmq.broker.server.requests import REQUESTS
 from trmq.broker.state import BrokerState, Handler
 from trmq.broker.table_log.change_writer import ChangeWriter
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.command import Command
 
 CHANGING = [
@@ -23,7 +23,7 @@ def confirming(handlers: dict[int, Handler], writer: ChangeWriter) -> dict[int, 
     return handlers | {code: partial(_confirmed, handlers[code], writer) for code in CHANGING}
 
 
-def _confirmed(handler: Handler, writer: ChangeWriter, broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def _confirmed(handler: Handler, writer: ChangeWriter, broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     answer: Answer = handler(broker, conn, command)
     while isinstance(answer, Generator):
         answer = yield from answer

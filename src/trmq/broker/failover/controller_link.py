@@ -76,7 +76,7 @@ class Caller(Protocol):
     def now_ms(self) -> int: ...
 
 
-class ControllerTalk(ABC):
+class ControllerSession(ABC):
     """What a broker asks the controller, and what it does with the answers. No Trio: `ControllerLink` and the event simulator drive it."""
 
     def __init__(
@@ -302,7 +302,7 @@ class ControllerTalk(ABC):
         self._failover.wake.set()
 
 
-class ControllerLink(ControllerTalk):
+class ControllerLink(ControllerSession):
     """An elector. Its connections live in `nursery`."""
 
     _broker: BrokerState

@@ -19,9 +19,9 @@ from trmq.broker.state import BrokerState
 from trmq.broker.table_log.change_writer import ChangeWriter
 from trmq.broker.table_log.lock_journal import QUEUE_ID as LOCK_QUEUE
 from trmq.broker.table_log.lock_journal import LockJournal
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.sync_state_set import SyncStateSet
@@ -144,13 +144,13 @@ class ElectedMaster(MasterRole):
             except DiskFull as error:
                 await give_up(self._failover, self._rule, error)
 
-    def _append_first_record(self) -> Held | None:
+    def _append_first_record(self) -> WouldBlock | None:
         """Returns what to wait for if the log is busy. The disk's limit for sends does not apply: without this record, consumers could not
         read what the group has."""
         try:
             with beyond_the_disk_limit(self._broker.store):
-                self._broker.put(Draft(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
-        except Held as held:
+                self._broker.put(PutRequest(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
+        except WouldBlock as held:
             return held
         return None
 

@@ -9,7 +9,7 @@ A lite topic that has expired begins again at offset 0. Each message says in LIT
 positions do not count.
 
 The key index has only dispatched records. The others are *unsettled* here: they count for the next append, but consumers do not get them.
-A method that reads raises `Held` if it needs the disk or a long search. It has changed nothing then: wait, and call it again.
+A method that reads raises `WouldBlock` if it needs the disk or a long search. It has changed nothing then: wait, and call it again.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import trio
 
 from trmq.broker.tables.deletion import GROUP, DeletedTopics
 from trmq.errors import CorruptRecord
-from trmq.host import Held, NotInMemory
+from trmq.host import NotInMemory, WouldBlock
 from trmq.log import Put, Store
 from trmq.log.base.cold_reads import read_in_steps, read_nowait
 from trmq.log.base.dispatch import lite_keys
@@ -186,7 +186,7 @@ class LiteIndex:
         else:
             search = _Search(self._store, key)
             for _ in search.steps():
-                raise Held(partial(self._search_long, key))
+                raise WouldBlock(partial(self._search_long, key))
             self._remember(key, search.found)
         if isinstance(found := self._cache[key], Damage):
             raise CorruptRecord(found.text)
@@ -218,7 +218,7 @@ class LiteIndex:
         self._add(Unsettled(keys, Entry(offset, put.phy_offset, put.size, self._store.last_store_ms, since), (topic, queue_id, name)))
 
     def move(self, group: str, topic: str, name: str, offset: int) -> int:
-        """Append a position, and return the record's end in the log. Raises `Held` or `DiskFull`."""
+        """Append a position, and return the record's end in the log. Raises `WouldBlock` or `DiskFull`."""
         store, key = self._store, f"{group}${topic}${name}"
         content = b"%d" % offset, encode_properties({KEYS: key}), 0, 0, store.last_store_ms, store.config.store_host
         put = store.append(self._position_topic, POSITION_QUEUE, *content, 0, 0, (key,), again=True)

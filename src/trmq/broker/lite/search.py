@@ -13,7 +13,7 @@ from trmq.broker.pop.progress import Lease, Progress
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.errors import CorruptRecord, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import LITE_SINCE, LITE_TOPIC
@@ -35,7 +35,7 @@ LEASES_MAX = 100_000
 
 
 def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tuple[list[tuple[int, str]], int]:
-    """Queue offset and lite topic of some messages from `offset` on, and the offset after them. Raises `Held`."""
+    """Queue offset and lite topic of some messages from `offset` on, and the offset after them. Raises `WouldBlock`."""
     store = lite.store
     pull = read_nowait(store.disk, partial(store.pull, topic, queue_id, offset, READ_RECORDS, READ_BYTES))
     found, at = [], pull.next_offset - pull.count
@@ -65,7 +65,7 @@ class LiteSearch:
     unfinished: bool = False
 
     def run(self, one: Subscriber) -> None:
-        """Raises `Held` or a `TrmqError` only if it has found nothing."""
+        """Raises `WouldBlock` or a `TrmqError` only if it has found nothing."""
         if self.lite.loans.leased >= LEASES_MAX:
             complaint = f"{LEASES_MAX} messages of lite topics wait for an ack: acknowledge them, and try again"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
@@ -90,7 +90,7 @@ class LiteSearch:
                 del one.ready[name]
                 if finished and sweep is not None:
                     self._commit(one, sweep, sweep.close(name))
-        except Held:
+        except WouldBlock:
             if not self.records:
                 raise
         if damage is not None and not self.records:
@@ -135,7 +135,7 @@ class LiteSearch:
                     break
                 found.append((offset, self.lite.index.record(entry)))
                 size += entry.size
-        except (Held, CorruptRecord):
+        except (WouldBlock, CorruptRecord):
             if not found:
                 raise
         return found

@@ -17,7 +17,7 @@ from trmq.broker.clients.holds import ANY_QUEUE
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.pop.lease_table import LeaseTable
 from trmq.broker.pop.progress import Lease, Place, Progress
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log import Put
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, REVIVE_TOPIC_PREFIX, TRANSACTION_MASK
@@ -73,8 +73,8 @@ class LiteTopics(Feature):
 
     # --- messages
 
-    def append(self, draft: Draft) -> Put:
-        """Append a message as the next one of its lite topic. Raises `Held`, or a `TrmqError`."""
+    def append(self, draft: PutRequest) -> Put:
+        """Append a message as the next one of its lite topic. Raises `WouldBlock`, or a `TrmqError`."""
         name = draft.properties[LITE_TOPIC]
         if (complaint := check_lite_topic(name)) is not None:
             raise MessageIllegal(complaint)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from trmq.broker.state import BrokerState, Handler
-from trmq.host import Held, NotInMemory
+from trmq.host import NotInMemory, WouldBlock
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.command import Command
@@ -19,7 +19,7 @@ WAITING_MAX = 32
 """The number of jobs at which a connection may start no more disk reads."""
 
 
-class Crowded(Held):
+class Crowded(WouldBlock):
     """The connection has too many jobs to start this one."""
 
     def __init__(self, conn: Connection, job: Job) -> None:

@@ -18,7 +18,7 @@ import trio
 from trmq.broker.cluster.cluster_lookup import is_master
 from trmq.broker.state import BrokerState
 from trmq.errors import ConnectionLost, RequestTimeout, TrmqError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.remoting import Connection
 from trmq.remoting.service import failure
 from trmq.signals import Broadcast
@@ -72,18 +72,18 @@ class Forwarder:
         self._answered = Broadcast()
 
     def takes(self, conn: Connection, command: Command) -> bool:
-        """Whether this request of `FORWARDED` is for the successor. It must have passed the access control. Raises `Held`."""
+        """Whether this request of `FORWARDED` is for the successor. It must have passed the access control. Raises `WouldBlock`."""
         broker = self._broker
         if not (broker.rounds.between or forwards(broker)) or command.language == OWN_LANGUAGE:
             if conn in broker.rounds.forwarded:  # it must not overtake them
-                raise Held(partial(self._wait_while, lambda: conn in broker.rounds.forwarded))
+                raise WouldBlock(partial(self._wait_while, lambda: conn in broker.rounds.forwarded))
             return False
         return command.code != RequestCode.END_TRANSACTION or not broker.guard.limits(command)  # its topic is in the half message
 
     def forward(self, conn: Connection, command: Command) -> None:
-        """The answer is posted later. Raises `Held` while too many sends wait."""
+        """The answer is posted later. Raises `WouldBlock` while too many sends wait."""
         if self._is_full():
-            raise Held(partial(self._wait_while, self._is_full))
+            raise WouldBlock(partial(self._wait_while, self._is_full))
         # The header's own names begin so. Others are the client's signature, or would come before this broker's stamp.
         command.fields = {name: value for name, value in command.ext.items() if name[:1].islower()}
         size = command.keep() + TASK_BYTES

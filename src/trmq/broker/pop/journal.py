@@ -26,7 +26,7 @@ from trmq.broker.base.reading_rule import must_read
 from trmq.broker.tables.deletion import GROUP, DeletedTopics
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.index_files import UNUSABLE
 from trmq.record import decode_records
@@ -121,7 +121,7 @@ class Journal:
             await self.visible.reach(self.end)
 
     def append(self, spans: list[Span]) -> int:
-        """Append one record, and return its end in the log. Raises `Held` or one of `UNWRITABLE`."""
+        """Append one record, and return its end in the log. Raises `WouldBlock` or one of `UNWRITABLE`."""
         store, body = self._store, msgspec.json.encode(spans)
         put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
         self.gaps += put.queue_offset != self.end  # a full disk has refused a commit
@@ -132,7 +132,7 @@ class Journal:
         """`append`, but a failure is only counted. Returns None then."""
         try:
             return self.append(spans)
-        except (Held, *UNWRITABLE):
+        except (WouldBlock, *UNWRITABLE):
             self.gaps += 1
             return None
 

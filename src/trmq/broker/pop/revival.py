@@ -22,7 +22,7 @@ from msgspec import field
 
 from trmq.broker.base.master_work import with_room
 from trmq.broker.feature import BrokerServices
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
@@ -157,7 +157,7 @@ class Revival:
         broker.topics.create(retries.topic, 1)
         own = broker.put_hooks.without(message.properties)
         try:
-            broker.put(Draft.copy_of(message, retries.topic, 0, own, reconsume_times=message.reconsume_times + (not point.free)))
+            broker.put(PutRequest.copy_of(message, retries.topic, 0, own, reconsume_times=message.reconsume_times + (not point.free)))
         except MessageIllegal as error:
             logger.error("message %d in queue %d of %s does not come again for %s: %s", offset, point.queue_id, topic, group, error)
             return

@@ -14,9 +14,9 @@ from operator import lt
 import msgspec
 import trio
 
-from trmq.broker.write.detours import RECONSUME_TIMES_MAX
+from trmq.broker.write.put_hooks import RECONSUME_TIMES_MAX
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
-from trmq.host import Buffer, Held, NotInMemory
+from trmq.host import Buffer, NotInMemory, WouldBlock
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
@@ -91,7 +91,7 @@ class Search:
                     self._read(place, queue)
             except (CorruptRecord, *UNUSABLE) as error:
                 failure = error
-            except (NotInMemory, Held, DiskFull, RemoteProtocolError):
+            except (NotInMemory, WouldBlock, DiskFull, RemoteProtocolError):
                 if not self.count:
                     raise
                 break

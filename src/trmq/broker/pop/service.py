@@ -17,9 +17,9 @@ import trio
 
 from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.feature import BrokerServices, Feature
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import Queue
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
@@ -80,13 +80,13 @@ class Pops(Feature):
     # --- for requests
 
     def check(self) -> None:
-        """Raises `Held` or `RemoteProtocolError` unless the leases are known, and the log does not pause."""
+        """Raises `WouldBlock` or `RemoteProtocolError` unless the leases are known, and the log does not pause."""
         if self.store.paused is not None:
-            raise Held(self.store.paused)
+            raise WouldBlock(self.store.paused)
         if self._serving:
             return
         if trio.current_time() < self._loading_until:
-            raise Held(self._wait_for_journal)
+            raise WouldBlock(self._wait_for_journal)
         raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
 
     def check_offsets(self) -> None:
@@ -103,7 +103,8 @@ class Pops(Feature):
             await self._loaded.wait()
 
     def progress(self, place: Place, queue: Queue) -> Progress | None:
-        """None if the group has no offset in the queue. Raises `Held` or `DiskFull` if the journal cannot record that it was moved."""
+        """None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record that it was
+        moved."""
         offsets, known = self.offsets, self.table.get(place)
         group, topic, queue_id = place  # faster than `*place`, and each ack comes here
         stored, reset = offsets.query(group, topic, queue_id), bool(offsets.resets) and offsets.reset_pending(*place)
@@ -184,7 +185,7 @@ class Pops(Feature):
         return progress
 
     def _current(self, progress: Progress) -> bool:
-        """Whether a task may still use `progress`. Raises `Held`, or one of `UNWRITABLE`."""
+        """Whether a task may still use `progress`. Raises `WouldBlock`, or one of `UNWRITABLE`."""
         place = progress.place
         if self.table.get(place) is not progress:
             return False
@@ -255,7 +256,7 @@ class Pops(Feature):
                     written.append(self._spent.popleft())
                     if self.store.unpacker.decoded > decoded + DECODED_A_STEP:
                         break
-            except (Held, DiskFull) as error:
+            except (WouldBlock, DiskFull) as error:
                 wait = partial(wait_for_disk, error)
             except (CorruptRecord, MessageIllegal, *UNUSABLE) as error:
                 self._postpone(*self._spent.popleft(), error)
@@ -279,7 +280,7 @@ class Pops(Feature):
             origin[RETRY_TOPIC] = asked_topic(topic, group)
         origin = with_reason(origin, lease.failure)
         self.topics.create(dlq_topic(group), 1)
-        draft = Draft.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
+        draft = PutRequest.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
         try:
             self.put(draft)
         except MessageIllegal:  # the properties have no room for two more
@@ -318,7 +319,7 @@ class Pops(Feature):
             self._urgent.clear()
             try:
                 await self._snapshot()
-            except (Held, *UNWRITABLE):
+            except (WouldBlock, *UNWRITABLE):
                 self.commits.commit_soon()
                 await trio.sleep(SPACE_RETRY_S)
                 self._changed.set()

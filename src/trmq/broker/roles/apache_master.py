@@ -17,7 +17,7 @@ from trmq.broker.cluster.join_protocol import ASK_S
 from trmq.broker.pop.apache_database import EXPORT
 from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RequestTimeout, Unreadable
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.log.follower import Follower
 from trmq.record import decode_record
@@ -113,7 +113,7 @@ class ApacheMaster:
             return None
         try:
             follower.append(0, memoryview(record))
-        except Held:
+        except WouldBlock:
             await service.settle()
         await service.flush()  # under SYNC_FLUSH the slave reports only flushed bytes
         return len(record)

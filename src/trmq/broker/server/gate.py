@@ -14,7 +14,7 @@ from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Deferred, Service, Steps
+from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Service
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -97,7 +97,7 @@ class Gate:
             return True
         return all(allows(account, need, conn) for need in self._rules[code].needs(command.ext))
 
-    def _check_body(self, broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    def _check_body(self, broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
         rule = self._rules[command.code]
         assert rule.body is not None
         needs, pace = rule.needs((yield from decode_in_steps(command.body, rule.body))), Pace()

@@ -30,7 +30,7 @@ from trmq.broker.handlers.consume import ack, assignment, client, lite, offset, 
 from trmq.broker.handlers.produce import reply, send, sendback, timer, transaction
 from trmq.broker.state import BrokerState, Handler
 from trmq.errors import RemoteProtocolError
-from trmq.remoting import Connection, Job, Steps
+from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
@@ -229,7 +229,7 @@ def _has_large_tables(broker: BrokerState) -> bool:
 def in_steps(handler: Handler, *, copies_table: bool) -> Handler:
     """Wrap a handler so that other connections get a turn after it. Refuses a body above requestBodyBytesMax."""
 
-    def steps(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+    def steps(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
         size_max = broker.config.request_body_bytes_max
         if len(command.body) > size_max:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"

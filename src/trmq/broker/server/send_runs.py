@@ -19,7 +19,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
 from trmq.broker.write.pending_acks import RunAnswer
 from trmq.errors import LogError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.message import MSG_REGION, TRACE_ON, WRITE
 from trmq.remoting import Connection
@@ -52,7 +52,7 @@ class SendRuns:
             return None
         try:
             store_ms = store.group_ms()
-        except (LogError, Held):
+        except (LogError, WouldBlock):
             return None
         if store.config is not self._config:
             self._config, self._stamp = store.config, _stamp(broker)

@@ -27,11 +27,11 @@ from trmq.broker.tables.deletion import DeletedTopics
 from trmq.broker.tables.offsets import OffsetEntry, OffsetTable
 from trmq.broker.tables.table import WHOLE, Key, Tables
 from trmq.broker.tables.topics import TopicTable
-from trmq.broker.write.commits import Commits
+from trmq.broker.write.batcher import WriteBatcher
 from trmq.broker.write.pending_acks import Stored
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import Put, StoreService
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
@@ -71,7 +71,7 @@ class ChangeWriter:
         self,
         config: BrokerConfig,
         service: StoreService,
-        commits: Commits,
+        commits: WriteBatcher,
         rule: CommitRule,
         tables: Tables,
         topics: TopicTable,
@@ -119,7 +119,7 @@ class ChangeWriter:
         written twice here, because no offset comes between the two."""
         self._note(key, parts)
         if (name := key[1]) in self._topics and not self._rule.over:
-            with suppress(Held, *UNWRITABLE):
+            with suppress(WouldBlock, *UNWRITABLE):
                 deletions = [msgspec.json.encode(deletion) for deletion in self._deletions if deletion.name == name]
                 self._append([*deletions[-1:], self._text(key, None)])
                 self._commits.commit_soon()
@@ -160,7 +160,7 @@ class ChangeWriter:
         """Answer a consumer's commit like a send. An unchanged offset is written too: no record may have its value yet. A changed one
         stays due, because the disk may refuse this record."""
         if not self._deletions and self._rule.refusal() is None:
-            with suppress(Held, *UNWRITABLE):
+            with suppress(WouldBlock, *UNWRITABLE):
                 put = self._append([self._text((OffsetEntry, key), queue_id)])
                 return Stored(command, answer, put.phy_offset + put.size, waits=True)
         self._note((OffsetEntry, key), (queue_id,))
@@ -205,7 +205,7 @@ class ChangeWriter:
         while not self._rule.over:
             try:
                 self._append([msgspec.json.encode(Deletion(topic, end := self._store.log.next_phy))])
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
             else:
                 return end
@@ -228,9 +228,9 @@ class ChangeWriter:
     # --- slaves
 
     def admit_empty_slave(self, *, from_last_file: bool) -> None:
-        """Raises `Held` until the part of the log that this slave will copy has all entries."""
+        """Raises `WouldBlock` until the part of the log that this slave will copy has all entries."""
         if not self._has_all(from_last_file):
-            raise Held(partial(self._restate, from_last_file))
+            raise WouldBlock(partial(self._restate, from_last_file))
 
     def _has_all(self, from_last_file: bool) -> bool:
         (start, end), log = self._restated, self._store.log
@@ -296,11 +296,11 @@ class ChangeWriter:
             self._append(texts)
             with trio.CancelScope(shield=True):  # a deletion must not be written twice
                 await self._commits.commit()
-        except (Held, DiskFull, *UNUSABLE) as error:
+        except (WouldBlock, DiskFull, *UNUSABLE) as error:
             self._deletions.extendleft(reversed(deletions))
             for key, part in entries:
                 self._taken.setdefault(key, set()).add(part)
-            if not isinstance(error, Held):
+            if not isinstance(error, WouldBlock):
                 raise
             await error.over()
             return False

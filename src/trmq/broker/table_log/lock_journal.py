@@ -22,10 +22,10 @@ from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.base.reading_rule import member_record, must_read
 from trmq.broker.clients.locks import QueueLocks
-from trmq.broker.write.commits import Commits
+from trmq.broker.write.batcher import WriteBatcher
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import MessageQueue
@@ -68,7 +68,7 @@ class LockJournal:
         self,
         config: BrokerConfig,
         service: StoreService,
-        commits: Commits,
+        commits: WriteBatcher,
         rule: CommitRule,
         locks: QueueLocks,
         clock_ms: Callable[[], int],
@@ -152,7 +152,7 @@ class LockJournal:
             try:
                 end = self._append(group, client, queues, released=released)
                 await self._commits.commit()
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
             except (DiskFull, MessageIllegal, *UNUSABLE) as error:
                 raise _refusal(f"the log did not take the record: {error}") from None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from trmq.broker.write.detours import Draft
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.timer_code import asked_ms
@@ -27,7 +27,7 @@ def slot_ms(due_ms: int, precision_ms: int) -> int:
     return (due_ms - 1) // precision_ms * precision_ms
 
 
-def timer_draft(draft: Draft, config: BrokerConfig, now_ms: int) -> Draft | None:
+def timer_draft(draft: PutRequest, config: BrokerConfig, now_ms: int) -> PutRequest | None:
     """The record for the timer queue. None if the message is due, or was delivered by a timer before. Raises `RemoteProtocolError`."""
     properties = draft.properties
     if TIMER_OUT_MS in properties or properties.keys().isdisjoint(TIMERS):

@@ -12,8 +12,8 @@ from math import inf
 from trmq.log.base.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, UNIQ_KEY, StoredMessage
 
-from .agenda import BLOCK, Agenda, Entry
-from .eras import Era, Eras
+from .clock import ClockSegment, ClockSegments
+from .heap import BLOCK, Entry, TimerHeap
 from .progress import Done, Progress
 
 CANCELS_FOR_MS = 2 * SLOT_MS_MAX
@@ -25,11 +25,11 @@ FIRST_OFFSET = "TRMQ_TIMER_FIRST"
 class Pending:
     """`scanned` is the queue offset up to which it knows the records."""
 
-    def __init__(self, progress: Progress, eras: Eras) -> None:
+    def __init__(self, progress: Progress, eras: ClockSegments) -> None:
         self.progress, self.eras = progress, eras
         self.scanned = progress.floor
-        self.timers: dict[Era, Agenda] = {}
-        self.unread, self.read = Agenda(), Agenda()
+        self.timers: dict[ClockSegment, TimerHeap] = {}
+        self.unread, self.read = TimerHeap(), TimerHeap()
         """The recalls and rolled copies, before and after `note_cancel`."""
         self._cancelled: dict[int, dict[Hashable, float]] = {}
         """TIMER_OUT_MS -> identity -> the timers below this queue offset are cancelled."""
@@ -37,7 +37,7 @@ class Pending:
     def __len__(self) -> int:
         return sum(map(len, self.agendas()))
 
-    def agendas(self) -> Iterator[Agenda]:
+    def agendas(self) -> Iterator[TimerHeap]:
         yield from (*self.timers.values(), self.unread, self.read)
 
     @property
@@ -61,7 +61,7 @@ class Pending:
             if code >= CODE_MIN and code & KIND_MASK != RECALL and (entry := (code >> KIND_BITS, offset)) > last
         ]
         if found:
-            self.timers.setdefault(era, Agenda()).add([entry for entry in found if entry[1] not in owed] if owed else found)
+            self.timers.setdefault(era, TimerHeap()).add([entry for entry in found if entry[1] not in owed] if owed else found)
         self.unread.add([((code >> KIND_BITS) - SLOT_MS_MAX, offset) for offset, code in enumerate(codes, start) if code & KIND_MASK])
         self.scanned = end
 
@@ -77,7 +77,7 @@ class Pending:
     def floor(self) -> int:
         return min([self.scanned, *(agenda.lowest() for agenda in self.agendas() if agenda)])
 
-    def delivered(self, era: Era, last: Entry) -> None:
+    def delivered(self, era: ClockSegment, last: Entry) -> None:
         """The entries of an era up to `last` have left its agenda."""
         self.progress.add(Done(era.start, self.eras.at(era.start, self.scanned)[1], last))
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from .agenda import Entry
+from .heap import Entry
 
 DONE_MAX = 128
 NOTHING: Entry = (0, 0)

@@ -18,7 +18,7 @@ from trmq.message import TIMER_OUT_MS, TIMER_TOPIC, StoredMessage
 from trmq.record import decode_record, decode_records
 
 from .admission import QUEUE
-from .eras import Eras
+from .clock import ClockSegments
 from .pending import Pending
 from .progress import Done, Progress
 from .wheel import read_apache_progress
@@ -102,7 +102,7 @@ class TimerQueue:
         end = min(apache.queue_offset, self.span().stop)
         return progress, Done(0, end, (apache.read_ms, end))
 
-    async def load(self, eras: Eras) -> tuple[Pending, bool]:
+    async def load(self, eras: ClockSegments) -> tuple[Pending, bool]:
         """All pending timers, and whether Apache's progress was used."""
         progress, apache = await loaded(self._store.disk, self.last_progress)
         if apache is not None:

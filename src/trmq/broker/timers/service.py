@@ -11,7 +11,7 @@ import trio
 
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
-from trmq.broker.write.detours import Draft, RealTopics
+from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
@@ -22,11 +22,11 @@ from trmq.signals import Signal
 from trmq.wire.codes import ResponseCode
 
 from .admission import QUEUE, slot_ms, timer_draft
-from .eras import Eras
+from .clock import ClockSegments
 from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue
 from .wheel import Checkpoint
-from .worker import Outlet, Worker, steady_ms
+from .worker import TimerSink, Worker, steady_ms
 
 logger = logging.getLogger("trmq.broker")
 
@@ -48,7 +48,7 @@ class TimerService(Feature):
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
         self._service, self._store, self._queue = broker.store_service, broker.store, TimerQueue(broker.store)
-        self.outlet = Outlet(RealTopics(broker.topics, broker.deleted, broker.put), broker.put, broker.commit, self._storing)
+        self.outlet = TimerSink(RealTopics(broker.topics, broker.deleted, broker.put), broker.put, broker.commit, self._storing)
         broker.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.admitted
         broker.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.outlet.delivered
         self.pending: Pending | None = None
@@ -61,21 +61,21 @@ class TimerService(Feature):
         self._holds_up: tuple[int, float] | None = None
         """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
         self._progressed = Signal()
-        self._series: tuple[Eras, int, int, int] | None = None
+        self._series: tuple[ClockSegments, int, int, int] | None = None
 
-    def _new_eras(self) -> Eras:
-        return Eras(lambda stored_ms: self._service.now_ms(self.broker.config.timer_max_delay_sec, stored_ms))
+    def _new_eras(self) -> ClockSegments:
+        return ClockSegments(lambda stored_ms: self._service.now_ms(self.broker.config.timer_max_delay_sec, stored_ms))
 
     # --- into the timer queue
 
-    def put_hook(self, draft: Draft) -> Draft | None:
+    def put_hook(self, draft: PutRequest) -> PutRequest | None:
         """Raises `RemoteProtocolError` or `MessageIllegal`."""
         moved = timer_draft(draft, self.broker.config, self._service.host.wall_ms())
         if moved is not None:
             self.admit(moved, len(draft.topic), 1)
         return moved
 
-    def admit(self, draft: Draft, topic_size: int, share: int) -> None:
+    def admit(self, draft: PutRequest, topic_size: int, share: int) -> None:
         """Check a record for the timer queue. It may fill the broker up to `share` times timerPendingMax."""
         self.admit_size(len(draft.body), topic_size, len(encode_properties(draft.properties)), inf if draft.again else share)
 

@@ -15,7 +15,7 @@ import msgspec
 import trio
 
 from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
-from trmq.broker.write.detours import Draft, RealTopics
+from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
 from trmq.log.base.clock import STEP_BACK_MS
@@ -25,8 +25,8 @@ from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
 
 from .admission import QUEUE
-from .agenda import Agenda
-from .eras import Era
+from .clock import ClockSegment
+from .heap import TimerHeap
 from .pending import CANCELS_FOR_MS, FIRST_OFFSET, Pending, first_offset
 from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, owe
 
@@ -41,11 +41,11 @@ OWED_RETRY_S = 10.0
 
 
 @attrs.define
-class Outlet:
+class TimerSink:
     """How timers leave the queue, and how many have left."""
 
     real_topics: RealTopics
-    put: Callable[[Draft], object]
+    put: Callable[[PutRequest], object]
     commit: Callable[[], Awaitable[None]]
     storing: Callable[[], None]
     """Called before a record is appended to the timer queue."""
@@ -68,7 +68,7 @@ def _own_properties(message: StoredMessage) -> Mapping[str, str]:
 class Worker:
     """Its methods raise `DiskFull`, `DiskFailed`, or one of `UNUSABLE`."""
 
-    def __init__(self, service: StoreService, pending: Pending, outlet: Outlet) -> None:
+    def __init__(self, service: StoreService, pending: Pending, outlet: TimerSink) -> None:
         self._service, self._store = service, service.store
         self._queue = TimerQueue(service.store)
         self._pending, self._outlet = pending, outlet
@@ -94,12 +94,12 @@ class Worker:
         pending.forget_eras()
         return wake_at
 
-    def _now_ms(self, era: Era) -> int:
+    def _now_ms(self, era: ClockSegment) -> int:
         return self._pending.eras.now_ms(era, self._service.host.wall_ms(), steady_ms())
 
     # --- delivery
 
-    async def _deliver(self, era: Era, agenda: Agenda, now_ms: int) -> None:
+    async def _deliver(self, era: ClockSegment, agenda: TimerHeap, now_ms: int) -> None:
         messages, count, room, last, run_max = list[StoredMessage](), 0, BATCH_BYTES, None, RUN_MAX
         while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
@@ -218,7 +218,7 @@ class Worker:
             return age_s if phy >= self.roll_below or (self._pending.eras.crowded and self._store.writable) else 0.0
         return 0.0 if phy < self.roll_below else age_s - (self._now_ms(era) - store_ms) / 1000
 
-    def _has_stepped(self, era: Era) -> bool:
+    def _has_stepped(self, era: ClockSegment) -> bool:
         return abs(self._service.host.wall_ms() - self._now_ms(era)) > STEP_BACK_MS
 
     def _note_clock_of_copy(self, offset: int) -> None:
@@ -238,9 +238,9 @@ class Worker:
         self._note_clock_of_copy(message.queue_offset)
         first = {} if (offset := first_offset(message)) is None else {FIRST_OFFSET: str(offset)}
         try:
-            self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties | first))
+            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, properties | first))
         except MessageIllegal:  # the properties have no room for it
-            self._outlet.put(Draft.copy_of(message, TIMER_TOPIC, QUEUE, properties))
+            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, properties))
         self._outlet.rolled += 1
 
     # --- the log
@@ -267,4 +267,4 @@ class Worker:
     def _put_progress(self) -> None:
         progress = self._pending.progress
         progress.floor, progress.eras = self._pending.floor(), self._pending.eras.starts(self._pending.scanned)
-        self._outlet.put(Draft(TIMER_TOPIC, PROGRESS_QUEUE, msgspec.json.encode(progress), {}))
+        self._outlet.put(PutRequest(TIMER_TOPIC, PROGRESS_QUEUE, msgspec.json.encode(progress), {}))

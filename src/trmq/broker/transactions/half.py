@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from trmq.broker.base.queue_cursor import unit_at
-from trmq.broker.write.detours import Draft, Encoded
+from trmq.broker.write.put_hooks import Encoded, PutRequest
 from trmq.errors import CorruptRecord, MessageIllegal
 from trmq.log import Store, index_keys
 from trmq.log.consumequeue.queue_index import QueueIndex
@@ -58,13 +58,13 @@ class Recent(msgspec.Struct, frozen=True, gc=False):
         return hash((names, message.born_ms, decode_host(message.born_host), zlib.crc32(message.body) & CRC_MASK))
 
 
-def asks_for_transaction(draft: Draft) -> bool:
+def asks_for_transaction(draft: PutRequest) -> bool:
     """A committed message keeps TRAN_MSG. So its retry, which a consumer may send itself, begins no transaction."""
     is_new = not draft.again and not draft.reconsume_times and draft.topic != HALF_TOPIC
     return is_new and draft.properties.get(TRAN_MSG, "").lower() == "true"
 
 
-def as_half(draft: Draft) -> Draft:
+def as_half(draft: PutRequest) -> PutRequest:
     """Raises `MessageIllegal`."""
     given = draft.properties
     if not given.get(PRODUCER_GROUP):
@@ -107,8 +107,8 @@ def _number(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else None
 
 
-def copy_of(half: StoredMessage, added: Mapping[str, str], topic: str = HALF_TOPIC) -> Draft:
-    return Draft.copy_of(half, topic, 0, {**half.properties, **added})
+def copy_of(half: StoredMessage, added: Mapping[str, str], topic: str = HALF_TOPIC) -> PutRequest:
+    return PutRequest.copy_of(half, topic, 0, {**half.properties, **added})
 
 
 def own_properties(half: StoredMessage, checks: int) -> dict[str, str]:

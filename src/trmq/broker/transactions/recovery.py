@@ -156,7 +156,7 @@ async def _searched(store: Store, topic: str, message: StoredMessage) -> KeySear
 
 
 def shows_commit(store: Store, message: StoredMessage) -> bool:
-    """Whether one step of a search finds the commit of this half message. False proves nothing. Raises `Held`."""
+    """Whether one step of a search finds the commit of this half message. False proves nothing. Raises `WouldBlock`."""
     for topic in _committed_into(message):
         search = _search(store, topic, message)
         read_nowait(store.disk, search.step)

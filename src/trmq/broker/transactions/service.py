@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.feature import BrokerServices, Feature
-from trmq.broker.write.detours import Draft, Encoded, RealTopics
+from trmq.broker.write.put_hooks import Encoded, PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
@@ -66,7 +66,7 @@ RECENT_MAX, RECENT_BYTES_MAX = 1024, 16 << 10
 UNSENT_BYTES_MAX = 1 << 20
 """A producer gets no check while its connection holds this much."""
 
-_OP_MAY_FAIL = suppress(Held, DiskFull, *UNUSABLE)
+_OP_MAY_FAIL = suppress(WouldBlock, DiskFull, *UNUSABLE)
 
 
 class Transactions(Feature):
@@ -93,7 +93,7 @@ class Transactions(Feature):
 
     # --- half messages
 
-    def put_hook(self, draft: Draft) -> Draft | None:
+    def put_hook(self, draft: PutRequest) -> PutRequest | None:
         """It also refuses what the commit would refuse: then the producer's own work has not begun."""
         if not half.asks_for_transaction(draft):
             return None
@@ -124,7 +124,7 @@ class Transactions(Feature):
         if self.ledger is not None and len(self.ledger) >= OPEN_MAX:
             raise RemoteProtocolError(f"{OPEN_MAX} transactions are open: end some, then try again", ResponseCode.SYSTEM_BUSY)
 
-    def _must_fit(self, message: Draft | Encoded, properties_size: int) -> None:
+    def _must_fit(self, message: PutRequest | Encoded, properties_size: int) -> None:
         size = properties_size + half.ADDED_BYTES_MAX
         if size > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the half message's properties take {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
@@ -140,7 +140,8 @@ class Transactions(Feature):
             self._progress.notify_all()
 
     def ready(self, offset: int = -1) -> Ledger:
-        """The ledger, when it knows the half message at this queue offset or there is none. Raises `Held` or `RemoteProtocolError`."""
+        """The ledger, when it knows the half message at this queue offset or there is none. Raises `WouldBlock` or
+        `RemoteProtocolError`."""
         ledger = self.ledger
         if ledger is not None and (offset < ledger.end or offset >= self._store.open_queue_nowait(HALF_TOPIC, 0).next_offset):
             return ledger
@@ -153,7 +154,7 @@ class Transactions(Feature):
             with trio.move_on_at(until):
                 await self._progress.wait()
 
-        raise Held(wait)
+        raise WouldBlock(wait)
 
     def may_deliver(self, message: StoredMessage) -> bool:
         """Whether this half message is known to be open or committed. Raises like `ready`."""
@@ -234,7 +235,7 @@ class Transactions(Feature):
             logger.warning(text, group, checks, CHECK_MAX_TOPIC, count)
 
     def _open_ops(self) -> None:
-        """Raises `Held` before a result is appended, and not between it and its op record."""
+        """Raises `WouldBlock` before a result is appended, and not between it and its op record."""
         self._store.open_queue_nowait(OP_HALF_TOPIC, 0)
 
     def _put_op(self, offset: int) -> None:
@@ -279,7 +280,7 @@ class Transactions(Feature):
 
     async def _recover(self) -> Ledger:
         ledger, lacking = await recover(self._store, self.position)
-        with suppress(Held, DiskFull):  # for Apache's broker; the next recovery would find them again
+        with suppress(WouldBlock, DiskFull):  # for Apache's broker; the next recovery would find them again
             for offset in lacking:
                 self._put_op(offset)
                 await self.broker.commit()
@@ -313,7 +314,7 @@ class Transactions(Feature):
                 continue
             try:
                 await self._visit(ledger, *due)
-            except (Held, DiskFull) as error:
+            except (WouldBlock, DiskFull) as error:
                 ledger.look_again(0.0, *due)
                 await wait_for_disk(error)
             await trio.lowlevel.checkpoint()

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
 
-from trmq.host import Disk, Held, NotInMemory
+from trmq.host import Disk, NotInMemory, WouldBlock
 
 T = TypeVar("T")
 LOADS_MAX = 64
@@ -40,11 +40,11 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
 
 
 def read_nowait(disk: Disk, read: Callable[[], T]) -> T:
-    """Return the result of `read` without waiting. Raises `Held` if it needs the disk: wait for that, then call again."""
+    """Return the result of `read` without waiting. Raises `WouldBlock` if it needs the disk: wait for that, then call again."""
     disk.memory_only = True
     try:
         return read()
     except NotInMemory as missing:
-        raise Held(partial(disk.load, missing)) from None
+        raise WouldBlock(partial(disk.load, missing)) from None
     finally:
         disk.memory_only = False

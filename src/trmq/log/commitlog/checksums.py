@@ -25,7 +25,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from trmq.errors import DiskFull, Unreadable
-from trmq.host import Disk, File, Held
+from trmq.host import Disk, File, WouldBlock
 from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 from trmq.record import HEADS, SYS_FLAG_AT
@@ -82,7 +82,7 @@ class ChecksumFile:
         """The file was truncated, and a power cut could undo that. Sync it before new records count as durable."""
         self.lent = False
         """A flush may be about to sync the file, so it must stay open."""
-        self.held: tuple[Held, int, int] | None = None
+        self.held: tuple[WouldBlock, int, int] | None = None
         """A delayed write, the log offset of its first record, and its size in bytes."""
 
     @property
@@ -102,13 +102,13 @@ class ChecksumFile:
         group = encode_group(start, checks)
         try:
             self._disk.write([(self.file, self.position, group)])
-        except Held as held:
+        except WouldBlock as held:
             self.held = held, start, len(group)
         else:
             self.position += len(group)
 
     def settle(self) -> None:
-        """Finish the held write. On a full disk its records get no checksums. Raises `Held` while the write is running."""
+        """Finish the held write. On a full disk its records get no checksums. Raises `WouldBlock` while the write is running."""
         if self.held is None:
             return
         held, _, size = self.held

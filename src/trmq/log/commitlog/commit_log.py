@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import NamedTuple, NoReturn
 
 from trmq.errors import DiskFailed, DiskFull, MessageIllegal, Unreadable
-from trmq.host import Disk, File, Held, Write
+from trmq.host import Disk, File, WouldBlock, Write
 from trmq.log.base.retention import too_small
 from trmq.log.commitlog.blocks import Blocks
 from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, encode_group
@@ -61,7 +61,7 @@ class CommitLog:
         self.write_limit = 1 << 62
         """The checkpoint promises recovery that no byte is written at or above this offset. `MarkKeeper` keeps it ahead of `max_phy`."""
         self.checksums: ChecksumFile | None = None
-        self.held: Held | None = None
+        self.held: WouldBlock | None = None
         """The write of a group that the operating system is delaying."""
         self.failed = False
         """A write failed. Only the next start can find out what the files contain."""
@@ -89,7 +89,7 @@ class CommitLog:
 
     def place(self, size: int) -> int:
         """The physical offset for a record of `size` bytes. It is taken only when the caller moves `next_phy`, so a failed encoding leaves
-        no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `Held` during an earlier write."""
+        no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `WouldBlock` during an earlier write."""
         phy = self.next_phy
         return phy if phy + size <= self.room else self._roll(size)
 
@@ -129,7 +129,7 @@ class CommitLog:
     def write_checksums(self, phy: int, checks: list[int]) -> None:
         """Write the checksums of consecutive records of one segment from `phy` on, after `place_raw` and `commit` wrote the records.
         Recovery checks a record without a checksum by its own fields. A delayed write does not block this call, but the next call raises
-        `Held` until it ends. Also raises `DiskFull`, `DiskFailed`."""
+        `WouldBlock` until it ends. Also raises `DiskFull`, `DiskFailed`."""
         if self.checksums is not None:
             self.checksums.settle()
         segment = self.segment_at(phy)
@@ -178,8 +178,8 @@ class CommitLog:
         return segment
 
     def commit(self) -> int:
-        """Write the gathered records and return the new `max_phy`. Raises `DiskFull` (nothing was added), `DiskFailed` or `Held`. After
-        `Held`, wait and call again to get the result of the same group. The next group can be gathered meanwhile."""
+        """Write the gathered records and return the new `max_phy`. Raises `DiskFull` (nothing was added), `DiskFailed` or `WouldBlock`.
+        After `WouldBlock`, wait and call again to get the result of the same group. The next group can be gathered meanwhile."""
         if self.held is not None:
             return self._settle()
         end, segment = self.next_phy, self._segment
@@ -200,7 +200,7 @@ class CommitLog:
                 self._write(segment)
         except DiskFull as error:
             self._refuse(error)
-        except Held as held:
+        except WouldBlock as held:
             self._hold(held, segment)
             raise
         except DiskFailed:
@@ -265,7 +265,7 @@ class CommitLog:
             raise error
         raise DiskFull(f"{error}; {hint}") from error
 
-    def _hold(self, held: Held, segment: Segment) -> None:
+    def _hold(self, held: WouldBlock, segment: Segment) -> None:
         """The operating system delays this group's write. Begin to gather the next group."""
         self.held = held
         self._held_end, self._held_segment = self.next_phy, segment
@@ -275,7 +275,7 @@ class CommitLog:
         self.room = min(self.room, self.next_phy + HELD_BYTES_MAX)
 
     def _settle(self) -> int:
-        """Finish the held group. Raises `Held` while its write is running."""
+        """Finish the held group. Raises `WouldBlock` while its write is running."""
         assert self.held is not None
         if not self.held.done:
             raise self.held

@@ -34,7 +34,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from trmq.errors import Unreadable
-from trmq.host import Disk, File, Held
+from trmq.host import Disk, File, WouldBlock
 from trmq.log.base.config_file import drop_torn
 
 APACHE_PATH = "checkpoint"
@@ -148,7 +148,7 @@ class Checkpoints:
         self._unsure = self.marks is not None and not self.marks.clean
         """The newest slot may be one that a killed process had written without a sync."""
         self._own: File | None = None
-        self._held: Held | None = None
+        self._held: WouldBlock | None = None
         self._apache_file: File | None = None
 
     def _load(self) -> None:
@@ -202,7 +202,7 @@ class Checkpoints:
             self._sequence += 1
             try:
                 self._disk.write([(file, _SLOT_POSITIONS[slot], marks.encode(self._sequence))])
-            except Held as held:
+            except WouldBlock as held:
                 self._held = held
             self.marks = marks
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from trmq.errors import CorruptRecord, DiskFull
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.entries import LogDispatcher
@@ -20,7 +20,7 @@ async def settle_writes(store: Store) -> None:
     """Wait for a held write, if there is one. Raises `DiskFull` if it failed: then none of its records exists."""
     while (held := store.log.held) is not None:
         await held.over()
-        with suppress(Held):  # another task waited, too, and has written more
+        with suppress(WouldBlock):  # another task waited, too, and has written more
             store.commit()
     await settle_checksums(store.log)
 
@@ -29,7 +29,7 @@ async def settle_checksums(log: CommitLog) -> None:
     """Wait for a held write of checksums. Without one, no other task runs."""
     while log.checksums is not None and log.checksums.held is not None:
         await log.checksums.held[0].over()
-        with suppress(Held):
+        with suppress(WouldBlock):
             log.checksums.settle()
 
 
@@ -66,7 +66,7 @@ async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, paus
         while store.confirm < min(end, store.flushed):
             try:
                 follower.dispatch(DISPATCH_BYTES)
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
             await pause()
 

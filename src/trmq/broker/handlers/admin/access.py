@@ -24,7 +24,7 @@ from trmq.broker.cluster.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.access import REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyInfo, UserInfo
@@ -43,7 +43,7 @@ NOT_COPIED = "a slave does not have this change yet: if you promote it before it
 MASTER_S = 20.0
 
 
-def create_user(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def create_user(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     name = command.header(OneUser).username
     if not NAME.fullmatch(name):
         raise RemoteProtocolError("username must have 1 to 128 letters, digits or . @ % | + - _", ResponseCode.INVALID_PARAMETER)
@@ -58,7 +58,7 @@ def create_user(broker: BrokerState, conn: Connection, command: Command) -> Step
     return _save(broker, conn, command, user, password)
 
 
-def update_user(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def update_user(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     name = command.header(OneUser).username
     info = yield from decode_in_steps(command.body, UserInfo)
     if (old := _changeable(broker, conn, command, name)) is None:
@@ -74,7 +74,7 @@ def delete_user(broker: BrokerState, conn: Connection, command: Command) -> Answ
     return _when_safe(broker, conn, command, name)
 
 
-def update_acl(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def update_acl(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Create and update are the same: each entry replaces the one for its resource."""
     subject = command.header(OneAcl).subject
     _check_size(command)
@@ -223,7 +223,7 @@ def get_user(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     return encode_response(command, ResponseCode.SUCCESS, body=b"" if user is None else encode_body(_user_info(user)))
 
 
-def list_users(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def list_users(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     part = command.header(ListUsers).filter or ""
     body = yield from _listed(broker, lambda user: _user_info(user) if part in user.name else None)
     return encode_response(command, ResponseCode.SUCCESS, body=body)
@@ -236,7 +236,7 @@ def get_acl(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     return encode_response(command, ResponseCode.SUCCESS, body=b"" if info is None else encode_body(info))
 
 
-def list_acls(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def list_acls(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     header = command.header(ListAcls)
 
     def shown(user: User) -> AclInfo | None:

@@ -22,7 +22,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.bodies import encode_body, encode_in_steps
 from trmq.wire.bodies.client import WireQueue
 from trmq.wire.bodies.report import (
@@ -102,7 +102,7 @@ def _add_stats(
     stats.consume_tps += broker.stats.minute_rate(GROUP_GET_NUMS, f"{topic}@{group}")
 
 
-def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """A group's progress in all its topics, in one topic, or in a list of topics."""
     header = command.header(GetConsumeStats)
     group = header.consumer_group
@@ -119,7 +119,7 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> St
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(stats)))
 
 
-def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """The progress of all groups, and their total lag."""
     only_ordered = command.header(GetBrokerConsumeStats).is_order
     answer = ConsumeStatsList(broker_addr=broker.public_address)
@@ -145,7 +145,7 @@ def _place(broker: BrokerState, topic: str, queue_id: int, timestamp: int) -> in
     return _ends(broker, topic, queue_id)[1] if timestamp < 0 else broker.compaction.offset_by_time(topic, queue_id, timestamp)
 
 
-def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Move a group in a topic (or in one queue of it) to an offset or to a time; a negative time means the end."""
     header = command.header(ResetConsumerClientOffset)
     topic, group = header.topic, header.group
@@ -190,7 +190,7 @@ def _reset_targets(broker: BrokerState, header: ResetConsumerClientOffset, queue
     return moved
 
 
-def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved: dict[int, int]) -> Steps:
+def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved: dict[int, int]) -> HandlerSteps:
     broker.offsets.reset_all(group, topic, moved)
     for one, offset in moved.items():
         broker.holds.arrived(topic, one, offset)  # held pulls get the reset at once
@@ -203,7 +203,7 @@ def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved:
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
 
 
-def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Give one group the offsets of another. Unless `offline`, only of topics the source group subscribes to now."""
     header = command.header(CloneGroupOffset)
     if (complaint := check_group(header.dest_group)) is not None:
@@ -228,14 +228,14 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> St
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def who_consumes(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def who_consumes(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Groups that subscribe to a topic now, or once committed offsets of it."""
     topic = command.header(QueryTopicConsumeByWho).topic
     groups = {*broker.clients.groups_of_topic(topic), *(yield from broker.offsets.groups_of(topic))}
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(GroupList(sorted(groups))))
 
 
-def topics_of_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def topics_of_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     group = command.header(QueryTopicsByConsumer).group
     body = TopicList((yield from broker.offsets.topics_of(group)), broker.public_address)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
@@ -265,7 +265,7 @@ def _time_span(broker: BrokerState, group: str, topic: str, queue_id: int) -> Qu
     return span
 
 
-def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Per queue: the store times of the first, last and last consumed message, and the group's delay. All in ms."""
     header = command.header(QueryConsumeTimeSpan)
     spans, pace = [], Pace()
@@ -278,7 +278,7 @@ def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -
     return encode_response(command, ResponseCode.SUCCESS, body=b'{"consumeTimeSpanSet":%b}' % listed)
 
 
-def correction_offset(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def correction_offset(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """The smallest offset of any group (but those in `filterGroups`) per queue, LONG_MAX where the compared group is behind it."""
     header = command.header(QueryCorrectionOffset)
     skipped = {name.strip() for name in (header.filter_groups or "").split(",")}

@@ -14,7 +14,7 @@ from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.offset_keys import of_group
 from trmq.errors import RemoteProtocolError
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps, in_order
 from trmq.wire.bodies.group import GroupForbidden, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper
 from trmq.wire.codes import ResponseCode
@@ -43,13 +43,13 @@ CONTAINERS_MAX = 100_000
 """The most lists and objects in one request, because one step decodes them all. A group has three."""
 
 
-def update_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def update_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     _check_containers(command.body)
     broker.groups.update(_checked(broker, conn, command, (yield from decode_in_steps(command.body, SubscriptionGroupConfig))))
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def update_groups(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def update_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Create or change several groups. All are checked before the first is changed."""
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
@@ -126,7 +126,7 @@ def _is_standard_json(text: bytes) -> bool:
     return True
 
 
-def delete_group(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def delete_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Delete a group durably, and its offsets if requested. The client must delete the retry topic itself."""
     header = command.header(DeleteSubscriptionGroup)
     if header.group_name not in broker.groups.table and (complaint := check_group(header.group_name)) is not None:
@@ -150,7 +150,7 @@ def delete_group(broker: BrokerState, conn: Connection, command: Command) -> Ste
     return Job(answer)
 
 
-def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def all_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Every group with the table's version; slaves copy from this."""
     header = command.header(GetAllSubscriptionGroup)
     table, version, forbidden = broker.groups.table, broker.groups.version, broker.groups.forbidden

@@ -20,7 +20,7 @@ from trmq.broker.lite.service import A_STEP
 from trmq.broker.state import BrokerState
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import java_hash
-from trmq.remoting import Connection, Job, Steps
+from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.wire import lite as wire
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.base import Body
@@ -86,14 +86,14 @@ def _groups(broker: BrokerState) -> Work[dict[str, list[str]]]:
     return by_topic
 
 
-def broker_info(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def broker_info(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     lite, counts, groups = broker.lite, (yield from _counts(broker)), (yield from _groups(broker))
     sizes = lite.subscribers.count, len(lite.loans), len(broker.topics.table), len(broker.offsets.table), len(lite.subscribers.table)
     expirations = {topic: lite.expiration(topic) for topic in counts}
     return _answer(command, wire.BrokerLiteInfo("default", (1 << 31) - 1, sum(counts.values()), *sizes, expirations, groups))
 
 
-def parent_info(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def parent_info(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     topic = parent_topic(broker, command.header(GetParentTopicInfo).topic).topic_name
     counts, groups = (yield from _counts(broker)), (yield from _groups(broker))
     found = wire.ParentTopicInfo(topic, broker.lite.expiration(topic), sum(counts.values()), counts.get(topic, 0), groups.get(topic))
@@ -146,7 +146,7 @@ def _is_wanted(broker: BrokerState, group: str, topic: str, name: str) -> bool:
     return any(one.group == group for one in islice(broker.lite.subscribers.of(topic, name), A_STEP))
 
 
-def group_info(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def group_info(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """The total lag counts the lite topics that the group has read from, or subscribes to."""
     header = command.header(GetLiteGroupInfo)
     attributes = bound_group(broker, header.group)
@@ -176,7 +176,7 @@ def group_info(broker: BrokerState, conn: Connection, command: Command) -> Steps
     return _answer(command, found)
 
 
-def dispatch(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def dispatch(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Let the pops of a group or a client look at all their lite topics again. Only a read error makes pops leave one out for a while."""
     header = command.header(TriggerLiteDispatch)
     bound_group(broker, header.group)

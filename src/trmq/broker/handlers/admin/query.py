@@ -18,7 +18,7 @@ from trmq.host import NotInMemory
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.log.base.index_files import UNIT
 from trmq.log.reader import KeySearch
-from trmq.remoting import Answer, Connection, Job, Steps, Wait
+from trmq.remoting import Answer, Connection, HandlerSteps, Job, Wait
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.bodies.report import ConsumeQueueData, QueryConsumeQueueResponseBody
 from trmq.wire.codes import ResponseCode
@@ -94,7 +94,7 @@ def _waits(broker: BrokerState, search: KeySearch) -> Iterator[Wait]:
         yield wait
 
 
-def query_consume_queue(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def query_consume_queue(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Units of a queue from `index` on, and what the group (if given) subscribes to."""
     body, remark = yield from read_in_steps(broker.host.disk, partial(_units, broker, command.header(QueryConsumeQueue)))
     return encode_response(command, ResponseCode.SUCCESS, remark=remark, body=(yield from encode_in_steps(body)))

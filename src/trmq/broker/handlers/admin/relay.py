@@ -20,7 +20,7 @@ from trmq.errors import ConnectionLost, MessageIllegal, RemoteProtocolError, Req
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue, decode_message_id
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.signals import paced
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import Connection as ConnectionBody
@@ -44,7 +44,7 @@ def _connections(members: Iterable[ClientMembership[Connection]]) -> list[Connec
     return [ConnectionBody(one.client_id, address_text(one.conn), one.language, one.version) for one in members]
 
 
-def consumer_connections(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def consumer_connections(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     group = command.header(GetConsumerConnectionList).consumer_group
     known = broker.clients.consumers.get(group)
     if known is None:
@@ -67,7 +67,7 @@ def producer_connections(broker: BrokerState, conn: Connection, command: Command
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(ProducerConnection(_connections(members.values()))))
 
 
-def all_producers(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def all_producers(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     now_ms, now = broker.now_ms(), trio.current_time()
     table, pace = {}, Pace()
     for group, members in list(broker.clients.producers.items()):
@@ -86,7 +86,7 @@ def running_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     return _relay(broker, command, header.consumer_group, header.client_id, command.ext, b"")
 
 
-def consume_directly(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def consume_directly(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Have a consumer consume one stored message now. Without a client id, the first of the group."""
     header = command.header(ConsumeMessageDirectly)
     fields = dict(command.ext)

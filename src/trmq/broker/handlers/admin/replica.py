@@ -16,7 +16,7 @@ from trmq.broker.operations.parting import slave_has_another_log, told_to_slaves
 from trmq.broker.operations.role_change import request_change
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.replica.slave import Slave
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
@@ -105,7 +105,7 @@ def _master_status(broker: BrokerState, end: int) -> HARuntimeInfo:
     )
 
 
-def own_table(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def own_table(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """A table that Apache lacks, for a slave. The request for the sealed users needs no `path`."""
     path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
     if (table := broker.tables.by_path.get(path)) is None or not table.is_own:

@@ -15,7 +15,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.offsets import MAX_PHY, WITH_RESETS
 from trmq.config import changed, noted, properties_text, updates
 from trmq.errors import ConfigError, RemoteProtocolError
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.report import BrokerStatsData, BrokerStatsItem
 from trmq.wire.codes import ResponseCode
@@ -103,7 +103,7 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
     return Job(answer)
 
 
-def all_consumer_offsets(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def all_consumer_offsets(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     pieces: list[bytes] = []
     for_slave = WITH_RESETS in command.ext
     for piece in gathered(broker.offsets.pieces(complete=for_slave, quoted_keys=for_slave)):

@@ -18,7 +18,7 @@ from trmq.broker.operations.remapping import mapping_confirmed, watch_remapping
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.mappings import BYTES_MAX, TOPICS_MAX, merged, refused
 from trmq.errors import RemoteProtocolError, TrmqError
-from trmq.remoting import Connection, Job, Steps
+from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.bodies.route import TopicConfig
@@ -30,7 +30,7 @@ from trmq.wire.headers.pull import OffsetResponse
 from .topic import answer_when_published, check_config
 
 
-def update_static_topic(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def update_static_topic(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     header = command.header(CreateTopic)
     if len(command.body) > 2 * BYTES_MAX:
         raise RemoteProtocolError(f"a mapping may have {BYTES_MAX} bytes: use fewer queues", ResponseCode.INVALID_PARAMETER)

@@ -21,7 +21,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import RETRY_PREFIX, MessageQueue
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import decode_body, decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import TopicOffset, TopicStatsTable
 from trmq.wire.bodies.route import (
@@ -72,7 +72,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
     return answer_when_published(broker, command)
 
 
-def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def update_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Create or change several topics. All are checked before the first is changed."""
     asked = yield from decode_in_steps(command.body, CreateTopicListBody)
     wanted, pace = [], Pace()
@@ -139,7 +139,7 @@ def reserved(broker: BrokerState, topic: str) -> bool:
     return is_system_topic(topic) or topic in broker.topics.system
 
 
-def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Delete the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it.
 
     Apache also deletes those of the older form, `%RETRY%group_topic`. But that is the retry topic of a group `group_topic` as well."""
@@ -173,7 +173,7 @@ def page(names: list[str], version: DataVersion, asked: str | None, first: int |
     return names[max(0, start) : max(0, start) + max(0, len(names) if count is None else count)]
 
 
-def all_topics(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def all_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Every topic with the table's version; slaves copy from this."""
     header = command.header(GetAllTopicConfig)
     table, version = broker.topics.table, broker.topics.version
@@ -210,7 +210,7 @@ def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
     return TopicOffset(broker.compaction.min_offset(topic, queue_id), end, last or 0)
 
 
-def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Each queue's offset range and last store time, and the topic's message rate."""
     topic = command.header(GetTopicStatsInfo).topic
     config = broker.topics.get(topic)

@@ -25,7 +25,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import AckAnswer, Stored
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_nowait
-from trmq.remoting import Answer, Connection, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, plain_ok
@@ -75,7 +75,7 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
     return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
 
 
-def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Valid acks take effect also if others are stale."""
     acks = (yield from decode_in_steps(command.body, BatchAckBody)).acks
     if not acks:
@@ -161,7 +161,7 @@ def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
 
 
 def _record(broker: BrokerState, spans: list[Span]) -> int | None:
-    """The record's end in the log, or None if the disk is full. Raises `Held`, so call it before the change."""
+    """The record's end in the log, or None if the disk is full. Raises `WouldBlock`, so call it before the change."""
     journal = broker.pops.journal
     try:
         return journal.append(spans)

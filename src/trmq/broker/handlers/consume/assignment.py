@@ -16,7 +16,7 @@ from trmq.broker.pop.modes import POP, PULL, ModesFile
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
 from trmq.message import RETRY_PREFIX, MessageQueue
-from trmq.remoting import Connection, Job, Steps
+from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.route.rebalance import average, circular
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.client import (
@@ -39,7 +39,7 @@ SHARE_MAX = 4_096
 """Queues of one topic for one consumer: its answer is made in one step."""
 
 
-def query_assignment(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def query_assignment(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
     if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:
         # the topic is sent to a name server, which would close the connection for a long header and forget this broker
@@ -100,7 +100,7 @@ def mode_of(broker: BrokerState, topic: str, group: str) -> SetMessageRequestMod
     )
 
 
-def set_request_mode(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def set_request_mode(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Set whether a group pulls or pops a topic."""
     wanted = yield from decode_in_steps(command.body, SetMessageRequestModeRequestBody)
     if wanted.topic.startswith(RETRY_PREFIX):
@@ -116,6 +116,6 @@ def set_request_mode(broker: BrokerState, conn: Connection, command: Command) ->
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def all_request_modes(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def all_request_modes(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Slaves copy this table."""
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(ModesFile(broker.modes.table))))

@@ -18,7 +18,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.message import UNIT_SUBSCRIPTION, MessageQueue
 from trmq.message_filter import TAG
 from trmq.pacing import Pace
-from trmq.remoting import Answer, Connection, Job, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.client import (
     CheckClientRequestBody,
@@ -39,7 +39,7 @@ NAME_CHARS_MAX = 1_000
 QUEUES_A_STEP = 1_000
 
 
-def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Register the client in all its groups, and create their retry topics. If one group exceeds a limit, the others are still registered
     before the error is returned."""
     data = yield from decode_in_steps(command.body, HeartbeatData)
@@ -140,7 +140,7 @@ def _leave_group(broker: BrokerState, conn: Connection, group: str) -> None:
             broker.notices.changed(group)
 
 
-def check_client_config(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def check_client_config(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """A consumer asks at its start whether its filter can be served."""
     data = (yield from decode_in_steps(command.body, CheckClientRequestBody)) if command.body else None
     subscription = None if data is None else data.subscription_data
@@ -160,7 +160,7 @@ def consumer_list(broker: BrokerState, conn: Connection, command: Command) -> An
     return encode_response(command, ResponseCode.SUCCESS, {CONFLICTS: known.conflicts} if known.conflicts else None, body=known.listed)
 
 
-def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Lock queues for an orderly consumer; the answer lists the ones it holds now. Under elections, it waits for their commit."""
     request = yield from decode_in_steps(command.body, LockBatchRequestBody)
     names = request.client_id, request.consumer_group, *(name for one in request.mq_set for name in (one.topic, one.broker_name))
@@ -181,7 +181,7 @@ def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Step
     return _after(partial(broker.changes.locks.granted, request.consumer_group, request.client_id, taken), answer)
 
 
-def unlock_queues(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def unlock_queues(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Release queue locks. If another member was refused one of them, notify the group, so that the member need not poll."""
     request = yield from decode_in_steps(command.body, UnlockBatchRequestBody)
     group, client_id, released = request.consumer_group, request.client_id, list[MessageQueue]()

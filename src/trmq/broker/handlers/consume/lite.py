@@ -24,9 +24,9 @@ from trmq.broker.pop.progress import Progress
 from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import AckAnswer
 from trmq.errors import DiskFailed, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.message import READ
-from trmq.remoting import Answer, Connection, Steps, failure
+from trmq.remoting import Answer, Connection, HandlerSteps, failure
 from trmq.wire import lite as wire
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.route import TopicConfig
@@ -40,18 +40,18 @@ from .pop import NOTHING, check_invisible_time, lean
 
 T = TypeVar("T")
 Work = Generator[Any, None, T]
-"""A part of a handler in `Steps`."""
+"""A part of a handler in `HandlerSteps`."""
 CLIENT_ID_CHARS_MAX = 255
 NAMES_A_STEP = 32
 FROM_THE_START = OffsetOption("POLICY", wire.POLICY_MIN)
 
 
 def patiently(call: Callable[[], T]) -> Work[T]:
-    """For a handler in steps: repeat only this call after `Held`, and not the whole request."""
+    """For a handler in steps: repeat only this call after `WouldBlock`, and not the whole request."""
     while True:
         try:
             return call()
-        except Held as held:
+        except WouldBlock as held:
             wait = held.over
         yield wait
 
@@ -95,7 +95,7 @@ def _invalid(complaint: str) -> RemoteProtocolError:
 # --- subscriptions
 
 
-def control(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def control(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """After a refusal, the changes before it stay in effect."""
     entries = (yield from decode_in_steps(command.body, LiteSubscriptions)).subscription_set if command.body else []
     if not entries:
@@ -208,7 +208,7 @@ def pop_lite(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     poll = LitePoll(broker, lean(command), header)
     search = poll.search()
     if search.unfinished and not search.records and header.poll_time <= 0:
-        raise Held(trio.lowlevel.checkpoint)
+        raise WouldBlock(trio.lowlevel.checkpoint)
     if search.records or header.poll_time <= 0:
         return poll.answer(search)
     deadline = trio.current_time() + min(header.poll_time, broker.config.hold_ms_max) / 1000
@@ -257,7 +257,7 @@ class LitePoll:
             return False
         try:
             search = self.search()
-        except Held as held:
+        except WouldBlock as held:
             self.loading = True
             self.broker.nursery.start_soon(self._look_after, held, hold.key)
             return False
@@ -275,7 +275,7 @@ class LitePoll:
     def end(self, hold: Hold[Connection]) -> None:
         hold.conn.post(self.answer(self._new_search()), soon=False)
 
-    async def _look_after(self, held: Held, key: QueueKey) -> None:
+    async def _look_after(self, held: WouldBlock, key: QueueKey) -> None:
         await held.over()
         self.loading = False
         self.broker.holds.look_again(key)

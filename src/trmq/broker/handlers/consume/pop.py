@@ -22,9 +22,9 @@ from trmq.broker.pop.search import Search, Terms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
 from trmq.errors import DiskFailed, RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import LOADS_MAX, read_nowait
-from trmq.remoting import Answer, Connection, Job, Steps, failure
+from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -103,7 +103,7 @@ def lean(command: Command) -> Command:
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
     start = partial(waits_for_the_disk(lambda *_: poll.start(conn)), poll.broker, conn, command)
 
-    def with_long_filter() -> Steps:
+    def with_long_filter() -> HandlerSteps:
         yield
         answer = start()
         assert answer is None or isinstance(answer, bytes | Job)
@@ -253,7 +253,7 @@ class Poll:
         terms = self.terms()
         try:
             search = read_nowait(broker.host.disk, partial(self.search, terms)) if self.loads < LOADS_MAX else self.search(terms)
-        except Held as held:
+        except WouldBlock as held:
             if final:
                 return self.answer(Search(pops, terms))
             self.loads += 1
@@ -268,7 +268,7 @@ class Poll:
                 broker.holds.look_again(self.key)
         return None
 
-    async def _look_after(self, held: Held) -> None:
+    async def _look_after(self, held: WouldBlock) -> None:
         await held.over()
         self.broker.holds.look_again(self.key)
 

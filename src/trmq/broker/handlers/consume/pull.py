@@ -42,7 +42,7 @@ from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
 from trmq.message import READ, RETRY_PREFIX
 from trmq.message_filter import TAG
-from trmq.remoting import Answer, Connection, Job, Steps, failure
+from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
 from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
@@ -126,7 +126,7 @@ def _announced_long_sql(broker: BrokerState, header: PullMessage) -> bool:
     return found is not None and found.kind != TAG and len(found.data.sub_string) > CHARS_A_HOLD
 
 
-def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     yield
     found = waits_for_the_disk(partial(try_pull, has_turn=True))(broker, conn, command)
     assert found is None or isinstance(found, bytes | Job)

@@ -21,7 +21,7 @@ from trmq.broker.state import BrokerState, Handler
 from trmq.broker.tables.mappings import place_of, readable_parts
 from trmq.broker.write.pending_acks import Stored
 from trmq.errors import RemoteProtocolError, RemoteRefused
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -69,7 +69,7 @@ class LogicalQueue:
             except Crowded as crowded:  # this request is one of the jobs already, and they would all wait for each other
                 answer = crowded.job
                 break
-            except Held as held:
+            except WouldBlock as held:
                 await held.over()
             else:
                 break

@@ -24,10 +24,10 @@ from trmq.broker.dedup.duplicates import Duplicates
 from trmq.broker.dedup.recent_keys import key_hash
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import recall_field
-from trmq.broker.write.detours import Draft
 from trmq.broker.write.pending_acks import SendAnswer
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull
-from trmq.host import Buffer, Held
+from trmq.host import Buffer, WouldBlock
 from trmq.key_window import ABSENT
 from trmq.log import Store
 from trmq.log.base.cold_reads import read_nowait
@@ -75,10 +75,10 @@ BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HO
 """A record with more bytes beside the request's body is not read. Otherwise each small request could cost a read of 4 MB."""
 
 
-def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draft: Draft, hashed: int) -> SendAnswer | None:
+def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draft: PutRequest, hashed: int) -> SendAnswer | None:
     """The answer if `draft` repeats the message that the window has under `hashed`. Otherwise None, and the hash is free for `draft`.
 
-    Raises `Held` while the first copy is not committed or not in memory, and the errors of a detour.
+    Raises `WouldBlock` while the first copy is not committed or not in memory, and the errors of a put hook.
     """
     first = _read(broker, draft, _candidate(duplicates, hashed))
     if first is None or not _same(first, _as_stored(broker, draft, first)) or _is_dropped(broker, first):
@@ -95,7 +95,7 @@ def _is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
     return first.topic == HALF_TOPIC and not broker.transactions.may_deliver(first)
 
 
-def _as_stored(broker: BrokerState, draft: Draft, first: StoredMessage) -> Draft:
+def _as_stored(broker: BrokerState, draft: PutRequest, first: StoredMessage) -> PutRequest:
     """The time of a timer may have passed since the first copy was stored."""
     return draft.via(TIMER_TOPIC, 0, draft.properties) if first.topic == TIMER_TOPIC else broker.put_hooks.apply(draft)
 
@@ -133,7 +133,7 @@ def _compare_batch(
 ) -> Generator[None, None, SendAnswer | Begun | None]:
     first, last, ids, size = None, None, list[str](), 0
     for flag, body, properties in batch_parts(command.body, PARTS_MAX):
-        draft = Draft(header.topic, 0, body, decode_properties(properties + b"\x02" + common), flag, header.sys_flag)
+        draft = PutRequest(header.topic, 0, body, decode_properties(properties + b"\x02" + common), flag, header.sys_flag)
         if UNIQ_KEY not in draft.properties:
             return None
         stored = _next_part(broker, last, draft, phy)
@@ -155,7 +155,7 @@ def _compare_batch(
     return _answer(broker, command, first, ",".join(ids), "", waits=decode_properties(common).get(WAIT) != "false")
 
 
-def _next_part(broker: BrokerState, last: StoredMessage | None, draft: Draft, phy: int) -> StoredMessage | None:
+def _next_part(broker: BrokerState, last: StoredMessage | None, draft: PutRequest, phy: int) -> StoredMessage | None:
     """The record at `phy`, if it is `draft` and continues the batch after `last`."""
     stored = _read(broker, draft, phy)
     if stored is None or not _same(stored, draft):
@@ -191,13 +191,13 @@ def _candidate(duplicates: Duplicates, hashed: int) -> int:
     return duplicates.window.find(hashed)
 
 
-def _read(broker: BrokerState, draft: Draft, phy: int) -> StoredMessage | None:
+def _read(broker: BrokerState, draft: PutRequest, phy: int) -> StoredMessage | None:
     """The record at `phy`, if it may be a copy of `draft`. None if it is damaged, if a slave skipped it, or if its topic was deleted."""
     log = broker.store.log
     if phy == ABSENT or broker.deleted.covers(draft.topic, phy) or not broker.replication.can_vouch_for(phy):
         return None
     if log.max_phy <= phy < log.next_phy:
-        raise Held(partial(_commit, broker))
+        raise WouldBlock(partial(_commit, broker))
 
     def record() -> StoredMessage | None:
         front = log.read(phy, FRONT_SIZE)
@@ -231,7 +231,7 @@ async def _commit(broker: BrokerState) -> None:
         broker.rounds.stop(error)
 
 
-def _same(stored: StoredMessage, draft: Draft) -> bool:
+def _same(stored: StoredMessage, draft: PutRequest) -> bool:
     def content(topic: str, body: Buffer, flag: int, sys_flag: int, properties: Mapping[str, str]) -> tuple[object, ...]:
         own = {name: value for name, value in properties.items() if name not in NOT_COMPARED}
         return topic, flag, sys_flag & COMPARED_FLAGS, own, bytes(body)

@@ -27,10 +27,10 @@ from trmq.broker.handlers.produce.shortcuts import Shortcut, shortcut_for
 from trmq.broker.handlers.produce.static_send import send_logical
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
-from trmq.broker.write.detours import Draft, Encoded, PutHooks
 from trmq.broker.write.pending_acks import SendAnswer
+from trmq.broker.write.put_hooks import Encoded, PutHooks, PutRequest
 from trmq.errors import RemoteProtocolError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.inner_batch import COUNT_MAX, FLAGS
 from trmq.log.base.dispatch import index_keys
 from trmq.log.batch import Batch, BatchPart
@@ -63,7 +63,7 @@ from trmq.message import (
     tags_code,
 )
 from trmq.record import FIXED_SIZE
-from trmq.remoting import Answer, Connection, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
@@ -105,7 +105,7 @@ def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
 def wait_for_index(broker: BrokerState) -> None:
     """Hold the connection while the key index is too far behind. Call this before a message with many keys is stored."""
     if broker.store.keys_behind:
-        raise Held(broker.store_service.keys_indexed)
+        raise WouldBlock(broker.store_service.keys_indexed)
 
 
 class PropertySummary(msgspec.Struct, frozen=True, gc=False):
@@ -200,7 +200,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         sys_flag |= MULTI_TAGS
     store, duplicates = broker.store, broker.duplicates
     if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
-        draft = Draft(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
+        draft = PutRequest(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
         if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
             return again
         duplicates.window.add(hashed, phy)
@@ -289,11 +289,11 @@ def _send_rare(
     properties.update(broker.own_properties)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
-    draft = Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    draft = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
     return _store_draft(broker, command, draft)
 
 
-def _store_draft(broker: BrokerState, command: Command, draft: Draft) -> SendAnswer:
+def _store_draft(broker: BrokerState, command: Command, draft: PutRequest) -> SendAnswer:
     topic, queue_id, properties = draft.topic, draft.queue_id, draft.properties
     duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
     if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
@@ -360,7 +360,7 @@ def _can_be_inner(broker: BrokerState, header: SendMessage) -> bool:
 
 def _inner_in_steps(
     broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
-) -> Steps:
+) -> HandlerSteps:
     """Store a batch as one record (`trmq.inner_batch`). Only the batch's own keys are indexed."""
     topic, text, count, read = header.topic, header.properties or "", 0, 0
     for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
@@ -385,13 +385,13 @@ def _inner_in_steps(
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
     return _store_draft(
-        broker, command, Draft(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+        broker, command, PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
     )
 
 
 def _batch_in_steps(
     broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
-) -> Steps:
+) -> HandlerSteps:
     topic = header.topic
     if topic.startswith(RETRY_PREFIX):
         raise RemoteProtocolError("a batch cannot be sent to a retry topic", ResponseCode.MESSAGE_ILLEGAL)
@@ -427,7 +427,7 @@ def _batch_in_steps(
             parts.clear()
             read = 0
             yield
-    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to repeat after `Held`
+    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to repeat after `WouldBlock`
     batch.add(parts)
     if not large and (keys > FEW_KEYS or read > len(parts) * FEW_KEY_CHARS):
         wait_for_index(broker)
@@ -436,7 +436,7 @@ def _batch_in_steps(
     return (yield from _store_batch(broker, command, header, batch, common, waits))
 
 
-def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> Steps:
+def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> HandlerSteps:
     topic, hashed, begun = batch.topic, None, None
     if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
         hashed = key_hash((topic, unique))

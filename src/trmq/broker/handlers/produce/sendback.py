@@ -22,8 +22,8 @@ from typing import Literal
 
 from trmq.broker.operations.records import permitted_record
 from trmq.broker.state import BrokerState
-from trmq.broker.write.detours import Draft
 from trmq.broker.write.pending_acks import Stored
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.inner_batch import InnerBatch
@@ -47,7 +47,7 @@ from trmq.message import (
     message_id,
 )
 from trmq.record import decode_record
-from trmq.remoting import Answer, Connection, Steps
+from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -67,7 +67,7 @@ def send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer
     return _take_back_large(broker, conn, command) if answer is False else answer
 
 
-def _take_back_large(broker: BrokerState, conn: Connection, command: Command) -> Steps:
+def _take_back_large(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     yield
     answer = _take_back(broker, conn, command, at_once=False)
     assert answer is not False
@@ -145,7 +145,7 @@ def _store_copy(
         by_policy = not header.delay_level or BY_POLICY in command.ext
         delay_ms = policy_delay_ms(group.group_retry_policy, message.reconsume_times) if by_policy else None
         properties = properties | {DELAY: str(level)} if delay_ms is None else delayed(properties, delay_ms, broker.config)
-    put = broker.put(Draft.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1))
+    put = broker.put(PutRequest.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1))
     broker.stats.sent_back(header.group, properties[RETRY_TOPIC])
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     return SendBackAnswer(command, answer, put.phy_offset + put.size, waits=True)

@@ -1,6 +1,7 @@
-"""The usual half messages and timers take their detour without a `Draft`: the detour's properties are appended to the encoded ones.
+"""The usual half messages and timers skip their put hook: its properties are appended to the encoded ones.
 
-That is possible if the detour would only add properties. The records are those of the general path (`detours`), and a test compares them.
+That is possible if the put hook would only add properties. The records are those of the general path (`put_hooks`), and a test compares
+them.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import QUEUE, checked_ms, recall_handle, slot_ms
 from trmq.broker.transactions.half import OF_A_COPY
-from trmq.broker.write.detours import Encoded
+from trmq.broker.write.put_hooks import Encoded
 from trmq.log import Put
 from trmq.message import (
     PRODUCER_GROUP,
@@ -30,15 +31,15 @@ from trmq.message import (
 from trmq.wire.transaction import CHECK_IMMUNITY, RELEASED, TRANSACTION_ID
 
 OF_TIMERS = {TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_DEL_UNIQKEY}
-OF_DETOURS = OF_A_COPY | OF_TIMERS | {REAL_TOPIC, REAL_QID, TRANSACTION_ID, CHECK_IMMUNITY, *RELEASED}
-"""Properties that a detour checks, changes or removes."""
+OF_HOOKS = OF_A_COPY | OF_TIMERS | {REAL_TOPIC, REAL_QID, TRANSACTION_ID, CHECK_IMMUNITY, *RELEASED}
+"""Properties that a put hook checks, changes or removes."""
 Shortcut: TypeAlias = Callable[[BrokerState, Encoded], tuple[Put, dict[str, str] | None]]
 """Appends a message whose first key is its UNIQ_KEY. Also returns more fields for the answer. Raises the errors of `BrokerState.put`."""
 
 
 def shortcut_for(properties: Mapping[str, str], rare: Set[str]) -> Shortcut | None:
     """`rare` names those of the properties that keep the message from being an ordinary one."""
-    if not all(properties.values()) or not OF_DETOURS.isdisjoint(properties):
+    if not all(properties.values()) or not OF_HOOKS.isdisjoint(properties):
         return None
     if rare == {TRAN_MSG} and properties[TRAN_MSG] == "true" and PRODUCER_GROUP in properties:
         return partial(_half, properties[PRODUCER_GROUP])

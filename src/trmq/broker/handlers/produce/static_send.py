@@ -14,7 +14,7 @@ from trmq.broker.tables.mappings import led_parts
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.errors import RemoteProtocolError
 from trmq.message import DELAY, LITE_TOPIC, PRIORITY, decode_properties
-from trmq.remoting import Answer, Steps
+from trmq.remoting import Answer, HandlerSteps
 from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.send import SendMessage
@@ -45,7 +45,7 @@ def _check_properties(topic: str, properties: dict[str, str], refused: tuple[str
             raise RemoteProtocolError(remark, ResponseCode.MESSAGE_ILLEGAL)
 
 
-def _in_steps(broker: BrokerState, mapping: QueueMapping, number: int, steps: Steps) -> Steps:
+def _in_steps(broker: BrokerState, mapping: QueueMapping, number: int, steps: HandlerSteps) -> HandlerSteps:
     """A large batch is appended in its last step. The queue may have moved by then."""
     first, wait = mapping.hosted_queues[number][-1], None
     while True:

@@ -10,8 +10,8 @@ import msgspec
 from trmq.broker.dedup.recent_keys import key_hash
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import QUEUE
-from trmq.broker.write.detours import Draft
 from trmq.broker.write.pending_acks import Stored
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import RemoteProtocolError
 from trmq.message import MSG_REGION, TAGS, TIMER_DEL_UNIQKEY, TIMER_DELIVER_MS, TIMER_OUT_MS, TIMER_TOPIC, UNIQ_KEY
 from trmq.remoting import Answer, Connection
@@ -46,7 +46,7 @@ def recall(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     key = f"{handle.topic}+{handle.unique_key}" if broker.config.append_topic_for_timer_delete_key else handle.unique_key
     properties = {TAGS: RECALL_TAG, TIMER_DEL_UNIQKEY: key, UNIQ_KEY: handle.unique_key}
     properties |= {TIMER_DELIVER_MS: str(handle.out_ms + 1), TIMER_OUT_MS: str(handle.out_ms)}
-    draft = Draft(handle.topic, 0, b"0", {}, born_host=conn.state["born_host"]).via(TIMER_TOPIC, QUEUE, properties)
+    draft = PutRequest(handle.topic, 0, b"0", {}, born_host=conn.state["born_host"]).via(TIMER_TOPIC, QUEUE, properties)
     broker.timers.admit(draft, 0, RECALL_SHARE)
     put = broker.put(draft)
     if broker.duplicates is not None:  # else a new send of the message would get the answer of the cancelled timer

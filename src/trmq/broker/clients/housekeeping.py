@@ -17,7 +17,7 @@ from trmq.remoting import Connection, close_by_turns
 from trmq.signals import Signal
 
 from .holds import Holds
-from .notices import Notices
+from .notices import RebalanceNotifier
 from .registry import Clients
 
 AT_ONCE = 100
@@ -27,11 +27,11 @@ HISTORIES_MAX = 2_000_000
 """The limit for the sum of `ConnectionHistory.size` over all connections. An entry takes a few hundred bytes."""
 
 
-class Departures:
+class ClientHousekeeping:
     """`run` must be running to finish large clean-ups."""
 
     def __init__(
-        self, clients: Clients[Connection], groups: GroupTable, offsets: OffsetTable, holds: Holds[Connection], notices: Notices
+        self, clients: Clients[Connection], groups: GroupTable, offsets: OffsetTable, holds: Holds[Connection], notices: RebalanceNotifier
     ) -> None:
         self._clients = clients
         self._groups = groups

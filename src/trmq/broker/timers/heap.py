@@ -1,4 +1,4 @@
-"""`Agenda`: queue offsets in the order of their times, in 8 bytes each.
+"""`TimerHeap`: queue offsets in the order of their times, in 8 bytes each.
 
 The offsets of one block of the queue are a sorted array. A heap has the earliest entry of each block. So no step sorts or moves more than a
 block, even if a million timers have the same time.
@@ -19,7 +19,7 @@ Entry: TypeAlias = tuple[int, int]
 """(time in ms, queue offset). Entries leave in this order."""
 
 
-class Agenda:
+class TimerHeap:
     def __init__(self) -> None:
         self._blocks: dict[int, array[int]] = {}
         """By offset // BLOCK. The keys are negated, so that the earliest is the last."""

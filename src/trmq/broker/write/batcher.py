@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 import trio
 
 from trmq.errors import DiskFailed, DiskFull, LogError
-from trmq.host import Held
+from trmq.host import WouldBlock
 from trmq.replica.quorum import Quorum
 
 from .pending_acks import AnswerSink, PendingBatch, Stored
@@ -37,7 +37,7 @@ class Outcome:
         self.error: LogError | None = None
 
 
-class Commits:
+class WriteBatcher:
     """`run` must be running. `commit` writes the appended records. Then `committed(batch)` returns the answers that are ready. If the disk
     was full, `refuse(batch, error)` returns them."""
 
@@ -49,7 +49,7 @@ class Commits:
         self._gathered: list[PendingBatch | Outcome] = []
         self._group: list[PendingBatch | Outcome] = []
         """The group whose write the operating system holds up."""
-        self._held: Held | None = None
+        self._held: WouldBlock | None = None
         self._held_at = 0.0
         self._end: LogError | None = None
         """The error that ended `run`. Later commits raise it."""
@@ -77,7 +77,7 @@ class Commits:
                 self._commit()
             except DiskFull as error:
                 return self._refuse(batch, error)
-            except Held as held:
+            except WouldBlock as held:
                 self._held, self._held_at, self._group = held, trio.current_time(), [batch]
             else:
                 return self.committed(batch)
@@ -158,7 +158,7 @@ class Commits:
             self._group, self._gathered = self._gathered, []
         try:
             self._commit()
-        except Held as held:
+        except WouldBlock as held:
             self._held, self._held_at = held, trio.current_time()
             return [], None
         except DiskFull as error:

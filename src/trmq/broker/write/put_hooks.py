@@ -1,6 +1,6 @@
 """Put hooks: some messages wait in a system topic before they reach their own topic.
 
-`BrokerState.put` offers each `Draft` to the hooks of the features. The first hook that returns another one decides where the
+`BrokerState.put` offers each `PutRequest` to the hooks of the features. The first hook that returns another one decides where the
 message is stored. Its feature reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
 skip the hooks (`handlers.shortcuts`).
 
@@ -45,7 +45,7 @@ RECONSUME_TIMES_MAX = (1 << 31) - 1
 """A record holds no higher retry count. A producer may send this one, and then a copy cannot add to it."""
 
 
-class Draft(msgspec.Struct, frozen=True):
+class PutRequest(msgspec.Struct, frozen=True):
     """A message that is about to be stored. Without `born_ms` and `born_host` it was born now, at this broker."""
 
     topic: str
@@ -62,14 +62,14 @@ class Draft(msgspec.Struct, frozen=True):
     """The message was accepted before, so it may be larger than is allowed now."""
 
     @classmethod
-    def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> Draft:
+    def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> PutRequest:
         """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
         born = message.born_ms, encode_host(message.born_host)
         times = min(changes.pop("reconsume_times", message.reconsume_times), RECONSUME_TIMES_MAX)
         kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, times, 0, True)
         return replace(kept, **changes) if changes else kept
 
-    def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> Draft:
+    def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> PutRequest:
         """The message for a system queue. REAL_TOPIC and REAL_QID name its own queue."""
         real = {REAL_TOPIC: self.topic, REAL_QID: str(self.queue_id)}
         return replace(self, topic=topic, queue_id=queue_id, properties={**properties, **real})
@@ -95,11 +95,11 @@ class Encoded(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def real_queue(self) -> str:
-        """The properties that `Draft.via` adds."""
+        """The properties that `PutRequest.via` adds."""
         return f"{REAL_TOPIC}\x01{self.topic}\x02{REAL_QID}\x01{self.queue_id}\x02"
 
 
-PutHook: TypeAlias = Callable[[Draft], Draft | None]
+PutHook: TypeAlias = Callable[[PutRequest], PutRequest | None]
 """See `Feature.put_hook`."""
 
 
@@ -122,7 +122,7 @@ class PutHooks:
         self.alone |= properties
         self.rare |= properties
 
-    def apply(self, draft: Draft, but: PutHook | None = None) -> Draft:
+    def apply(self, draft: PutRequest, but: PutHook | None = None) -> PutRequest:
         """The message that is to be stored."""
         if draft.again and TIMER_OUT_MS in draft.properties and DELAY not in draft.properties:
             return draft  # a timer has delivered it
@@ -143,14 +143,14 @@ class RealTopics:
 
     _topics: TopicTable
     _deleted: DeletedTopics
-    _put: Callable[[Draft], object]
+    _put: Callable[[PutRequest], object]
 
     def deliver(self, message: StoredMessage, properties: Mapping[str, str], **changes: int) -> bool:
-        """Append a copy (see `Draft.copy_of`). False if the message names no real queue, or if its topic was deleted since."""
+        """Append a copy (see `PutRequest.copy_of`). False if the message names no real queue, or if its topic was deleted since."""
         topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
         if not topic or not queue.isascii() or not queue.isdigit() or topic == HALF_TOPIC or self.was_deleted(message):
             return False
-        self._put(Draft.copy_of(message, topic, self.read_queue(topic, int(queue)), properties, **changes))
+        self._put(PutRequest.copy_of(message, topic, self.read_queue(topic, int(queue)), properties, **changes))
         return True
 
     def was_deleted(self, message: StoredMessage) -> bool:

@@ -16,7 +16,7 @@ AGAIN_S = 60.0
 """The interval between warnings while the disk stays full."""
 
 
-class NoRoom:
+class DiskFullReporter:
     """Call `refused` for each refused request, and clear `last` after a commit. `says` returns why the store refuses all writes."""
 
     def __init__(self, says: Callable[[], str | None]) -> None:
