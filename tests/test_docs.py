@@ -200,3 +200,9 @@ def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> N
     from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
     assert [(page.name, found) for page in pages for found in elsewhere.findall(page.read_text())] == []
     assert [page.name for page in [*pages, *SOURCE.rglob("*.py")] if from_an_index.search(page.read_text())] == []
+
+
+@pytest.mark.parametrize(("name", "tested"), [("NoteTable", "tables/notes.py"), ("Slow", "features/test_new_feature.py")])
+def test_the_page_for_new_features_shows_the_tested_examples(name: str, tested: str) -> None:
+    (shown,) = [code for _, code in BLOCK.findall((DOCS / "adding-a-feature.md").read_text()) if f"class {name}(" in code]
+    assert shown in (ROOT / "tests" / "broker" / tested).read_text()
