@@ -12,7 +12,7 @@ from trmq.errors import ConfigError
 from trmq_lab import search
 from trmq_lab.reports import merge_runs
 
-TIMES = ("wall_s", "busy_s", "date")
+TIMES = ("wall_s", "busy_s", "played_s", "date")
 
 
 def found(folder: Path, first: int, seeds: int) -> Any:
