@@ -12,6 +12,7 @@ from trio.testing import MockClock
 from broker.harness import bodies, running
 from broker.limits.test_large_requests import short_steps
 from broker.tables.test_deletion import consumed
+from patching import costly_items
 from trmq.broker.handlers.admin import topic
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.sim.world import World
@@ -49,12 +50,13 @@ async def test_long_topics_are_not_kept_after_members_disagreed_on_them(autojump
 
 
 @pytest.mark.slow
-async def test_a_small_heartbeat_for_a_group_with_many_topics_takes_short_steps(autojump_clock: MockClock) -> None:
+async def test_a_small_heartbeat_for_a_group_with_many_topics_takes_short_steps(autojump_clock: MockClock, monkeypatch) -> None:
     async with running() as lab:
         client, groups = await lab.client(), [f"g{number}" for number in range(10)]
         for group in groups:
             await client.heartbeat(group, dict.fromkeys(map(str, range(1_000)), "*"))
         consumers = [ConsumerData(group, subscription_data_set=[SubscriptionData("T")]) for group in groups]
+        costly_items(monkeypatch)
         other, seen = await lab.client("other"), {0}
         other.conn.oneway(RequestCode.HEART_BEAT, None, encode_body(HeartbeatData(client_id="other", consumer_data_set=consumers)))
 
@@ -64,7 +66,7 @@ async def test_a_small_heartbeat_for_a_group_with_many_topics_takes_short_steps(
 
         trio.lowlevel.add_instrument(Joined())
         await trio.sleep(1)
-        assert seen == set(range(11))
+        assert seen == {0, 1, 3, 5, 7, 9, 10}, "a later step has one untimed item, and one that uses its time"
 
 
 async def test_a_report_of_all_groups_has_a_bounded_number_of_queues(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,8 @@ from process.server import SMALL_STORE_ENV
 
 STUCK_DISK = """
 import os, time
-from trmq.cli import main, running
+from trmq.cli import main
+from trmq.cli.servers import running
 from trmq.real_host import RealFile
 
 async def sync(file, real=RealFile.sync):
