@@ -10,7 +10,6 @@ import trio
 from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.cluster.mandate import Failover, Mandate
-from trmq.broker.handlers.consume import offset, pull
 from trmq.broker.operations import late_log
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
@@ -36,11 +35,15 @@ logger = logging.getLogger("trmq.replica")
 FULL_DISK_S = 1.0
 """A master that cannot write resigns after this time. The pause keeps a group with only full disks from electing without end."""
 NEED_THE_WHOLE_LOG = (
-    *(
-        code
-        for code, request in REQUESTS.items()
-        if request.role == "master" or request.handler.__module__ in (pull.__name__, offset.__name__)
-    ),
+    *(code for code, request in REQUESTS.items() if request.role == "master"),
+    RequestCode.PULL_MESSAGE,
+    RequestCode.LITE_PULL_MESSAGE,
+    RequestCode.QUERY_CONSUMER_OFFSET,
+    RequestCode.UPDATE_CONSUMER_OFFSET,
+    RequestCode.GET_MAX_OFFSET,
+    RequestCode.GET_MIN_OFFSET,
+    RequestCode.SEARCH_OFFSET_BY_TIMESTAMP,
+    RequestCode.GET_EARLIEST_MSG_STORETIME,
     RequestCode.GET_ALL_CONSUMER_OFFSET,
     RequestCode.GET_ALL_DELAY_OFFSET,
 )

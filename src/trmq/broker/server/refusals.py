@@ -17,7 +17,7 @@ def as_slave(request: Request) -> Handler:
         return _refuse_send_back
     if request.code == RequestCode.END_TRANSACTION:
         return _refuse_end
-    if request.handler.__module__ == access.__name__:
+    if request.code.name.startswith("AUTH_"):
         return in_steps(access.pass_on, copies_table=False)
     return _refuse_write if request.action == "Pub" else _refuse_change
 
