@@ -26,6 +26,16 @@ def gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
     yield b"".join(parts)
 
 
+def joined_in_steps(pieces: Iterable[bytes]) -> Steps[bytes]:
+    """Join the pieces, for a handler. A short text takes one step."""
+    made: list[bytes] = []
+    for piece in gathered(pieces):
+        if made:
+            yield
+        made.append(piece)
+    return b"".join(made)
+
+
 async def finished(steps: Steps[T]) -> T:
     """Run all steps, with a checkpoint after each, and return the result."""
     while True:

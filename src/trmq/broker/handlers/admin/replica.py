@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from trmq.broker.access import users
 from trmq.broker.base.transitions import RoleChange
-from trmq.broker.base.turns import gathered
+from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.cluster.join_protocol import answer_join, identity_of
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.operations.parting import slave_has_another_log, told_to_slaves
@@ -110,9 +110,5 @@ def own_table(broker: BrokerState, conn: Connection, command: Command) -> Handle
     path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
     if (table := broker.tables.by_path.get(path)) is None or not table.is_own:
         raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)
-    pieces: list[bytes] = []
-    for piece in gathered(table.encode()):
-        if pieces:
-            yield
-        pieces.append(piece)
-    return encode_response(command, ResponseCode.SUCCESS, body=b"".join(pieces))
+    text = yield from joined_in_steps(table.encode())
+    return encode_response(command, ResponseCode.SUCCESS, body=text)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import attrs
 
-from trmq.broker.base.turns import gathered
+from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.base.version import next_version
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.offsets import MAX_PHY, WITH_RESETS
@@ -104,13 +104,9 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
 
 
 def all_consumer_offsets(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    pieces: list[bytes] = []
     for_slave = WITH_RESETS in command.ext
-    for piece in gathered(broker.offsets.pieces(complete=for_slave, quoted_keys=for_slave)):
-        if pieces:
-            yield
-        pieces.append(piece)
-    return encode_response(command, ResponseCode.SUCCESS, {MAX_PHY: str(broker.store.max_phy)}, body=b"".join(pieces))
+    text = yield from joined_in_steps(broker.offsets.pieces(complete=for_slave, quoted_keys=for_slave))
+    return encode_response(command, ResponseCode.SUCCESS, {MAX_PHY: str(broker.store.max_phy)}, body=text)
 
 
 def all_delay_offsets(broker: BrokerState, conn: Connection, command: Command) -> Answer:
