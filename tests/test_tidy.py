@@ -77,7 +77,6 @@ SHELL_MODULES = {
     "controller/watch.py",
     "log/truncate.py",
     "log/durability/cleaner.py",
-    "log/durability/index_keeper.py",
     "log/opening.py",
     "log/dropping.py",
     "log/base/cold_reads.py",

@@ -511,7 +511,7 @@ class Producer:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
 
     def request(
-        self,
+        sender,
         topic: str,
         body: Body,
         *,
@@ -525,10 +525,10 @@ class Producer:
         Raises `RequestTimeout`, or the errors of `send`.
         """
 
-    def reply(self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None) -> bool:
+    def reply(sender, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None) -> bool:
         """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
 
-    def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
+    def recall(sender, sent: SendResult | str, *, timeout: float | None = None) -> str:
         """Cancel a timer message, and return its `message_id`. `sent` is the result of the send, or its `recall_handle`.
 
         A second recall does no harm. Raises `RemoteRefused` with code 604 if the message is due within a second, or was delivered."""

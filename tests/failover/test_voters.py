@@ -11,8 +11,7 @@ import trio
 
 from client.lab import SMALL
 from failover.group import OK, Group, group, until
-from trmq.broker.failover.vote import PATH
-from trmq.broker.failover.vote_port import open_port
+from trmq.broker.failover.vote import PATH, open_port
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.durable_file import replace_file

@@ -12,11 +12,11 @@ from log.store_world import SMALL, Machine, everything, put, serving
 from trmq.errors import ConfigError, DiskFull, TooManyFiles
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.queue_table import REMOVED
-from trmq.log.durability.cleaner import QUEUES_PER_SLICE
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.marks import MarkKeeper
+from trmq.pacing import UNTIMED_ITEMS
 
-QUEUES = 5 * QUEUES_PER_SLICE
+QUEUES = 5 * UNTIMED_ITEMS
 
 
 class QueuesPerStep(trio.abc.Instrument):
@@ -58,7 +58,7 @@ async def test_nobody_waits_while_old_segments_go(used: bool, autojump_clock: ob
         before = disk.struck["cold-read"]
         assert await service.clean_expired(machine.now_ms, at_once=True) > 0
         assert disk.struck["cold-read"] == before, "the event loop waited for the disk"
-        assert 0 < rows.longest <= QUEUES_PER_SLICE * (1 if used else 2)
+        assert 0 < rows.longest <= UNTIMED_ITEMS * (1 if used else 2)
         assert sum(map(len, everything(service).values())) < 3 * QUEUES
 
 

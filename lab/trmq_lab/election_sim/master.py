@@ -39,8 +39,8 @@ class MasterRound:
         world, config, log, failover = node.world, node.config(0), node.store.log, node.failover
         self.epoch = failover.serving.epoch
         self._policy = ElectedPolicy(config, log, rule)
-        self._acks = acks = PendingAcks(config, rule, world.clock, node.request_flush, self._tick_sooner)
-        acks.frames = partial(committed_frames, rule)
+        frames = partial(committed_frames, rule)
+        self._acks = acks = PendingAcks(config, rule, world.clock, node.request_flush, self._tick_sooner, frames=frames)
         bits, new_end = world.rng.getrandbits, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
         self._sessions = MasterSessions(
             config, log, rule.replicas, world.clock, bits, self._disconnect, acks.replicated, self._confirm, node.wake.set, new_end=new_end

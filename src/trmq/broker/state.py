@@ -161,7 +161,7 @@ class BrokerState:
         self.registration = Registration(self.host, config, self.topics)
         self.no_room = DiskFullReporter(lambda: self.store.refuse_writes)
         self.write_held = Signal()
-        self.commits = WriteBatcher(self._commit, self.refuse)
+        self.commits = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
         self.send_ok = send_ok_for(config.region_id, config.trace_on)
@@ -230,11 +230,9 @@ class BrokerState:
         self.registration.begin_round(self.config)
         if self.is_slave:
             self.locks = QueueLocks()
-        service = self.store_service
-        self.acks = AckService(self.config, rule or self.replication.replicas, service.flushed, service.request_flush, self.stats.stored)
-        self.commits.committed = self.acks.pending.add
-        if rule is not None:
-            self.acks.pending.frames = partial(committed_frames, rule)
+        service, holders = self.store_service, rule or self.replication.replicas
+        frames = PendingBatch.frames if rule is None else partial(committed_frames, rule)
+        self.acks = AckService(self.config, holders, service.flushed, service.request_flush, self.stats.stored, frames)
 
     # --- for handlers and services
 

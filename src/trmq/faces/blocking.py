@@ -140,7 +140,7 @@ def _decision(name: str, method: Method) -> Method:
 def _method(name: str, method: Method) -> Method:
     waits, signature = inspect.iscoroutinefunction(method), inspect.signature(method)
     takes_handler = "handler" in signature.parameters
-    positional = [each for each, it in signature.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD and each != "self"]
+    positional = [each for each, it in signature.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD][1:]
     several_at = {at for at, each in enumerate(positional) if each in SEVERAL}
 
     def call(self: Blocking, *args: Any, **options: Any) -> Any:

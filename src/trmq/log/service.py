@@ -25,8 +25,7 @@ from trmq.log.base.scheduling import Scheduling
 from trmq.log.durability.cleaner import Cleaner
 from trmq.log.durability.draining import drain, flush_all, settle_writes
 from trmq.log.durability.durability import Durability
-from trmq.log.durability.flush_schedule import SPACE_RETRY_S, FlushSchedule
-from trmq.log.durability.index_keeper import keep_indexes
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S, FlushSchedule, WriteBackSchedule
 from trmq.log.recovery.recovery import RecoveryReport
 from trmq.nursery import first_cause
 from trmq.signals import Broadcast, Signal
@@ -215,3 +214,27 @@ class StoreService:
             self._closed = True
             self.durability.on_write_back_step = extend_grace
             await self.durability.close(self.flush, self.cleaner.before_close)
+
+
+async def keep_indexes(durability: Durability, flushed: Watermark, cleaner: Cleaner) -> None:
+    """Write the indexes back from time to time, until cancelled. Raises `DiskFailed`."""
+    schedule = WriteBackSchedule(durability, trio.current_time)
+    while True:
+        try:
+            for offset, deadline in schedule.waits():
+                with trio.move_on_at(deadline):
+                    await flushed.reach(offset)
+        except OffsetOutOfRange:  # the log was truncated
+            continue
+        schedule.ended(written=await _write_back(durability, cleaner))
+
+
+async def _write_back(durability: Durability, cleaner: Cleaner) -> bool:
+    try:
+        await durability.checkpoint()
+    except DiskFull as error:  # the indexes stay in memory, and the cleaner deals with space
+        cleaner.unindexed = durability.indexed, str(error)
+        await trio.sleep(SPACE_RETRY_S)
+        return False
+    cleaner.unindexed = None
+    return True

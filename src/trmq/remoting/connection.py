@@ -10,7 +10,7 @@ Rejected: a writer task per connection, which costs memory for each idle connect
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import attrs
@@ -19,7 +19,6 @@ import trio
 from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.host import Address, Buffer, Host
 from trmq.remoting.budget import Budget
-from trmq.remoting.chunks import joined, pieces
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.limits import Limits
 from trmq.remoting.pending import Pending, catch_up
@@ -31,6 +30,8 @@ from trmq.wire.signature import Signer
 
 log = logging.getLogger("trmq.remoting")
 OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and its buffers are the oldest"
+CHUNK_BYTES = 256 * 1024
+"""Frames are joined into writes of about this size; a larger frame is written by itself, not copied again."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -322,3 +323,29 @@ class Connection:
             self._drained.notify_all()
         if self._line is not None:
             self._line.unpark_all()
+
+
+def pieces(frames: list[Buffer]) -> Iterator[Buffer]:
+    """The frames as writes of at most `CHUNK_BYTES`."""
+    for chunk in joined(frames):
+        if len(chunk) <= CHUNK_BYTES:
+            yield chunk
+        else:
+            view = memoryview(chunk)
+            yield from (view[at : at + CHUNK_BYTES] for at in range(0, len(view), CHUNK_BYTES))
+
+
+def joined(frames: list[Buffer]) -> list[Buffer]:
+    """The frames as writes of about `CHUNK_BYTES`, because a write costs more than a copy. Large frames are not split."""
+    chunks: list[Buffer] = []
+    gathered: list[Buffer] = []
+    size = 0
+    for frame in frames:
+        if gathered and size + len(frame) > CHUNK_BYTES:
+            chunks.append(gathered[0] if len(gathered) == 1 else b"".join(gathered))
+            gathered, size = [], 0
+        gathered.append(frame)
+        size += len(frame)
+    if gathered:
+        chunks.append(gathered[0] if len(gathered) == 1 else b"".join(gathered))
+    return chunks

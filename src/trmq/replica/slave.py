@@ -107,12 +107,12 @@ class Slave:
     _follower: Follower
     _find: Callable[[], Awaitable[MasterAddress]]
     _changed: Callable[[], None]
+    _master_is_full: Callable[[], Awaitable[bool]]
 
     def __attrs_post_init__(self) -> None:
         self.master: MasterAddress | None = None
         """The master that this slave is connected to."""
         self.problem = "not connected yet"
-        self.master_is_full: Callable[[], Awaitable[bool]] | None = None
         self._dispatcher = Dispatcher(self._follower)
         self._session: SlaveSession | None = None
         """The current session, or the last one."""
@@ -260,7 +260,7 @@ class Slave:
         """A master that refuses sends writes only what it needs to free space, and that waits for its slaves."""
         config = self._service.config
         why = copying_stops(config, self._host.disk.usage(config.commit_log_path))
-        if why is not None and self.master_is_full is not None and await self.master_is_full():
+        if why is not None and await self._master_is_full():
             why = None
         self._no_room_for = None if why is None else (master.name, master.epoch)
         if why is not None:

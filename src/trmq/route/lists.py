@@ -9,6 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from trmq.errors import RemoteProtocolError
+from trmq.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import BrokerData, QueueData, TopicList
 from trmq.wire.codes import ResponseCode
@@ -16,20 +17,18 @@ from trmq.wire.fastjson import Steps
 from trmq.wire.frame import FRAME_BYTES_MAX
 
 T = TypeVar("T")
-LOOKS_A_STEP, NAMES_A_STEP = 20_000, 2_000
+NAMES_A_STEP = 2_000
 TOPICS_A_STEP, BROKERS_A_STEP = 10_000, 100
 
 
 def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[list[int]], bool]) -> Steps[TopicList]:
     """The topics for which `wanted` accepts the list of flags, one from each broker."""
-    found, looks = [], 0
+    found, pace = [], Pace()
     for topic in list(topics):
         flags = [queue.topic_sys_flag for queue in topics.get(topic, {}).values()]
         if flags and wanted(flags):
             found.append(topic)
-        looks += 1 + len(flags)
-        if looks > LOOKS_A_STEP:
-            looks = 0
+        if pace.due():
             yield
     return TopicList(found)
 

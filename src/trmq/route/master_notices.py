@@ -12,10 +12,9 @@ import msgspec
 import trio
 
 from trmq.remoting import Connection
-from trmq.signals import Signal
+from trmq.signals import Signal, paced
 from trmq.wire.codes import RequestCode
 
-CLIENTS_A_STEP = 100
 GROUPS_A_NOTICE, GROUPS_MAX = 100, 10_000
 PAUSE_S = 0.05
 """After a notice, further changes are gathered for this long. A thousand brokers may start at once."""
@@ -40,8 +39,6 @@ class MasterNotices:
             await self._changed.wait()
             while self._masters:
                 body = msgspec.json.encode({name: self._masters.pop(name) for name in list(islice(self._masters, GROUPS_A_NOTICE))})
-                for number, conn in enumerate(list(self.clients), 1):
+                async for conn in paced(list(self.clients)):
                     conn.oneway(RequestCode.TRMQ_NEW_MASTERS, None, body)
-                    if not number % CLIENTS_A_STEP:
-                        await trio.lowlevel.checkpoint()
                 await trio.sleep(PAUSE_S)

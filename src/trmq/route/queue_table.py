@@ -9,14 +9,13 @@ import attrs
 import msgspec
 
 from trmq.message import READ, UNIT, UNIT_SUBSCRIPTION, WRITE
+from trmq.pacing import Pace
 from trmq.wire.bodies.route import QueueData, TopicList
 from trmq.wire.fastjson import Steps
 
 from .answers import Answers
 from .lists import by_flags
 from .values import name_bytes
-
-PERMS_A_STEP = 2_000
 
 
 @attrs.define(eq=False)
@@ -42,11 +41,11 @@ class QueueTable:
         return self._set_perms(broker_name, lambda perm: READ | WRITE)
 
     def _set_perms(self, broker_name: str, change: Callable[[int], int]) -> Steps[int]:
-        topics = list(self.topics_of.get(broker_name, ()))
-        for number, topic in enumerate(topics, 1):
+        topics, pace = list(self.topics_of.get(broker_name, ())), Pace()
+        for topic in topics:
             if queue := self.topics.get(topic, {}).get(broker_name):  # the topic may be removed between two steps
                 self.put(topic, msgspec.structs.replace(queue, perm=change(queue.perm)))
-            if not number % PERMS_A_STEP:
+            if pace.due():
                 yield
         return len(topics)
 

@@ -259,8 +259,7 @@ async def test_a_damaged_seal_fails_only_the_pulls_that_need_a_snapshot(autojump
         assert (await client.pull("S", 0)).code == ResponseCode.SYSTEM_ERROR
 
 
-async def test_a_pull_skips_no_snapshot_whose_seal_was_unreadable_at_the_start(autojump_clock, monkeypatch):
-    monkeypatch.setattr(service, "A_STEP", 1)
+async def test_a_pull_skips_no_snapshot_whose_seal_was_unreadable_at_the_start(autojump_clock):
     world = World(7)
     async with running(world, **SMALL) as lab:
         client = await lab.client()

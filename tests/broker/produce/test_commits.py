@@ -208,8 +208,7 @@ async def test_a_large_group_is_answered_before_what_was_stored_after_it(monkeyp
     def store(number: int) -> None:
         one.add(cast(Any, Peer()), [], Quorum(number))
 
-    one = commits.WriteBatcher(commit, lambda batch, error: [])
-    one.committed = settle
+    one = commits.WriteBatcher(commit, settle, lambda batch, error: [])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
         store(0)

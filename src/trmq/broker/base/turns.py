@@ -27,7 +27,7 @@ def gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def joined_in_steps(pieces: Iterable[bytes]) -> Steps[bytes]:
-    """Join the pieces, for a handler. A short text takes one step."""
+    """Join the pieces. A short text takes one step."""
     made: list[bytes] = []
     for piece in gathered(pieces):
         if made:
@@ -44,12 +44,3 @@ async def finished(steps: Steps[T]) -> T:
         except StopIteration as done:
             return cast(T, done.value)
         await trio.lowlevel.checkpoint()
-
-
-async def in_turns(pieces: Iterable[bytes]) -> bytes:
-    """Join the pieces, with checkpoints in between."""
-    made = []
-    for piece in gathered(pieces):
-        made.append(piece)
-        await trio.lowlevel.checkpoint()
-    return b"".join(made)

@@ -20,7 +20,7 @@ import attrs
 import msgspec
 import trio
 
-from trmq.broker.base.turns import in_turns
+from trmq.broker.base.turns import finished, joined_in_steps
 from trmq.broker.tables.topics import TopicTable
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError, TrmqError
@@ -151,7 +151,7 @@ class Link:
         owner = self.owner
         for part in parts(wrapper, known=self.registered and self._version == wrapper.data_version):
             pieces = body_pieces(RegisterBrokerBody(topic_config_serialize_wrapper=part), quoted_keys=True)
-            header, body = owner.request(await in_turns(pieces))
+            header, body = owner.request(await finished(joined_in_steps(pieces)))
             answer = await owner.client.request(self.address, RequestCode.REGISTER_BROKER, header, body, timeout=owner.timeout_s)
             if answer.code != ResponseCode.SUCCESS:
                 raise RemoteProtocolError(f"registration refused: {answer.remark} (code {answer.code})")

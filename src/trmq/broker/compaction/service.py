@@ -27,7 +27,8 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.time_search import Boundary
 from trmq.message import COMPACTED_TOPIC
 from trmq.message_filter import Filter
-from trmq.signals import Signal
+from trmq.pacing import Pace
+from trmq.signals import Signal, paced
 
 from . import reading
 from .snapshots import SEALS, Seal, Snapshots
@@ -35,8 +36,6 @@ from .writer import SnapshotWriter
 
 logger = logging.getLogger("trmq.broker")
 
-A_STEP = 32
-"""The number of seals or queues that one step reads."""
 COMPLAIN_S = 600.0
 RETRY_S = 60.0
 """The pause after a failed snapshot. Each attempt reads the whole queue."""
@@ -65,16 +64,15 @@ class Compaction(Feature):
         """Bring `snapshots` up to date. A new master does so before it accepts messages. Returns False if a seal is damaged."""
         try:
             self.used |= await must_read(self._store.disk, partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
-            while self.used and await must_read(self._store.disk, self._read_some_seals):
-                await trio.lowlevel.checkpoint()
+            pace = Pace()
+            while self.used and await must_read(self._store.disk, self.snapshots.read_seal):
+                if pace.due():
+                    await trio.lowlevel.checkpoint()
         except FAILURES as error:
             self.used = True
             self._complain(f"the snapshots of compaction topics cannot be read, so no log file expires: {error}")
             return False
         return True
-
-    def _read_some_seals(self) -> bool:
-        return all(self.snapshots.read_seal() for _ in range(A_STEP))
 
     # --- reading
 
@@ -159,12 +157,10 @@ class Compaction(Feature):
         return listed | self.snapshots.topics()
 
     async def _needs(self) -> dict[tuple[str, int], int]:
-        names = self._names()
+        names, pace = self._names(), Pace()
         needs: dict[tuple[str, int], int] = {}
         for topic, ids in self._store.indexes.of_topics(names).items() if names else ():
-            for queue_id in ids:
-                if not len(needs) % A_STEP:
-                    await trio.lowlevel.checkpoint()
+            async for queue_id in paced(ids, pace):
                 needs[topic, queue_id] = await self._need(partial(self._needed_from, topic, queue_id))
         return needs
 

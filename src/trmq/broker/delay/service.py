@@ -31,9 +31,10 @@ from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.dispatch import level_of
+from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import Scanned
-from trmq.message import DELAY, HOST_V6_SIZE, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
-from trmq.record import record_size
+from trmq.message import DELAY, HOST_V6_SIZE, REAL_TOPIC, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
+from trmq.record import decode_record, record_size
 from trmq.signals import paced
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper
@@ -41,10 +42,10 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 
 from .delay_level import Level
-from .delayed_copy import source_field, source_of
 from .queue_worker import QueueWork, QueueWorker
 
 PATH = "config/delayOffset.json"
+LEVEL_BITS = 16
 
 
 @attrs.frozen
@@ -222,3 +223,17 @@ class DelayService(Feature, QueueWork[Level]):
             delivered=self.worker.handled,
             lost=self.worker.lost,
         )
+
+
+def source_field(level: int, offset: int) -> int:
+    """Names the original, by its level and queue offset, in a field of the copy that only transactions use."""
+    return offset << LEVEL_BITS | level
+
+
+def source_of(log: CommitLog, record: Scanned) -> tuple[int, int] | None:
+    """The level and queue offset of the original, or None if this record is not a delivered copy."""
+    if record.topic == SCHEDULE_TOPIC or record.sys_flag & TRANSACTION_MASK or REAL_TOPIC.encode() not in record.properties:
+        return None
+    view = log.read(record.phy, record.size)
+    source = 0 if view is None else decode_record(view, check_crc=False).prepared_offset
+    return (source & (1 << LEVEL_BITS) - 1, source >> LEVEL_BITS) if source else None

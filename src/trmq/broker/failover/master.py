@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Generator
 from functools import partial
 
 import trio
@@ -14,20 +15,21 @@ from trmq.broker.operations import late_log
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
 from trmq.broker.server.requests import REQUESTS
-from trmq.broker.state import BrokerState
+from trmq.broker.state import BrokerState, Handler
 from trmq.broker.table_log.change_writer import ChangeWriter
 from trmq.broker.table_log.lock_journal import QUEUE_ID as LOCK_QUEUE
 from trmq.broker.table_log.lock_journal import LockJournal
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import DiskFull
 from trmq.host import WouldBlock
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_transfer import EpochMasterEnd
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.wire.codes import RequestCode
+from trmq.wire.command import Command
 
 from .change_reader import ChangeReader
-from .confirming import confirming
 from .disk_watch import DiskWatch
 
 logger = logging.getLogger("trmq.replica")
@@ -48,6 +50,12 @@ NEED_THE_WHOLE_LOG = (
     RequestCode.GET_ALL_DELAY_OFFSET,
 )
 """A master fits its offsets and its delay progress to its log. So one that lacks older records must not pass them on."""
+CHANGING = [
+    code
+    for code, request in REQUESTS.items()
+    if request.role == "master" and request.action in ("Create", "Update", "Delete") and request.resource != "cluster"
+]
+"""The requests that create, change or delete topics and groups, or move offsets. A consumer's commit waits in its handler."""
 
 
 class ElectedMaster(MasterRole):
@@ -178,3 +186,21 @@ async def give_up(failover: Failover, rule: CommitRule, error: Exception) -> Non
     logger.error("this broker was elected, but cannot begin its epoch, so it lets the group elect again: %s", error)
     await trio.sleep(FULL_DISK_S)
     failover.resign(rule)
+
+
+def confirming(handlers: dict[int, Handler], writer: ChangeWriter) -> dict[int, Handler]:
+    """A request that changes a table gets its answer when the change is committed. Upholds P-EL-12."""
+    return handlers | {code: partial(_confirmed, handlers[code], writer) for code in CHANGING}
+
+
+def _confirmed(handler: Handler, writer: ChangeWriter, broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    answer: Answer = handler(broker, conn, command)
+    while isinstance(answer, Generator):
+        answer = yield from answer
+    done = answer
+    assert isinstance(done, bytes | Job)
+
+    async def committed() -> bytes | None:
+        return await writer.answer(await done.run() if isinstance(done, Job) else done)
+
+    return Job(committed)

@@ -180,7 +180,8 @@ class ElectedSlave(SlaveRole):
 
     def _new_slave(self) -> Slave:
         broker = self._broker
-        return EpochSlave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed, self._failover)
+        callbacks = self._find, self._link_changed, self._master_is_full
+        return EpochSlave(broker.host, broker.config, broker.store_service, self.follower, *callbacks, self._failover)
 
     async def prepare(self) -> None:
         await super().prepare()

@@ -7,7 +7,10 @@ Source: ref:ha#7; ref:design#D7. It has DLedger's keys, but neither its files no
 
 from __future__ import annotations
 
+import ipaddress
 import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
@@ -15,6 +18,7 @@ import trio
 from trmq.broker.base.transitions import STOP_GRACE_S
 from trmq.broker.cluster.mandate import NEWCOMER_PATH, Failover
 from trmq.broker.state import BrokerState
+from trmq.config.broker import is_loopback
 from trmq.durable_file import sync_name
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
@@ -30,7 +34,6 @@ from trmq.raft.voter_peers import VoterPeers
 from trmq.replica.commit import CommitRule
 from trmq.signals import Broadcast
 
-from .vote_port import open_port
 from .voter import MasterHeartbeat, Voter, broker_id_of
 
 logger = logging.getLogger("trmq.replica")
@@ -239,3 +242,30 @@ class GroupVote:
             return None
         new = [one for one in callers - group.addresses.keys() if view.seats[one].address == wanted.addresses.get(one)]
         return objection(group, wanted, answering, (new[0], wanted.peers) if new else None)
+
+
+async def open_port(listen: Callable[[str], Awaitable[object]], entry: str, bind: str) -> None:
+    """Listen at `bind`, the broker's bindAddress, unless `entry` is an IP address of this machine. Raises `ConfigError`.
+
+    The entry in dLegerPeers is where the others call. An address of this machine may keep the votes in a private network, or separate the
+    voters of one machine.
+    """
+    if is_loopback(bind) or is_loopback(entry) or entry == bind:
+        await listen(entry)
+    elif _is_ip(entry):
+        try:
+            await listen(entry)
+        except ConfigError as error:
+            await listen(bind)
+            logger.info("the port for votes uses bindAddress=%s, because %s", bind, error)
+    else:
+        await listen(bind)
+        if bind not in ("0.0.0.0", "::"):
+            with suppress(ConfigError):  # the name may stand for another network of this machine
+                await listen(entry)
+
+
+def _is_ip(host: str) -> bool:
+    with suppress(ValueError):
+        return bool(ipaddress.ip_address(host))
+    return False

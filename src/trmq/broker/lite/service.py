@@ -21,7 +21,8 @@ from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log import Put
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, REVIVE_TOPIC_PREFIX, TRANSACTION_MASK
-from trmq.signals import Signal
+from trmq.pacing import Pace
+from trmq.signals import Signal, paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.lite import EXPIRATION, check_lite_topic, lmq_name
 from trmq.wire.pop import MESSAGES_MAX
@@ -30,7 +31,7 @@ from .index import RETRY_S, Entry, LiteIndex
 from .subscribers import Subscribers
 
 A_STEP = 256
-"""Subscribers or subscriptions that one step handles."""
+"""Subscribers or subscriptions that one call handles, where each costs less than reading the clock."""
 
 
 def loan_place(group: str, topic: str, name: str) -> Place:
@@ -159,27 +160,23 @@ class LiteTopics(Feature):
         return self.broker.config.lite_subscription_check_timeout_mills / 1000
 
     async def _tell(self) -> None:
-        told = 0
         while True:
             await self._has_news.wait()
+            pace = Pace()
             while self._news:
                 (topic, name, group), _ = self._news.popitem(last=False)
-                for one in list(self.subscribers.of(topic, name)):
+                async for one in paced(list(self.subscribers.of(topic, name)), pace):
                     if group in (None, one.group) and name in one.names:
                         one.ready[name] = None
                         self.holds.look_again(one.key)
-                    if not (told := (told + 1) % A_STEP):
-                        await trio.lowlevel.checkpoint()
 
     async def _wake_damaged(self) -> None:
         while True:
             await self._has_damage.wait()
             await trio.sleep(RETRY_S)
             damaged, self._damaged = self._damaged, {}
-            for number, key in enumerate(damaged, 1):
+            async for key in paced(damaged):
                 self.wake(*key)
-                if not number % A_STEP:
-                    await trio.lowlevel.checkpoint()
 
     async def _end_invisible_times(self) -> None:
         """A loan that is visible again keeps its retry counts for a while. It must end some time, because its subscribers may be gone."""

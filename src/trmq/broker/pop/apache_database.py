@@ -20,10 +20,11 @@ from trmq.durable_file import read_file, replace_file
 from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk
 from trmq.log import Store
+from trmq.pacing import Pace
 from trmq.wire.fastjson import Steps
 
 from .progress import Place
-from .rocksdb import CHANGES_A_STEP, UnknownForm, live_keys
+from .rocksdb import UnknownForm, live_keys
 
 logger = logging.getLogger("trmq.broker")
 
@@ -64,14 +65,15 @@ async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata,
 def _move_back(store: Store, offsets: OffsetTable) -> Steps[int]:
     """Returns how many offsets were moved. A group has none if Apache's broker died before it had saved them."""
     lowest: dict[Place, int] = {}
-    for number, key in enumerate((yield from live_keys(store.disk, FOLDER)), 1):
+    keys, pace = (yield from live_keys(store.disk, FOLDER)), Pace()
+    for key in keys:
         group, _, topic = key[DEADLINE_BYTES : -KEY_END.size].decode(errors="replace").partition("@")
         if not topic:
             raise UnknownForm(f"a key in {FOLDER}/ has an unknown form")
         queue_id, offset = KEY_END.unpack(key[-KEY_END.size :])
         place = Place(group, topic, queue_id)
         lowest[place] = min(offset, lowest.get(place, offset))
-        if not number % CHANGES_A_STEP:
+        if pace.due():
             yield
     moved = 0
     for place, offset in lowest.items():

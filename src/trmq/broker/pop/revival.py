@@ -27,7 +27,7 @@ from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
 from trmq.record import decode_record
-from trmq.signals import Broadcast
+from trmq.signals import Broadcast, paced
 from trmq.wire.pop import MESSAGES_MAX, RETRY_V1, real_topic
 
 from .journal import READER, record_at
@@ -42,7 +42,6 @@ QUEUES = 8
 ACKS_WAIT_S = 3.0
 WINDOW = 20_000
 """The records of one round. Their acks are looked for in as many records after them."""
-RECORDS_A_STEP = 64
 
 
 class Note(msgspec.Struct):
@@ -112,9 +111,7 @@ class Revival:
     async def _unacked(self, queue_id: int, start: int, end: int, acks_end: int) -> list[tuple[Note, list[int]]]:
         """The check points from `start` to `end`, each with its offsets that have no ack before `acks_end`."""
         points: dict[object, tuple[Note, list[int]]] = {}
-        for at in range(start, acks_end):
-            if not at % RECORDS_A_STEP:
-                await trio.lowlevel.checkpoint()
+        async for at in paced(range(start, acks_end)):
             if (record := await with_room(partial(self._read, self._topic, queue_id, at))) is None:
                 continue
             try:

@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from typing import NamedTuple
 
 from trmq.host import Disk, File
+from trmq.pacing import Pace
 from trmq.wire.fastjson import Steps
 
 LOG_BLOCK, LOG_HEAD = 32 << 10, struct.Struct("<4xHB")
@@ -21,7 +22,6 @@ BATCH_HEAD = struct.Struct("<QI")
 DELETE, PUT, FAMILY_DELETE, FAMILY_PUT = 0, 1, 4, 5
 FOOTER, MAGIC, FORMAT = struct.Struct("<x40sIQ"), 0x88E241B785F4CFF7, 5
 HASHED = 1 << 31
-CHANGES_A_STEP = 2_000
 
 
 class UnknownForm(ValueError):
@@ -37,14 +37,15 @@ class Change(NamedTuple):
 def live_keys(disk: Disk, folder: str) -> Steps[list[bytes]]:
     """The keys whose last change has put them, of all column families. Raises `UnknownForm`."""
     last: dict[bytes, tuple[int, bool]] = {}
+    pace = Pace()
     for name in disk.names(folder):
         if not name.endswith((".log", ".sst")):
             continue
         with closing(disk.open_read(f"{folder}/{name}")) as file:
             try:
-                for number, (key, sequence, puts) in enumerate(_log(file) if name.endswith(".log") else _table(file), 1):
+                for key, sequence, puts in _log(file) if name.endswith(".log") else _table(file):
                     last[key] = max(last.get(key, (0, False)), (sequence, puts))
-                    if not number % CHANGES_A_STEP:
+                    if pace.due():
                         yield
             except (UnknownForm, IndexError, struct.error) as error:
                 raise UnknownForm(f"{folder}/{name} has an unknown form ({error})") from None

@@ -80,7 +80,10 @@ class SlaveRole:
 
     def _new_slave(self) -> Slave:
         broker = self._broker
-        return Slave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed)
+        return Slave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed, self._master_is_full)
+
+    async def _master_is_full(self) -> bool:
+        return await self._source.master_is_full()
 
     def _install(self, broker: BrokerState) -> None:
         broker.registration.on_master = self.slave.try_sooner
@@ -151,7 +154,6 @@ class SlaveRole:
             own.start_soon(self._reconnect)
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)
-            self.slave.master_is_full = self._source.master_is_full
             with self._broker.log_start.following(self._source.log_start):
                 await self.slave.run()
 

@@ -23,7 +23,6 @@ from trmq.broker.handlers.admin import (
     runtime_info,
     static_topic,
     topic,
-    voters,
 )
 from trmq.broker.handlers.admin import server as admin
 from trmq.broker.handlers.consume import ack, assignment, client, lite, offset, pop, pull
@@ -201,7 +200,7 @@ TABLE = (
     Request(Code.GET_BROKER_RUNTIME_INFO, None, runtime_info.runtime_info, "any", "Get", "cluster"),
     Request(Code.TRMQ_JOIN, Join, replica.join, "any", "Update", "super"),
     Request(Code.TRMQ_CHANGE_ROLE, ChangeRole, replica.change_role, "any", "Update", "cluster"),
-    Request(Code.TRMQ_CHANGE_VOTERS, ChangeVoters, voters.change, "master", "Update", "cluster"),
+    Request(Code.TRMQ_CHANGE_VOTERS, ChangeVoters, failover.change_voters, "master", "Update", "cluster"),
     Request(Code.TRMQ_TRANSFER_MASTER, TransferMaster, failover.transfer, "master", "Update", "cluster"),
     Request(Code.NOTIFY_BROKER_ROLE_CHANGED, None, failover.role_changed, "any", "Update", "anyone", "now"),
     Request(Code.GET_BROKER_EPOCH_CACHE, None, failover.epochs, "any", "Get", "cluster"),

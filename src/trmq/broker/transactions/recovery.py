@@ -30,13 +30,13 @@ from trmq.message import (
     StoredMessage,
 )
 from trmq.record import decode_record
+from trmq.signals import paced
 from trmq.wire.names import TRANSACTION_GROUP
 from trmq.wire.transaction import RELEASED
 
 from . import half
 from .ledger import Copy, Ledger, State
 
-READS_A_STEP = 100
 FOR_EVER = 1 << 62
 
 
@@ -92,10 +92,8 @@ class Position:
 
 async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage | None]:
     """None stands for a record that is damaged."""
-    for offset in range(start, queue.max_offset):
+    async for offset in paced(range(start, queue.max_offset)):
         yield await must_read(store.disk, partial(half.read, store, queue, offset))
-        if not offset % READS_A_STEP:
-            await trio.lowlevel.checkpoint()
 
 
 async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:

@@ -10,7 +10,7 @@ from trmq.config import BrokerConfig
 from trmq.signals import Broadcast, Signal
 from trmq.watermark import Watermark
 
-from .pending_acks import Holders, PendingAcks
+from .pending_acks import Frames, Holders, PendingAcks, PendingBatch
 
 
 class AckService:
@@ -23,13 +23,15 @@ class AckService:
         flushed: Watermark,
         request_flush: Callable[[int], None],
         count: Callable[[int, float], None],
+        frames: Frames = PendingBatch.frames,
     ) -> None:
         self._flushed = flushed
         self._sooner = Signal()
         self._decided = Broadcast()
         self.repeats_end = 0
         """The end that the latest retry waits for. Its first copy may be anywhere before that."""
-        self.pending = PendingAcks(config, replicas, trio.lowlevel.current_clock().current_time, request_flush, self._sooner.set, count)
+        clock = trio.lowlevel.current_clock().current_time
+        self.pending = PendingAcks(config, replicas, clock, request_flush, self._sooner.set, count, frames)
 
     async def run(self) -> None:
         """Never returns."""

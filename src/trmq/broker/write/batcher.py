@@ -41,10 +41,14 @@ class WriteBatcher:
     """`run` must be running. `commit` writes the appended records. Then `committed(batch)` returns the answers that are ready. If the disk
     was full, `refuse(batch, error)` returns them."""
 
-    def __init__(self, commit: Callable[[], int], refuse: Callable[[PendingBatch, DiskFull], list[bytes]]) -> None:
+    def __init__(
+        self,
+        commit: Callable[[], int],
+        committed: Callable[[PendingBatch], list[bytes]],
+        refuse: Callable[[PendingBatch, DiskFull], list[bytes]],
+    ) -> None:
         self._commit = commit
-        self.committed: Callable[[PendingBatch], list[bytes]]
-        """Each round sets this to its `PendingAcks.add`."""
+        self._committed = committed
         self._refuse = refuse
         self._gathered: list[PendingBatch | Outcome] = []
         self._group: list[PendingBatch | Outcome] = []
@@ -80,7 +84,7 @@ class WriteBatcher:
             except WouldBlock as held:
                 self._held, self._held_at, self._group = held, trio.current_time(), [batch]
             else:
-                return self.committed(batch)
+                return self._committed(batch)
         else:
             self._gathered.append(batch)
         self._wake()
@@ -174,7 +178,7 @@ class WriteBatcher:
                 one.error = error
                 one.event.set()
             else:
-                one.conn.post(b"".join(self.committed(one) if error is None else self._refuse(one, error)), soon=False)
+                one.conn.post(b"".join(self._committed(one) if error is None else self._refuse(one, error)), soon=False)
                 connections[one.conn] = None
         for conn in connections:
             conn.flush_now()

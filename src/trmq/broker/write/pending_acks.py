@@ -190,6 +190,9 @@ class AckBoard(Generic[T]):
         return late
 
 
+Frames = Callable[[PendingBatch, int, int], list[bytes]]
+
+
 @attrs.define(slots=False, eq=False)
 class PendingAcks:
     """The answers that wait. The driver calls `flushed` and `replicated` in the step in which they happen, and `tick` at `tick_at`."""
@@ -202,13 +205,13 @@ class PendingAcks:
     """Tells the driver that `tick_at` is earlier now. An answer does not move it, so one timer serves thousands of sends."""
     _count: Callable[[int, float], None] = lambda count, ms: None
     """Gets the number of answers of a batch, and the ms that they took."""
+    _frames: Frames = PendingBatch.frames
+    """Chooses the answers of a batch that has waited. An elected master has its own rule."""
 
     def __attrs_post_init__(self) -> None:
         self.tick_at = math.inf
         self.on_decided: Callable[[], None] | None = None
         """Called when `waits_up_to` may have changed. It is normally None, so that sends pay for no call."""
-        self.frames: Callable[[PendingBatch, int, int], list[bytes]] = PendingBatch.frames
-        """Chooses the answers of a batch that has waited. An elected master has its own rule."""
         self._sync_flush = self._config.flush_disk_type == "SYNC_FLUSH"
         self._flush: AckBoard[PendingBatch] = AckBoard(0 if self._sync_flush else EVERYTHING)
         self._quorums: dict[Quorum, AckBoard[PendingBatch]] = {}
@@ -252,7 +255,7 @@ class PendingAcks:
         elif end > (held := self._held(batch)):
             self._park(self._quorums[batch.quorum], batch, self._config.slave_timeout)
         else:
-            return self.frames(batch, self._flush.mark, held)
+            return self._frames(batch, self._flush.mark, held)
         return []
 
     def _track(self, quorum: Quorum, end: int) -> None:
@@ -308,7 +311,7 @@ class PendingAcks:
         batches = []
         for _ in range(min(len(self._due), ANSWERED_AT_ONCE)):
             batch, flushed, held = self._due.popleft()
-            batch.conn.post(b"".join(self.frames(batch, flushed, held)), soon=False)
+            batch.conn.post(b"".join(self._frames(batch, flushed, held)), soon=False)
             batches.append(batch)
         for batch in batches:
             batch.conn.flush_now()  # does nothing the second time

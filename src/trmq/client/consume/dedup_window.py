@@ -49,7 +49,6 @@ class DedupWindow:
     """`finish(message)` completes a copy without the application. `put_back(message)` makes it the next one of its queue again."""
 
     def __init__(self, window: KeyWindow, finish: Callable[[Delivery], None], put_back: Callable[[Delivery], None]) -> None:
-        self.suppressed = 0
         self._window = window
         self._finish = finish
         self._put_back = put_back
@@ -73,7 +72,7 @@ class DedupWindow:
             return True
         self._tell_time()
         if self._window.find(digest[0]) == digest[1]:
-            self._suppress(message)
+            self._finish(message)
         elif digest in self._waiting:
             self._waiting[digest].append(message)
         else:
@@ -90,7 +89,7 @@ class DedupWindow:
         self._window.remove(digest[0])
         self._window.add(*digest)
         for copy in self._waiting.pop(digest, ()):
-            self._suppress(copy)
+            self._finish(copy)
 
     def not_acked(self, message: Delivery) -> None:
         """The message failed, or was put back."""
@@ -107,10 +106,6 @@ class DedupWindow:
         """A seek or a tool has moved the group's offsets: somebody wants the messages again."""
         self._window.clear()
         self._forgotten_at = trio.current_time()
-
-    def _suppress(self, message: Delivery) -> None:
-        self.suppressed += 1
-        self._finish(message)
 
     def _tell_time(self) -> None:
         """The entries of each sixteenth of the window's time share one stamp, which is set at the end of that period."""

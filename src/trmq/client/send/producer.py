@@ -284,8 +284,10 @@ class Producer:
         """The queues a send may choose from now. Raises `RouteNotFound`."""
         return (await self._sender.routes.route(topic)).publish
 
+    # The released signatures of the next three methods call the producer `sender`.
+
     async def request(
-        self,
+        sender,
         topic: str,
         body: Body,
         *,
@@ -298,15 +300,15 @@ class Producer:
 
         Raises `RequestTimeout`, or the errors of `send`.
         """
-        return await send_request(self._sender, topic, body, timeout, queue, selector, options)
+        return await send_request(sender._sender, topic, body, timeout, queue, selector, options)
 
     async def reply(
-        self, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None
+        sender, request: Received, body: Body, *, properties: Mapping[str, str] | None = None, timeout: float | None = None
     ) -> bool:
         """Answer a message that was sent with `request`. Returns False if the requester is no longer connected."""
-        return await send_reply(self._sender, request, body, properties, timeout)
+        return await send_reply(sender._sender, request, body, properties, timeout)
 
-    async def recall(self, sent: SendResult | str, *, timeout: float | None = None) -> str:
+    async def recall(sender, sent: SendResult | str, *, timeout: float | None = None) -> str:
         """Cancel a timer message, and return its `message_id`. `sent` is the result of the send, or its `recall_handle`.
 
         A second recall does no harm. Raises `RemoteRefused` with code 604 if the message is due within a second, or was delivered.
@@ -318,7 +320,7 @@ class Producer:
         >>> trio.run(main)
         True
         """
-        return await recall_message(self._sender, sent, timeout)
+        return await recall_message(sender._sender, sent, timeout)
 
 
 def check_several(bodies: object) -> None:

@@ -6,6 +6,7 @@ Source: ref:protocol#7, #8; `MessageClientIDSetter`, `DefaultMQProducerImpl#send
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -34,6 +35,8 @@ from trmq.message import (
     RETRY_TOPIC,
     SHARDING_KEY,
     TAGS,
+    TIMER_DELAY_MS,
+    TIMER_DELIVER_MS,
     UNIQ_KEY,
     WAIT,
     MessageQueue,
@@ -53,7 +56,6 @@ from trmq.wire.names import check_topic
 from .forwarding import without_control
 from .namespace import short_name
 from .packing import decompress
-from .timer_options import priority_text, with_timer
 
 BODY_BYTES_MAX = 4 << 20
 """The default of `max_message_size`."""
@@ -495,3 +497,32 @@ def _from_stored(message: StoredMessage, queue_of: MessageQueue | str, kind: typ
         parts, sys_flag = [batch.part(number) for number in range(len(batch))], message.sys_flag
     for offset, (flag, body, properties) in enumerate(parts, message.queue_offset):
         yield kind(queue, offset, message.phy_offset, body, properties, flag, sys_flag, *origin, message.size // len(parts))
+
+
+def with_timer(
+    properties: Mapping[str, str], delay_level: int, delay: float | timedelta | None, deliver_at: datetime | float | None
+) -> dict[str, str]:
+    """The timer properties of a received message are dropped: with them, a broker would deliver at once."""
+    if delay_level or (delay is not None and deliver_at is not None):
+        raise MessageIllegal("a message has one time of delivery: give only one of delay, deliver_at and delay_level")
+    kept = {name: value for name, value in properties.items() if not name.startswith("TIMER_")}
+    if delay is not None:
+        return kept | {TIMER_DELAY_MS: _ms("delay", delay.total_seconds() if isinstance(delay, timedelta) else delay)}
+    return kept | {TIMER_DELIVER_MS: _ms("deliver_at", deliver_at.timestamp() if isinstance(deliver_at, datetime) else deliver_at)}
+
+
+def _ms(option: str, seconds: object) -> str:
+    """Rounded up, so that the message is never early."""
+    if not isinstance(seconds, int | float) or isinstance(seconds, bool):
+        raise TypeError(f"{option} must be seconds or a {'timedelta' if option == 'delay' else 'datetime'}, not {type(seconds).__name__}")
+    if not abs(seconds) < 1e11:
+        raise MessageIllegal(f"{option}={seconds} is out of range: give seconds, not milliseconds")
+    return str(math.ceil(round(seconds * 1000, 2)))
+
+
+def priority_text(priority: int, has_own_queue: bool) -> str:
+    if not isinstance(priority, int) or not 0 <= priority < 1 << 31:
+        raise MessageIllegal(f"priority {priority!r} must be a whole number, 0 or more")
+    if has_own_queue:
+        raise MessageIllegal("a broker ignores the priority of a message with a delay or a sharding_key: give only one of them")
+    return f"{priority:d}"

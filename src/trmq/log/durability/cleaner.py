@@ -31,9 +31,8 @@ from trmq.log.base.retention import DiskVerdict, Pressure, deletable, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import segment_name
 from trmq.log.durability.durability import Durability
+from trmq.signals import paced
 
-SEGMENTS_PER_SLICE = 32
-QUEUES_PER_SLICE = 32
 PATH = "trmq/clock.json"
 NOTE_S = 600.0
 """How often the settings of the clock are written: a crash makes messages younger by this at most."""
@@ -170,10 +169,8 @@ class Cleaner:
 
     async def _segment_ages(self, now_ms: int) -> list[int | None]:
         store = self._store
-        for number, segment in enumerate([segment for segment in store.log.segments if segment.begun_ms is None], 1):
+        async for segment in paced([segment for segment in store.log.segments if segment.begun_ms is None]):
             await loaded(store.disk, partial(store.begun_ms, segment, now_ms))
-            if not number % SEGMENTS_PER_SLICE:
-                await trio.lowlevel.checkpoint()
         return store.segment_ages(now_ms)
 
     async def _remove_oldest(self, truncations: int, *, forced: bool) -> bool:
@@ -250,8 +247,6 @@ class Cleaner:
         """Raise the minimums of these queues to the log's start. Each of up to 100,000 queues needs a read, so this pauses and never blocks
         the event loop on the disk."""
         store = self._store
-        for number, key in enumerate(queues, 1):
+        async for key in paced(queues):
             with suppress(*UNUSABLE):  # pulls skip the expired units anyway
                 await loaded(store.disk, partial(store.indexes.correct_min, *key))
-            if not number % QUEUES_PER_SLICE:
-                await trio.lowlevel.checkpoint()

@@ -13,8 +13,8 @@ from trmq.log.commitlog.scan import Scan
 from trmq.log.durability.slices import Slices
 from trmq.log.index.key_index import KeyIndex
 from trmq.log.store import Store
+from trmq.pacing import Pace
 
-QUEUES_A_STEP = 32
 Pause = Callable[[], Awaitable[None]]
 
 
@@ -35,9 +35,10 @@ async def queues_of_tail(store: Store, at: int, kept: KeptChecksums, pause: Paus
 
 async def truncate_queues(store: Store, at: int, keys: list[tuple[str, int]], pause: Pause) -> None:
     """Truncate these queues durably. Only files that may hold units of the tail are written. Raises one of `UNUSABLE`."""
-    for number, key in enumerate(keys, 1):
+    pace = Pace()
+    for key in keys:
         await loaded(store.disk, partial(store.truncate_queue, *key, at))
-        if not number % QUEUES_A_STEP:
+        if pace.due():
             await pause()
     for step in store.indexes.write_truncations(keys):
         await store.disk.sync_all(step.files, step.folders)

@@ -12,7 +12,7 @@ these steps can be repeated after a crash (P-REC-6):
 5. Make the end final: zero the bytes after it, remove later segments (ref:store#S6), and write the unproven bytes again (ref:store#S15:
    after a failed sync the page cache shows bytes that the disk never got).
 
-With our checkpoint the start point is min(queues, index). For Apache's see `foreign`. The scan runs in `slices`.
+With our checkpoint the start point is min(queues, index). For Apache's see `queues_start`. The scan runs in `slices`.
 
 An empty commit log beside existing queues is refused: going on would hand out queue offsets again that consumers have seen (ref:store#S22).
 
@@ -35,7 +35,7 @@ from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import Scan, Scanned, ScannedRun, good_after
+from trmq.log.commitlog.scan import Scan, Scanned, ScannedRun, good_after, parse_record
 from trmq.log.commitlog.segment import load_segments
 from trmq.log.consumequeue.batch_queues import batch_queue_ends
 from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_ends
@@ -45,13 +45,13 @@ from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
 from trmq.log.durability.slices import Slices, Step
 from trmq.log.index.key_index import Indexed, KeyIndex
 from trmq.log.recovery.end_check import EndCheck
-from trmq.log.recovery.foreign import queues_start
 from trmq.log.recovery.log_end import LogEnd
 from trmq.log.recovery.reused_offsets import drop_reused
 from trmq.log.store import QUEUE_FOLDER, Store
 from trmq.message import INNER_BATCH, TRANSACTION_MASK
 
 INDEX_FOLDER = "index"
+APACHE_MARGIN_MS = 3000
 
 
 @attrs.frozen
@@ -437,3 +437,23 @@ def _append(queue: QueueIndex, record: Scanned, tags: int) -> None:
         queue.extend(queue_offset, phy, phy + size, UNIT.pack(phy, size, INNER_TAGS) * count)
     else:
         queue.append(queue_offset, phy, size, tags)
+
+
+def queues_start(log: CommitLog, checkpoints: Checkpoints, known: int, *, dirty_stop: bool) -> int:
+    """Where the rebuild of the queues begins in a store without our checkpoint. `known` is the end of the last record in any queue.
+
+    After a crash it is the newest segment whose first record is at least 3 s older than the log and queue times of Apache's checkpoint.
+    After a clean stop it is the newest segment that begins at or below the queues' end (`>=`, ref:store#S18). Both rules assume that all
+    queues are equally far. An interrupted trmq start breaks that, so it records where it began (`Checkpoints.note_building`).
+
+    Source: `CommitLog#recoverNormally`, `#recoverAbnormally`. Upholds P-REC-6.
+    """
+    durable_ms = min(checkpoints.apache.log_ms, checkpoints.apache.queues_ms) - APACHE_MARGIN_MS
+    building_from = checkpoints.building_from
+    for segment in reversed(log.segments if known else []):
+        if building_from is not None and segment.base > building_from:
+            continue
+        first = parse_record(segment.file.read_at(0, min(segment.size, 8 << 20)), 0, segment.size, segment.base)
+        if not isinstance(first, str) and ((0 < first.store_ms <= durable_ms) if dirty_stop else segment.base <= known):
+            return segment.base
+    return log.min_phy

@@ -1,4 +1,4 @@
-"""Requests about elections: the controller's notice (1008), the list of epochs (1007), and the transfer of the master's role.
+"""Requests about elections: the controller's notice (1008), the list of epochs (1007), the transfer of the master's role, the voters.
 
 Source: ref:ha#5.1; `AdminBrokerProcessor#getBrokerEpochCache`, `#notifyBrokerRoleChanged`.
 """
@@ -8,13 +8,13 @@ from __future__ import annotations
 from trmq.broker.cluster.mandate import Failover
 from trmq.broker.operations import hand_over
 from trmq.broker.state import BrokerState
-from trmq.errors import RemoteProtocolError, TrmqError
+from trmq.errors import ConfigError, RemoteProtocolError, TrmqError
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.controller import EpochEntry, EpochEntryCache
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.replica import TransferMaster
+from trmq.wire.headers.replica import ChangeVoters, TransferMaster
 
 
 def _failover(broker: BrokerState) -> Failover:
@@ -52,3 +52,18 @@ def transfer(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         return encode_response(command, ResponseCode.SUCCESS)
 
     return Job(begin)
+
+
+def change_voters(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    peers = command.header(ChangeVoters).peers
+
+    async def work() -> bytes:
+        try:
+            if broker.failover is None or broker.failover.change_voters is None:
+                raise ConfigError(f"{broker.config.broker_name} has no voters: that needs enableDLegerCommitLog=true")
+            await broker.failover.change_voters(peers)
+        except ConfigError as error:
+            raise RemoteProtocolError(str(error), ResponseCode.INVALID_PARAMETER) from None
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(work)

@@ -14,12 +14,13 @@ from itertools import islice
 
 import trio
 
-from trmq.broker.handlers.consume.lite import NAMES_A_STEP, Work, bound_group, parent_topic, patiently
+from trmq.broker.handlers.consume.lite import Work, bound_group, parent_topic, patiently
 from trmq.broker.lite.search import read_names
 from trmq.broker.lite.service import A_STEP
 from trmq.broker.state import BrokerState
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import java_hash
+from trmq.pacing import Pace
 from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.wire import lite as wire
 from trmq.wire.bodies import encode_body
@@ -44,6 +45,7 @@ def _survey(broker: BrokerState, topic: str, count_max: int) -> Work[dict[str, N
     """The lite topics that have not expired. Each queue gives an equal share of `count_max` messages."""
     store, config, names = broker.store, broker.topics.get(topic), dict[str, None]()
     queues = 0 if config is None else max(config.read_queue_nums, config.write_queue_nums)
+    pace = Pace()
     for queue_id in range(queues):
         if (queue := (yield from read_in_steps(store.disk, partial(store.queue, topic, queue_id)))) is not None:
             end = queue.max_offset
@@ -54,18 +56,18 @@ def _survey(broker: BrokerState, topic: str, count_max: int) -> Work[dict[str, N
                 names.update((name, None) for _, name in found)
                 offset = max(offset + 1, following)
                 yield
-        elif not queue_id % NAMES_A_STEP:
+        elif pace.due():
             yield
     return names
 
 
 def _having(table: Mapping[str, TopicConfig | SubscriptionGroupConfig], attribute: str) -> Work[dict[str, str]]:
     """The topics or groups that have an attribute, with its value."""
-    found = {}
-    for number, (name, config) in enumerate(dict(table).items(), 1):
+    found, pace = {}, Pace()
+    for name, config in dict(table).items():
         if value := config.attributes.get(attribute):
             found[name] = value
-        if not number % (8 * A_STEP):
+        if pace.due():
             yield
     return found
 
@@ -159,7 +161,7 @@ def group_info(broker: BrokerState, conn: Connection, command: Command) -> Handl
             found.total_lag_count, found.earliest_unconsumed_timestamp = lag.lag_count, lag.earliest_unconsumed_timestamp
         return _answer(command, found)
     top_k, largest, oldest = max(0, min(header.top_k, 1_000)), list[wire.LiteLag](), list[wire.LiteLag]()
-    names = list((yield from _survey(broker, topic, SURVEY_MAX)))
+    names, pace = list((yield from _survey(broker, topic, SURVEY_MAX))), Pace()
     for number, name in enumerate(names, 1):
         one = yield from patiently(partial(_lag, broker, header.group, topic, name))
         if one is not None and one[0].lag_count and (wildcard or one[1].last_timestamp or _is_wanted(broker, header.group, topic, name)):
@@ -169,7 +171,7 @@ def group_info(broker: BrokerState, conn: Connection, command: Command) -> Handl
             largest = heapq.nlargest(top_k, largest + lags, lambda lag: lag.lag_count)
             oldest = heapq.nsmallest(top_k or 1, oldest + lags, lambda lag: lag.earliest_unconsumed_timestamp)
             lags = []
-        if not number % NAMES_A_STEP:
+        if pace.due():
             yield
     found.lag_count_top_k, found.lag_timestamp_top_k = largest, oldest[:top_k]
     found.earliest_unconsumed_timestamp = oldest[0].earliest_unconsumed_timestamp if oldest else -1
@@ -180,7 +182,8 @@ def dispatch(broker: BrokerState, conn: Connection, command: Command) -> Handler
     """Let the pops of a group or a client look at all their lite topics again. Only a read error makes pops leave one out for a while."""
     header = command.header(TriggerLiteDispatch)
     bound_group(broker, header.group)
-    for number, one in enumerate(list(broker.lite.subscribers.table.values()), 1):
+    pace = Pace()
+    for one in list(broker.lite.subscribers.table.values()):
         if one.group == header.group and header.client_id in (None, "", one.client_id):
             wanted = one.names if one.sweep is None else one.sweep.open
             names = list(wanted)
@@ -190,6 +193,6 @@ def dispatch(broker: BrokerState, conn: Connection, command: Command) -> Handler
             broker.holds.look_again(one.key)
             if one.sweep is not None:  # all members share it
                 break
-        if not number % A_STEP:
+        if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS)

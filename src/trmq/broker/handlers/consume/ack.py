@@ -25,6 +25,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import AckAnswer, Stored
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_nowait
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
@@ -36,8 +37,6 @@ from trmq.wire.retry_policy import as_reason
 from .lite import ack_lite, change_lite
 from .pop import check_invisible_time, leases_max
 
-ACKS_A_STEP = 32
-"""Entries of a batch."""
 _NOT_ZERO = re.compile(rb"[^\0]")
 
 
@@ -81,9 +80,9 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
     if not acks:
         raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
     end: int | None = 0
-    stale = 0
-    for number, one in enumerate(acks):
-        if number and not number % ACKS_A_STEP:
+    stale, pace = 0, Pace()
+    for one in acks:
+        if pace.due():
             broker.commits.commit_soon()
             yield
         place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)

@@ -26,6 +26,7 @@ from trmq.broker.write.pending_acks import AckAnswer
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.message import READ
+from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, failure
 from trmq.wire import lite as wire
 from trmq.wire.bodies import decode_in_steps
@@ -42,7 +43,6 @@ T = TypeVar("T")
 Work = Generator[Any, None, T]
 """A part of a handler in `HandlerSteps`."""
 CLIENT_ID_CHARS_MAX = 255
-NAMES_A_STEP = 32
 FROM_THE_START = OffsetOption("POLICY", wire.POLICY_MIN)
 
 
@@ -116,12 +116,13 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
     subscribers, count_max = broker.lite.subscribers, broker.config.max_lite_subscription_count
     names = dict.fromkeys(() if wildcard else entry.lite_topic_set or ())
     one = yield from _subscriber(broker, conn, entry, wildcard=wildcard)
-    for number, name in enumerate(list(one.names) if complete else (), 1):
+    pace = Pace()
+    for name in list(one.names) if complete else ():
         if name not in names:
             subscribers.remove(one, name)
-        if not number % A_STEP:
+        if pace.due():
             yield
-    for number, name in enumerate(names, 1):
+    for name in names:
         if (problem := wire.check_lite_topic(name)) is not None:
             raise _invalid(problem)
         if not complete:
@@ -130,7 +131,7 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
                 yield from patiently(partial(_move, broker, one, name, entry.offset_option))
         if subscribers.is_member(one):
             subscribers.add(one, name, count_max)
-        if not number % NAMES_A_STEP:
+        if pace.due():
             yield
     broker.holds.look_again(one.key)
 
@@ -152,14 +153,14 @@ def _subscriber(broker: BrokerState, conn: Connection, entry: LiteSubscription, 
 
 
 def _take_over(broker: BrokerState, one: Subscriber, name: str, attributes: Mapping[str, str]) -> Work[None]:
-    subscribers = broker.lite.subscribers
-    for number, other in enumerate(list(subscribers.of(one.topic, name)) if attributes.get(wire.MODEL) == "Exclusive" else (), 1):
+    subscribers, pace = broker.lite.subscribers, Pace()
+    for other in list(subscribers.of(one.topic, name)) if attributes.get(wire.MODEL) == "Exclusive" else ():
         if other.group == one.group and other is not one:
             subscribers.remove(other, name)
             other.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, other.client_id))
             if attributes.get(wire.RESET_ON_TAKEOVER) == "true":
                 yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
-        if not number % NAMES_A_STEP:
+        if pace.due():
             yield
 
 
@@ -169,11 +170,12 @@ def _unsubscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription)
         return
     while entry.action == "COMPLETE_REMOVE" and not subscribers.leave(one, A_STEP):
         yield
-    for number, name in enumerate(entry.lite_topic_set or (), 1):
+    pace = Pace()
+    for name in entry.lite_topic_set or ():
         if name in one.names and config is not None and config.attributes.get(wire.RESET_ON_UNSUBSCRIBE) == "true":
             yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
         subscribers.remove(one, name)
-        if not number % NAMES_A_STEP:
+        if pace.due():
             yield
 
 
