@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from failover.mutants import Patch, after, nothing, pin
 from property.mutants import Mutant, Seed
+from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.join_protocol import SlaveJoin
-from trmq.broker.cluster.mandate import Failover
 from trmq.broker.failover.slave import ElectedJoining
 from trmq.broker.handlers.admin import replica
 from trmq.broker.handlers.consume import pull

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from property.mutants import Mutant, Seed
 from trmq.broker import state
-from trmq.broker.cluster import join_protocol, mandate
-from trmq.broker.cluster.mandate import Failover
+from trmq.broker.cluster import assignment, join_protocol
+from trmq.broker.cluster.assignment import Failover
 from trmq.broker.failover import change_reader
 from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.failover.master import ElectedMaster
@@ -100,7 +100,7 @@ def a_returning_master_opens_no_epoch(patch: Patch) -> None:
 
 @mutant("P-EL-2", story=EMPTY_EPOCH)
 def epochs_are_not_saved(patch: Patch) -> None:
-    patch.setattr(mandate, "replace_file", nothing)
+    patch.setattr(assignment, "replace_file", nothing)
 
 
 @mutant("P-EL-2", story=EMPTY_EPOCH)
@@ -111,7 +111,7 @@ def slaves_copy_no_epochs(patch: Patch) -> None:
 @mutant("P-EL-3", story=CUT_OFF)
 def a_diverged_tail_stays(patch: Patch) -> None:
     patch.setattr(join_protocol, "may_follow", lambda log, join: "follow")
-    patch.setattr(mandate, "common_end", lambda *_: None)
+    patch.setattr(assignment, "common_end", lambda *_: None)
     patch.setattr(ElectedJoining, "_common_end", nothing)
 
 

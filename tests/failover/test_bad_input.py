@@ -25,7 +25,7 @@ CRASHES = 8
 async def whole(made: Group) -> str:
     """The master, when the controller has all brokers in the set."""
     master = await made.master()
-    await until(lambda: len(made[master].failover.mandate.rule.members) == len(made.names), 2)
+    await until(lambda: len(made[master].failover.assignment.rule.members) == len(made.names), 2)
     return master
 
 

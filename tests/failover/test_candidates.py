@@ -191,8 +191,8 @@ async def test_retention_at_the_master_causes_no_election(autojump_clock, mode, 
     async with group(mode, seed=seed, **SMALL) as made:
         master, slave, _ = await whole(made)
         assert await made.send(master, *FILLER) == [OK] * 12
-        mandate = made[master].failover.mandate
+        assignment = made[master].failover.assignment
         await expire(made[master])
         assert made[slave].store.min_phy < made[master].store.min_phy
         await trio.sleep(10)
-        assert made[master].failover.mandate is mandate
+        assert made[master].failover.assignment is assignment

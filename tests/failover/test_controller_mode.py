@@ -98,7 +98,7 @@ async def test_a_winner_whose_disk_hangs_is_replaced(autojump_clock, seed):
         await trio.sleep(0.1)
         made[hung].host.disk.latency = 1000
         made.crash(old)
-        await until(lambda: made[hung].failover.mandate.rule is not None, 1)
+        await until(lambda: made[hung].failover.assignment.rule is not None, 1)
         await until(lambda: not made[sound].is_slave, 7)
         made.crash(hung)
 
@@ -112,7 +112,7 @@ async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_cloc
         await until(lambda: waits_for(made, old) == 2, 2)
         monkeypatch.setattr(ElectedRoles, "fit_tables", slowly)
         made.crash(old)
-        await until(lambda: any(made[name].failover.mandate.rule and made[name].replication.master for name in made.others(old)), 60)
+        await until(lambda: any(made[name].failover.assignment.rule and made[name].replication.master for name in made.others(old)), 60)
 
 
 @pytest.mark.parametrize(("size", "late_s", "stays"), [(3, 4, True), (3, 7, False), (4, 1, True), (4, 2.5, False)])
@@ -127,7 +127,7 @@ async def test_a_new_master_waits_for_a_live_member_and_longer_for_its_last_one(
         made.crash("0")
         await until(lambda: not made["1"].is_slave, 1)
         await trio.sleep(late_s)
-        assert (made["2"].failover.own_id in made["1"].failover.mandate.rule.members) == stays
+        assert (made["2"].failover.own_id in made["1"].failover.assignment.rule.members) == stays
         made.world.net.heal()
         if stays:
             assert await made.send("1", b"1") == [OK]
@@ -204,7 +204,7 @@ async def test_the_priority_of_a_broker_decides_between_equal_logs(autojump_cloc
         for name in made.names:
             await made.start(name, broker_election_priority=1 if name == favourite else 2)
             await trio.sleep(0.5)
-        await until(lambda: len(made["0"].failover.mandate.rule.members) == 3, 2)
+        await until(lambda: len(made["0"].failover.assignment.rule.members) == 3, 2)
         made.crash("0")
         assert await made.master(but="0") == favourite
 
@@ -224,11 +224,11 @@ async def test_a_master_without_room_is_replaced_by_a_member_that_has_some(autoj
         old = await made.master()
         await until(lambda: waits_for(made, old) == 2, 2)
         assert await made.send(old, b"1") == [OK]
-        epoch, roomy = made[old].failover.mandate.epoch, made.others(old)[1]
+        epoch, roomy = made[old].failover.assignment.epoch, made.others(old)[1]
         for name in made.names:
             made[name].host.disk.usage = lambda folder: 0.92
         await trio.sleep(5)
-        assert made[old].failover.mandate.epoch == epoch
+        assert made[old].failover.assignment.epoch == epoch
         made[roomy].host.disk.usage = lambda folder: 0.1
         await until(lambda: not made[roomy].is_slave, 5)
         assert await made.send(await made.master(), b"2") == [OK]
@@ -240,9 +240,9 @@ async def test_a_member_that_cannot_serve_leaves_the_role_to_a_master_without_ro
         old = await made.master()
         assert await made.send(old, b"1") == [OK]
         await trio.sleep(1)
-        epoch = made[old].failover.mandate.epoch
+        epoch = made[old].failover.assignment.epoch
         made[made.others(old)[0]].host.disk.inodes = 0
         made[old].host.disk.usage = lambda folder: 0.92
         await trio.sleep(15)
-        assert made[old].failover.mandate.epoch <= epoch + 2
+        assert made[old].failover.assignment.epoch <= epoch + 2
         assert await made.read(old) == [b"1"]

@@ -1,4 +1,4 @@
-"""The work of a master ends with its mandate."""
+"""The work of a master ends with its assignment."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ async def test_a_group_moves_to_the_other_election_and_back(autojump_clock, mode
             for fails in (True, False):
                 sent.append(b"%d" % len(sent))
                 assert await made.send(master, sent[-1]) == [OK]
-                epochs.append(made[master].failover.mandate.epoch)
+                epochs.append(made[master].failover.assignment.epoch)
                 master = await fail_over(made, master) if fails else master
             await made.settled()
             assert [await made.read(name) for name in made.names] == [sent] * 3

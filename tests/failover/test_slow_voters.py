@@ -7,7 +7,7 @@ import json
 import trio
 
 from failover.group import OK, group
-from trmq.broker.cluster.mandate import Failover
+from trmq.broker.cluster.assignment import Failover
 from trmq.broker.failover.vote import PATH
 from trmq.broker.failover.voter import LONELY_S
 from trmq.errors import DiskFull
@@ -26,12 +26,12 @@ async def test_voters_elect_although_each_vote_takes_longer_than_an_election_tim
 async def test_a_longer_election_timeout_keeps_a_master_that_stalls_but_not_a_dead_one(autojump_clock, seed):
     async with group("vote", seed=seed, voter_election_timeout_ms=8000) as made:
         old = await made.master()
-        epoch = made[old].failover.mandate.epoch
+        epoch = made[old].failover.assignment.epoch
         made[old].host.pause()
         await trio.sleep(6)
         made[old].host.resume()
         assert await made.send(old, b"1") == [OK]
-        assert {made[name].failover.mandate.epoch for name in made.names} == {epoch}
+        assert {made[name].failover.assignment.epoch for name in made.names} == {epoch}
         made.crash(old)
         await made.master(within=1)
 
@@ -43,9 +43,9 @@ async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(
         await made.master()
         made.world.host("broker-1").disk.latency = 0.7
         await made.start("1")
-        first = made["0"].failover.mandate.epoch
+        first = made["0"].failover.assignment.epoch
         await trio.sleep(60)
-        assert 0 < made["0"].failover.mandate.epoch - first <= 9
+        assert 0 < made["0"].failover.assignment.epoch - first <= 9
 
 
 async def test_a_group_whose_promotions_are_all_slow_gets_a_master(autojump_clock, seed, monkeypatch):

@@ -59,10 +59,10 @@ async def start_elsewhere(made: Group, name: str, *, with_store: bool) -> str:
 async def test_one_voter_becomes_three_without_an_election_and_old_settings_do_not_undo_it(autojump_clock, seed):
     async with group("vote", 1, seed) as made:
         assert await made.send("0", b"1") == [OK]
-        mandate = made["0"].failover.mandate
+        assignment = made["0"].failover.assignment
         await add(made, "01")
         await add(made, "012")
-        assert (made["0"].failover.mandate, mandate.rule.quorum.size) == (mandate, 2)
+        assert (made["0"].failover.assignment, assignment.rule.quorum.size) == (assignment, 2)
         await trio.sleep(2)
         for name in "012":
             made.crash(name)
@@ -97,7 +97,7 @@ async def test_removed_voters_that_are_a_majority_of_their_old_list_elect_nobody
         made.crash(second)
         await change(made, listed(made, names + "3"))
         assert await made.send(master, b"1") == [OK]
-        mandate = made[master].failover.mandate
+        assignment = made[master].failover.assignment
         for name in first, second:
             made.cut(name, f"broker-{master}", "broker-3")
             await made.start(name)
@@ -105,7 +105,7 @@ async def test_removed_voters_that_are_a_majority_of_their_old_list_elect_nobody
         assert masters(made) == [master]
         made.world.net.heal()
         await made.settled()
-        assert (made[master].failover.mandate, await made.read(first)) == (mandate, [b"1"])
+        assert (made[master].failover.assignment, await made.read(first)) == (assignment, [b"1"])
 
 
 async def test_a_wiped_voter_with_old_settings_learns_the_present_voters(autojump_clock, seed):
@@ -320,7 +320,7 @@ async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojum
 
 async def test_a_wrong_address_does_not_mix_two_groups_with_one_name(autojump_clock, seed, caplog):
     async with group("vote", 3, seed) as made:
-        mandate = made[master := await made.master()].failover.mandate
+        assignment = made[master := await made.master()].failover.assignment
         theirs = ";".join(f"n{name}-{made.world.host(f'broker-x{name}').ip}:40911" for name in "012")
         keys = {"broker_name": "b", "dleger_group": "a"}
         for name in "012":
@@ -329,7 +329,7 @@ async def test_a_wrong_address_does_not_mix_two_groups_with_one_name(autojump_cl
             made.crash(f"x{name}")
         await made.start("x0", dleger_self_id="n0", dleger_peers=f"{theirs.split(';')[0]};{listed(made, '12')}", **keys)
         await trio.sleep(5)
-        assert (made[master].failover.mandate, made[master].failover.voters) == (mandate, made.peers)
+        assert (made[master].failover.assignment, made[master].failover.voters) == (assignment, made.peers)
         assert "belongs to another group" in caplog.text
 
 

@@ -57,13 +57,13 @@ class Broker(Node):
             log.end_at(log.max_phy)
 
     async def _take_role(self) -> MasterRound | SlaveRound:
-        failover, mandate, at, self.truncate_at = self.failover, self.failover.mandate, self.truncate_at, None
+        failover, assignment, at, self.truncate_at = self.failover, self.failover.assignment, self.truncate_at, None
         self.leaving.clear()
-        if mandate.rule is not None:
-            mandate.rule.start = await failover.open_epoch(mandate.epoch)
-            failover.serving = mandate
-            return MasterRound(self, mandate.rule)
-        failover.serving = mandate
+        if assignment.rule is not None:
+            assignment.rule.start = await failover.open_epoch(assignment.epoch)
+            failover.serving = assignment
+            return MasterRound(self, assignment.rule)
+        failover.serving = assignment
         if at is not None:
             self.group.moment("a truncation", self)
             await sleep(self.world.fsync_s())

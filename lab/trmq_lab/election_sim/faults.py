@@ -231,7 +231,7 @@ class Faults:
         self._lasts(down_s, partial(self._restart, node))
 
     def _lose_data(self, node: Broker, how: str) -> None:
-        rule, before, sometimes = node.failover.mandate.rule, node.log.max_phy, self._world.sometimes
+        rule, before, sometimes = node.failover.assignment.rule, node.log.max_phy, self._world.sometimes
         if isinstance(rule, SyncStateSet):
             sometimes["a master died while its set was changing"] += rule.quorum.size != len(rule.members)
         node.role = None

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Any, Protocol, cast
 
-from trmq.broker.cluster.mandate import PATH as EPOCHS
-from trmq.broker.cluster.mandate import Failover
+from trmq.broker.cluster.assignment import PATH as EPOCHS
+from trmq.broker.cluster.assignment import Failover
 from trmq.broker.failover.vote import PATH as VOTE
 from trmq.broker.tables.lost_tail import LostTail
 from trmq.config import BrokerConfig

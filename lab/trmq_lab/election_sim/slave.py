@@ -6,8 +6,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from trmq.broker.cluster.assignment import RoleAssignment
 from trmq.broker.cluster.join_protocol import ASK_S, join_request, truncation_for
-from trmq.broker.cluster.mandate import Mandate
 from trmq.replica.epoch_session import EpochSession
 from trmq.replica.epoch_transfer import decode_welcome, encode_hello
 from trmq.replica.slave_session import Backoff, CannotFollow, MasterAddress
@@ -37,7 +37,7 @@ class SlaveRound:
         self._task.cancel()
         self._close()
 
-    def _leave_master(self, _former: Mandate) -> None:
+    def _leave_master(self, _former: RoleAssignment) -> None:
         self._close()
         self._retry.set()
 
@@ -50,43 +50,45 @@ class SlaveRound:
         node, backoff = self._node, Backoff()
         while node.truncate_at is None:
             self._retry.clear()
-            mandate, before, since = self._failover.mandate, self._log.max_phy, node.world.seconds
-            if not mandate.master or mandate.rule is not None:
+            assignment, before, since = self._failover.assignment, self._log.max_phy, node.world.seconds
+            if not assignment.master or assignment.rule is not None:
                 await self._retry.wait()
                 backoff = Backoff()
                 continue
             with suppress(CannotFollow):
-                await self._follow(mandate)
+                await self._follow(assignment)
             self._close()
             await self._retry.wait(backoff.pause_s(node.world.seconds - since, log_grew=self._log.max_phy != before))
 
-    async def _follow(self, mandate: Mandate) -> None:
+    async def _follow(self, assignment: RoleAssignment) -> None:
         """Raises `CannotFollow`."""
         node, log, failover, world = self._node, self._log, self._failover, self._node.world
         if log.sync_flush:
             await log.flush()
-        server = node.group.brokers[mandate.master]
+        server = node.group.brokers[assignment.master]
         if not isinstance(master := server.role, MasterRound):
             if server.role is None:
                 node.wake.set()
             raise CannotFollow("no master listens there")
         line = self.line = Line(world, node, server, master.serve, self._close)
         master.lines[line] = None
-        common = failover.shared_end(mandate.master, mandate.epoch, *await self._ask(line, EPOCHS), serves=True) if log.max_phy else None
+        common = (
+            failover.shared_end(assignment.master, assignment.epoch, *await self._ask(line, EPOCHS), serves=True) if log.max_phy else None
+        )
         told = await self._ask(line, join_request(self._config, node.store.log, node.name, node.store_id))
         if told.verdict != "follow" or common not in (None, log.max_phy):
-            node.truncate_at = truncation_for(log.max_phy, mandate.master, told.max_offset, common, was_master=True).at
+            node.truncate_at = truncation_for(log.max_phy, assignment.master, told.max_offset, common, was_master=True).at
             node.leaving.set()
             return
         welcome = decode_welcome(await self._ask(line, encode_hello(Handshake(failover.own_id), told.token)))
         assert welcome is not None
-        await failover.adopt(mandate.epoch, *welcome)
-        if line.closed or not failover.is_current(mandate.epoch):
+        await failover.adopt(assignment.epoch, *welcome)
+        if line.closed or not failover.is_current(assignment.epoch):
             return
-        address = MasterAddress((mandate.master, 0), mandate.master, told.token, epoch=mandate.epoch)
-        is_current = partial(failover.is_current, mandate.epoch)
+        address = MasterAddress((assignment.master, 0), assignment.master, told.token, epoch=assignment.epoch)
+        is_current = partial(failover.is_current, assignment.epoch)
         session = self._session = EpochSession(self._config, node.store.log, address, log.max_phy or None, world.clock, is_current)
-        self.epoch, line.conn.back.take = mandate.epoch, partial(self._receive, line, session)
+        self.epoch, line.conn.back.take = assignment.epoch, partial(self._receive, line, session)
         line.send(session.hello(log.flushed, log.flushed))
         node.group.moment("a join", node)
         await line.answer(None)

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import trio
 
-from trmq.broker.cluster.mandate import PATH as EPOCHS
+from trmq.broker.cluster.assignment import PATH as EPOCHS
 from trmq.broker.round import Role
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig
@@ -264,7 +264,7 @@ class Servers:
             return None
         if self.controllers and {state.own_id for state in states} != set(self.group.in_sync):
             return None
-        master, epochs = self.serving[masters[0]], {state.mandate.epoch for state in states}
+        master, epochs = self.serving[masters[0]], {state.assignment.epoch for state in states}
         linked = sum(broker.replication.link_is_up for broker in self.serving.values()) == len(states) - 1
         return (epochs.pop(), master.store.max_phy) if linked and len(epochs) == 1 else None
 

@@ -8,7 +8,7 @@ from itertools import combinations
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
-from trmq.broker.cluster import mandate
+from trmq.broker.cluster import assignment
 from trmq.raft.messages import Position
 from trmq.replica.epochs import Epoch, EpochList
 
@@ -25,11 +25,11 @@ class Log(NamedTuple):
     epochs: tuple[Epoch, ...] = ()
 
 
-class _Failover(mandate.Failover):
+class _Failover(assignment.Failover):
     """Without a disk, so that its coroutines never wait."""
 
     def __init__(self, log: Log, epoch: int = 0) -> None:
-        self.epochs, self.mandate, self.committed = EpochList(log.epochs), mandate.Mandate(epoch), 0
+        self.epochs, self.assignment, self.committed = EpochList(log.epochs), assignment.RoleAssignment(epoch), 0
         self.newcomer = False
         self._records, self.lost_tail = log.records, cast(Any, SimpleNamespace(damaged_at=None))
         self._store = cast(Any, SimpleNamespace(min_phy=0, max_phy=len(log.records)))
@@ -70,7 +70,7 @@ def appended(log: Log, epoch: int) -> Log:
 def joining(mine: Log, masters: Log, epoch: int) -> tuple[str, Log] | None:
     """The next step of a slave before it may copy and report, or None. It may crash between two steps."""
     end, theirs = len(mine.records), EpochList(masters.epochs)
-    common = mandate.common_end(EpochList(mine.epochs), end, theirs, len(masters.records))  # type: ignore[attr-defined]
+    common = assignment.common_end(EpochList(mine.epochs), end, theirs, len(masters.records))  # type: ignore[attr-defined]
     if common is not None and common < end:
         return "truncates", Log(mine.records[:common], mine.epochs)
     failover = _Failover(mine, epoch)

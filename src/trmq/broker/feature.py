@@ -52,7 +52,7 @@ class BrokerServices(Protocol):
     guard: Guard
     stats: BrokerStats
     commits: WriteBatcher
-    no_room: DiskFullReporter
+    disk_full: DiskFullReporter
     put_hooks: PutHooks
 
     def put(self, draft: PutRequest) -> Put: ...

@@ -138,9 +138,9 @@ class Rounds:
         broker.begin_round()
         role = self._role = self._new_role()
         await role.prepare()
-        services = broker.acks, broker.commits, broker.holds, broker.notices, broker.departures
+        services = broker.acks, broker.commits, broker.holds, broker.notices, broker.housekeeping
         window = await window_tasks(broker.duplicates, master=not broker.is_slave)
-        async with _running(*(service.run for service in services), broker.departures.watch, *window) as broker.nursery:
+        async with _running(*(service.run for service in services), broker.housekeeping.watch, *window) as broker.nursery:
             await self._serve(role, change)
             while len(broker.commits) and not broker.rounds.closes_store:
                 with suppress(DiskFull):

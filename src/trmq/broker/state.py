@@ -41,13 +41,13 @@ from .access import users
 from .access.guard import Guard
 from .base.settings import store_config
 from .base.transitions import Transitions
-from .clients.holds import HoldDriver, Holds
+from .clients.holds import HoldDriver, SuspendedPulls
 from .clients.housekeeping import ClientHousekeeping
 from .clients.locks import QueueLocks
 from .clients.notices import RebalanceNotifier
 from .clients.registry import Clients
 from .cluster.answers import committed_frames
-from .cluster.mandate import Failover
+from .cluster.assignment import Failover
 from .cluster.registration import Registration
 from .cluster.replication import Replication
 from .cluster.routes import Routes
@@ -150,8 +150,8 @@ class BrokerState:
     def _make_services(self, config: BrokerConfig) -> None:
         self.clients: Clients[Connection] = Clients(config.channel_expired_timeout / 1000)
         self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
-        self.holds: HoldDriver[Connection] = HoldDriver(Holds(config.holds_max), Connection.flush_now)
-        self.departures = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
+        self.holds: HoldDriver[Connection] = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
+        self.housekeeping = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
         self.long_work = trio.Lock()  # held by jobs that read or write large data in steps
         self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
@@ -159,7 +159,7 @@ class BrokerState:
         self.routes = Routes()
         self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
         self.registration = Registration(self.host, config, self.topics)
-        self.no_room = DiskFullReporter(lambda: self.store.refuse_writes)
+        self.disk_full = DiskFullReporter(lambda: self.store.refuse_writes)
         self.write_held = Signal()
         self.commits = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
 
@@ -341,15 +341,15 @@ class BrokerState:
             raise
         finally:
             self.holds.quiet = False
-        if self.no_room.last:
-            self.no_room.last = ""
+        if self.disk_full.last:
+            self.disk_full.last = ""
         self.holds.serve_at_once()
         return end
 
     def refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
         """The error answers for a batch that was not stored."""
         self.stats.put_failed += batch.requests
-        self.no_room.refused(error)
+        self.disk_full.refused(error)
         code, remark = ResponseCode.SERVICE_NOT_AVAILABLE, f"service not available now, nothing was stored: {error}"
         return [encode_response(one.request, code, remark=remark) for one in batch.singly() if one.answer is not None]
 

@@ -21,7 +21,6 @@ from trmq.host import Address, Buffer, Host
 from trmq.remoting.budget import Budget
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.limits import Limits
-from trmq.remoting.pending import Pending, catch_up
 from trmq.signals import Broadcast
 from trmq.wire.command import Command, encode_request, fields_of
 from trmq.wire.frame import FrameDecoder, SendRun
@@ -32,6 +31,8 @@ log = logging.getLogger("trmq.remoting")
 OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and its buffers are the oldest"
 CHUNK_BYTES = 256 * 1024
 """Frames are joined into writes of about this size; a larger frame is written by itself, not copied again."""
+LATE, CATCH_UP = 0.01, 1.0
+"""Seconds. If the event loop notices a deadline more than `LATE` after it, the request waits up to `CATCH_UP` longer."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -349,3 +350,22 @@ def joined(frames: list[Buffer]) -> list[Buffer]:
     if gathered:
         chunks.append(gathered[0] if len(gathered) == 1 else b"".join(gathered))
     return chunks
+
+
+class Pending:
+    """An outgoing request that waits for its answer."""
+
+    __slots__ = ("answer", "event", "number")
+
+    def __init__(self, number: int) -> None:
+        self.number = number  # the position of its frame among all posted frames
+        self.event = trio.Event()
+        self.answer: Command | None = None
+
+
+async def catch_up(event: trio.Event, deadline: float) -> None:
+    """Wait a little longer for `event` if the event loop noticed `deadline` late. A busy program (a hundred thousand new tasks, say) may
+    not have sent the request or read the answer yet. That delay is not the peer's fault."""
+    if trio.current_time() - deadline > LATE:
+        with trio.move_on_after(CATCH_UP, shield=True):
+            await event.wait()

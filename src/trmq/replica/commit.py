@@ -31,7 +31,7 @@ class CommitRule(ABC):
         self.start = EVERYTHING
         """The log offset at which this epoch begins. The master sets it when the epoch is durable."""
         self.over = False
-        """The master has lost its mandate. It may have voted for another broker, so its own copy no longer counts."""
+        """The master has lost its assignment. It may have voted for another broker, so its own copy no longer counts."""
         self.on_change: Callable[[], None] | None = None
         """Set while the master serves its slaves. The elector calls it when other replicas count."""
         self.on_transfer: Callable[[bool], None] | None = None

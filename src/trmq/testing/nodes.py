@@ -185,7 +185,9 @@ class Cluster:
         listed = names.registry.master_address(self._broker_name(group)) if isinstance(names, NameServer) else None
         for node in self._group(group):
             if isinstance(broker := node.server, Broker) and _text(node.address) == listed and not broker.is_slave:
-                elected = broker.failover is None or (broker.failover.mandate.rule is not None and not broker.replication.policy.refusal())
+                elected = broker.failover is None or (
+                    broker.failover.assignment.rule is not None and not broker.replication.policy.refusal()
+                )
                 return node.name if elected and not broker.rounds.leaving.is_set() else None
         return None
 

@@ -7,8 +7,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from broker.harness import running
-from trmq.broker.clients import housekeeping as departures
-from trmq.broker.clients import registry
+from trmq.broker.clients import housekeeping, registry
 from trmq.broker.clients.registry import ClientMembership, Clients
 from trmq.broker.clients.subscription import from_heartbeat, parse
 from trmq.errors import ConnectionLost, RemoteProtocolError
@@ -179,7 +178,7 @@ def test_a_group_may_subscribe_to_thousands_of_tags() -> None:
 
 
 async def test_a_connection_leaves_many_groups_in_steps(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(departures, "AT_ONCE", 10)
+    monkeypatch.setattr(housekeeping, "AT_ONCE", 10)
     async with running() as lab:
         client = await lab.client()
         await client.send()
@@ -195,14 +194,14 @@ async def test_a_connection_leaves_many_groups_in_steps(autojump_clock: MockCloc
                 nursery.start_soon(pull)
             await wait_all_tasks_blocked()
             assert len(lab.broker.holds.holds) == 35
-            ended = lab.broker.departures.ended
+            ended = lab.broker.housekeeping.ended
             left = []
 
             def watched(conn: Connection) -> None:
                 ended(conn)
                 left.append((len(lab.broker.holds.holds), len(lab.broker.clients.producers)))
 
-            lab.broker.departures.ended = watched  # type: ignore[method-assign]
+            lab.broker.housekeeping.ended = watched  # type: ignore[method-assign]
             next(iter(lab.broker.clients.producers["p0"])).close_soon("test")
         await wait_all_tasks_blocked()
         assert left == [(25, 85)]

@@ -12,7 +12,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from trmq.broker.clients.holds import DUE_A_STEP, Hold, HoldDriver, Holds
+from trmq.broker.clients.holds import DUE_A_STEP, Hold, HoldDriver, SuspendedPulls
 
 A, B = ("T", 0), ("T", 1)
 
@@ -29,7 +29,7 @@ def held(conn: str, key: tuple[str, int] = A, deadline: float = 10.0, name: str 
 
 
 def test_an_arrival_names_the_holds_of_its_queue_once() -> None:
-    holds: Holds[str] = Holds(10)
+    holds: SuspendedPulls[str] = SuspendedPulls(10)
     first, second, other = held("a"), held("b"), held("c", B)
     for hold in (first, second, other):
         assert holds.add(hold)
@@ -42,7 +42,7 @@ def test_an_arrival_names_the_holds_of_its_queue_once() -> None:
 
 
 def test_holds_are_bounded() -> None:
-    holds: Holds[str] = Holds(2)
+    holds: SuspendedPulls[str] = SuspendedPulls(2)
     assert holds.add(held("a"))
     assert holds.add(held("b"))
     assert not holds.add(held("c"))
@@ -51,7 +51,7 @@ def test_holds_are_bounded() -> None:
 
 
 def test_a_pull_with_a_long_filter_counts_as_several() -> None:
-    holds: Holds[str] = Holds(10)
+    holds: SuspendedPulls[str] = SuspendedPulls(10)
     assert holds.add(Hold("a", A, 0, 10.0, Request(), 8))
     assert not holds.add(Hold("b", A, 0, 10.0, Request(), 3))
     assert holds.add(Hold("b", A, 0, 10.0, Request(), 2))
@@ -60,7 +60,7 @@ def test_a_pull_with_a_long_filter_counts_as_several() -> None:
 
 
 def test_a_dropped_connection_takes_only_its_own() -> None:
-    holds: Holds[str] = Holds(10)
+    holds: SuspendedPulls[str] = SuspendedPulls(10)
     mine, also_mine, other = held("a"), held("a", B), held("b")
     for hold in (mine, also_mine, other):
         holds.add(hold)
@@ -71,7 +71,7 @@ def test_a_dropped_connection_takes_only_its_own() -> None:
 
 
 def test_the_heap_does_not_grow_with_answered_pulls() -> None:
-    holds: Holds[str] = Holds(10)
+    holds: SuspendedPulls[str] = SuspendedPulls(10)
     for i in range(5_000):
         hold = held("a", deadline=1_000.0 + i)
         holds.add(hold)
@@ -81,7 +81,7 @@ def test_the_heap_does_not_grow_with_answered_pulls() -> None:
 
 @given(st.lists(st.tuples(st.sampled_from("aexd"), st.integers(0, 3), st.integers(0, 20)), max_size=80))
 def test_against_a_plain_list(steps: list[tuple[str, int, int]]) -> None:
-    holds: Holds[int] = Holds(8)
+    holds: SuspendedPulls[int] = SuspendedPulls(8)
     model: list[Hold[int]] = []
     now = 0.0
     for what, who, amount in steps:
@@ -115,7 +115,7 @@ async def test_the_driver_wakes_ends_and_sleeps(autojump_clock: trio.testing.Moc
         seen.append(f"look {hold.request.name}")
         return hold.request.name != "stays"
 
-    driver: HoldDriver[str] = HoldDriver(Holds(10), written.append)
+    driver: HoldDriver[str] = HoldDriver(SuspendedPulls(10), written.append)
     methods: dict[str, Any] = {"look": look, "end": lambda hold: seen.append(f"end {hold.request.name}")}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(driver.run)
@@ -137,7 +137,7 @@ async def test_the_driver_wakes_ends_and_sleeps(autojump_clock: trio.testing.Moc
 
 
 def test_the_deadlines_of_holds_that_have_left_go_a_few_at_a_time() -> None:
-    holds: Holds[str] = Holds(1_000)
+    holds: SuspendedPulls[str] = SuspendedPulls(1_000)
     for _ in range(120):
         holds.add(held("gone"))
     holds.add(last := held("here"))
@@ -159,7 +159,7 @@ async def test_others_get_their_turn_between_costly_pulls(mock_clock: trio.testi
         served.append(hold.conn)
 
     written: list[str] = []
-    driver: HoldDriver[str] = HoldDriver(Holds(100), written.append)
+    driver: HoldDriver[str] = HoldDriver(SuspendedPulls(100), written.append)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(driver.run)
         for number in range(count):
@@ -178,7 +178,7 @@ async def test_others_get_their_turn_between_costly_pulls(mock_clock: trio.testi
 
 
 def test_an_expired_hold_counts_until_it_is_answered_or_dropped() -> None:
-    holds: Holds[str] = Holds(1)
+    holds: SuspendedPulls[str] = SuspendedPulls(1)
     holds.add(held("a"))
     holds.make_due(holds.take_expired(10.0))
     assert not holds.add(held("b"))
@@ -197,7 +197,7 @@ async def test_connections_take_turns(mock_clock: trio.testing.MockClock, busy_w
         mock_clock.jump(0.02 if hold.conn == "costly" else 0)
         return True
 
-    driver: HoldDriver[str] = HoldDriver(Holds(10_000), lambda conn: None)
+    driver: HoldDriver[str] = HoldDriver(SuspendedPulls(10_000), lambda conn: None)
     methods: dict[str, Any] = {"look": serve, "end": serve}
     start = trio.current_time()
     for number in range(2 * DUE_A_STEP):

@@ -16,7 +16,7 @@ from broker.harness import bodies
 from broker.pair import OK, Pair, pair, put
 from trmq.broker import service
 from trmq.broker.base.transitions import RoleChange
-from trmq.broker.clients import housekeeping as departures
+from trmq.broker.clients import housekeeping
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
@@ -115,7 +115,7 @@ async def test_a_client_in_many_groups_leaves_them_all_with_its_round(autojump_c
     async with pair(slaves=0) as two:
         master, client = two.lab.brokers["a"], await two.client()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(departures, "AT_ONCE", 1)
+            patch.setattr(housekeeping, "AT_ONCE", 1)
             for number in range(30):
                 await client.heartbeat(f"g{number}")
             await master.change_role("ASYNC_MASTER")

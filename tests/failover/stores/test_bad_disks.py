@@ -79,7 +79,7 @@ async def test_a_master_that_cannot_write_is_replaced(autojump_clock, mode, flus
 async def test_a_slow_write_and_a_passing_refusal_keep_the_master(autojump_clock, mode):
     async with group(mode) as made:
         old = await made.master()
-        disk, epoch = made[old].host.disk, made[old].failover.mandate.epoch
+        disk, epoch = made[old].host.disk, made[old].failover.assignment.epoch
         assert await made.send(old, b"1") == [OK]
         await trio.sleep(2)
         disk.fail("write", errno.ENOSPC, path="commitlog/*")
@@ -88,7 +88,7 @@ async def test_a_slow_write_and_a_passing_refusal_keep_the_master(autojump_clock
         await made.send(old, *[b"slow"] * 8)
         disk.hold = None
         await trio.sleep(10)
-        assert made[old].failover.mandate.epoch == epoch
+        assert made[old].failover.assignment.epoch == epoch
 
 
 async def test_a_broker_avoids_the_role_while_its_bad_sector_lasts(autojump_clock, monkeypatch, mode, seed):

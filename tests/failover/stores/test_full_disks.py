@@ -132,12 +132,12 @@ async def test_equal_disks_at_the_ratio_do_not_move_the_role_with_each_file(auto
             fill(made, name, 0.86)
         await trio.sleep(60)
         master = await made.master()
-        epoch, start = made[master].failover.mandate.epoch, made[master].store.min_phy
+        epoch, start = made[master].failover.assignment.epoch, made[master].store.min_phy
         for _ in range(16):
             assert await made.send(master, BODY) == [OK]
             await trio.sleep(7)
         assert made[master].store.min_phy >= start + 3 * SEGMENT
-        assert made[master].failover.mandate.epoch == epoch
+        assert made[master].failover.assignment.epoch == epoch
 
 
 async def test_full_disks_with_a_compaction_topic_elect_a_master_after_a_restart(autojump_clock, mode, seed):

@@ -6,7 +6,7 @@ deadlines. Entries of removed holds are skipped, and swept out when they are the
 A hold is due after an arrival or its deadline. Connections with due holds take turns, a step each. So a client with thousands of costly
 filters delays its own pulls, and those of others only by its steps.
 
-`Holds` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
+`SuspendedPulls` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
 Source: ref:client#4; `PullRequestHoldService`, `NotifyMessageArrivingListener`.
 """
 
@@ -59,7 +59,7 @@ class Hold(Generic[C]):
         self.alive = True
 
 
-class Holds(Generic[C]):
+class SuspendedPulls(Generic[C]):
     """Every held pull of a broker, by queue, by connection and by deadline."""
 
     def __init__(self, holds_max: int) -> None:
@@ -201,7 +201,7 @@ class HoldDriver(Generic[C]):
     `write(conn)` is called once for each connection that got answers.
     """
 
-    def __init__(self, holds: Holds[C], write: Callable[[C], None]) -> None:
+    def __init__(self, holds: SuspendedPulls[C], write: Callable[[C], None]) -> None:
         self.holds = holds
         self._write = write
         self._work = Signal()

@@ -16,7 +16,7 @@ from trmq.broker.tables.offsets import OffsetTable
 from trmq.remoting import Connection, close_by_turns
 from trmq.signals import Signal
 
-from .holds import Holds
+from .holds import SuspendedPulls
 from .notices import RebalanceNotifier
 from .registry import Clients
 
@@ -31,7 +31,12 @@ class ClientHousekeeping:
     """`run` must be running to finish large clean-ups."""
 
     def __init__(
-        self, clients: Clients[Connection], groups: GroupTable, offsets: OffsetTable, holds: Holds[Connection], notices: RebalanceNotifier
+        self,
+        clients: Clients[Connection],
+        groups: GroupTable,
+        offsets: OffsetTable,
+        holds: SuspendedPulls[Connection],
+        notices: RebalanceNotifier,
     ) -> None:
         self._clients = clients
         self._groups = groups

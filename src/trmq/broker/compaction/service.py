@@ -128,10 +128,9 @@ class Compaction(Feature):
             return index is not None and index.min_offset > (0 if snapshot is None else snapshot.seal.end)
 
         await self.read_seals()
-        for key in await self._needs():
+        async for key in paced(await self._needs()):
             if await loaded(self._store.disk, partial(lacks, *key)):
                 return key[0]
-            await trio.lowlevel.checkpoint()
         return None
 
     # --- retention

@@ -22,8 +22,8 @@ from typing import Protocol
 
 import trio
 
+from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import has_run, is_master
-from trmq.broker.cluster.mandate import Failover, Mandate
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
 from trmq.config import BrokerConfig
@@ -140,9 +140,9 @@ class ControllerSession(ABC):
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
             trmq_keeps_set=True,
-            trmq_min_offset=failover.begins if failover.mandate.rule is None else self._began,
+            trmq_min_offset=failover.begins if failover.assignment.rule is None else self._began,
             trmq_rebooted=failover.rebooted or None,
-            trmq_known_epoch=max(epoch, failover.mandate.epoch),
+            trmq_known_epoch=max(epoch, failover.assignment.epoch),
             trmq_all_ack=config.all_ack_in_sync_state_set,
             trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
             trmq_awaits=self._awaited() or None,
@@ -155,7 +155,7 @@ class ControllerSession(ABC):
     async def _look(self) -> None:
         failover, asked_at = self._failover, self._clock()
         failover.note_reboot()
-        if isinstance(rule := failover.mandate.rule, SyncStateSet) and rule.on_change is not None:
+        if isinstance(rule := failover.assignment.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
         if self._beats and failover.lost_tail.former is not None:
@@ -177,27 +177,27 @@ class ControllerSession(ABC):
             await self._step_down(epoch)
             return
         await self._register()
-        if epoch < max(failover.mandate.epoch, failover.position()[0]):
+        if epoch < max(failover.assignment.epoch, failover.position()[0]):
             if epoch:
                 self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
         elif is_mine:
             await self._lead(epoch, members, told.alive_ids, asked_at)
         elif epoch:
-            self._follow(Mandate(epoch, told.master_address or ""))
+            self._follow(RoleAssignment(epoch, told.master_address or ""))
         if not epoch and self._was_slave:
             remedy = "start the last master; if it is lost, choose the broker with the longest log with `trmq ha elect ADDRESS`"
             self._complain(f"the controller has never elected for this group, and this store was a slave's: {remedy}")
         elif not told.master_address and (refusal := await self._stand()) and not epoch:
             self._complain(refusal)
 
-    def _follow(self, mandate: Mandate) -> None:
+    def _follow(self, assignment: RoleAssignment) -> None:
         vacant = self._failover.lost_tail.refusal or "the controller has no broker of the SyncStateSet to elect"
         if self._failover.rebooted:
             vacant += f"; after this broker's reboot or move, trmq's controller waits up to {COMPARE_S:g} s for the other members"
-        self._failover.problem = "" if mandate.master else vacant
-        if mandate != self._failover.mandate:
-            self._failover.assign(mandate)
-            if not mandate.master:
+        self._failover.problem = "" if assignment.master else vacant
+        if assignment != self._failover.assignment:
+            self._failover.assign(assignment)
+            if not assignment.master:
                 self._beat_soon()
 
     async def _replica_info(self) -> tuple[GetReplicaInfoResponse, bodies.SyncStateSet]:
@@ -267,11 +267,11 @@ class ControllerSession(ABC):
     # --- the SyncStateSet
 
     async def _lead(self, epoch: int, members: bodies.SyncStateSet, alive: frozenset[int], asked_at: float) -> None:
-        failover, rule = self._failover, self._failover.mandate.rule
-        if not isinstance(rule, SyncStateSet) or failover.mandate.epoch != epoch:
+        failover, rule = self._failover, self._failover.assignment.rule
+        if not isinstance(rule, SyncStateSet) or failover.assignment.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
             intact = failover.intact and len(members.sync_state_set) > 1  # a winner from outside the set begins alone
-            failover.assign(Mandate(epoch, self._broker.public_address, rule, intact))
+            failover.assign(RoleAssignment(epoch, self._broker.public_address, rule, intact))
             self._serve_by, self._began = self._clock() + self._serve_s, failover.begins
             self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
         failover.problem = ""

@@ -19,8 +19,8 @@ from math import inf
 import trio
 
 from trmq.broker.base.reading_rule import unreadable_file
+from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.join_protocol import ASK_S
-from trmq.broker.cluster.mandate import Failover
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.durable_file import replace_file
@@ -65,7 +65,7 @@ class DiskWatch:
     def _is_unfit(self) -> bool:
         if self._unreadable is not None or trio.current_time() < self._unfit_until or self._broker.group_file.lacks_from is not None:
             return True
-        if self._failover.late_epoch == self._failover.mandate.epoch:
+        if self._failover.late_epoch == self._failover.assignment.epoch:
             return False
         must_force = self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
         return must_force or self._store.refuse_writes is not None
@@ -109,10 +109,10 @@ class DiskWatch:
 
     async def _keep_reserve(self) -> None:
         """An election writes a few bytes. A broker with a compaction topic cannot delete a file for them, so it sets some room aside."""
-        disk, mandate = self._store.disk, self._failover.mandate
+        disk, assignment = self._store.disk, self._failover.assignment
         with suppress(DiskFull):
             if disk.exists(RESERVE_PATH):
-                is_electing = not mandate.master or mandate.epoch > self._failover.epochs.last_number
+                is_electing = not assignment.master or assignment.epoch > self._failover.epochs.last_number
                 if is_electing and disk.space("")[1] < ELECTION_BYTES:
                     disk.remove(RESERVE_PATH)
             elif self._broker.compaction.holds_files and disk.space("")[1] > 4 * RESERVE_BYTES:
@@ -127,7 +127,7 @@ class DiskWatch:
 
     async def _watch_refusals(self) -> None:
         """Retention measures the disk only now and then, and sees neither a quota nor a lack of inodes."""
-        refusal = self._broker.no_room.refusal
+        refusal = self._broker.disk_full.refusal
         while True:
             refusal.clear()
             await refusal.wait()

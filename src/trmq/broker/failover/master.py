@@ -10,7 +10,7 @@ import trio
 
 from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.clients.locks import QueueLocks
-from trmq.broker.cluster.mandate import Failover, Mandate
+from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.operations import late_log
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
@@ -99,7 +99,7 @@ class ElectedMaster(MasterRole):
         self._failover.on_master = self._deposed
         await super().start(nursery)
 
-    def _deposed(self, _former: Mandate) -> None:
+    def _deposed(self, _former: RoleAssignment) -> None:
         """The round ends some steps later. Records from that time would be a diverged tail."""
         self._broker.features.stop()
 

@@ -1,4 +1,4 @@
-"""The steps that `round` takes under elections: begin as a slave, take the role of the newest mandate, and run the elector."""
+"""The steps that `round` takes under elections: begin as a slave, take the role of the newest assignment, and run the elector."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import attrs
 import trio
 
 from trmq.broker.base.version import next_version
-from trmq.broker.cluster.mandate import Failover, Mandate, forget_epochs
+from trmq.broker.cluster.assignment import Failover, RoleAssignment, forget_epochs
 from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
@@ -34,7 +34,7 @@ class Elector(Protocol):
         """The broker's id while it is a slave."""
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Give the broker its mandates. The broker's port must be open."""
+        """Give the broker its assignments. The broker's port must be open."""
 
 
 class ElectedRoles:
@@ -54,21 +54,21 @@ class ElectedRoles:
         broker, failover = self._broker, self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
-        if (rule := failover.mandate.rule) is not None and broker.lost_tail.former is not None:
+        if (rule := failover.assignment.rule) is not None and broker.lost_tail.former is not None:
             if broker.config.enable_dleger_commit_log:  # the vote has shown that no other voter has the lost records
                 await broker.lost_tail.forget()
             else:
                 failover.resign(rule)
-        mandate = failover.mandate
-        if mandate.rule is not None:
+        assignment = failover.assignment
+        if assignment.rule is not None:
             try:
-                mandate.rule.start = await failover.open_epoch(mandate.epoch)
-                logger.info("elected as the master of %s in epoch %d", broker.config.broker_name, mandate.epoch)
+                assignment.rule.start = await failover.open_epoch(assignment.epoch)
+                logger.info("elected as the master of %s in epoch %d", broker.config.broker_name, assignment.epoch)
             except DiskFull as error:
-                self._nursery.start_soon(give_up, failover, mandate.rule, error)
-                mandate = Mandate(mandate.epoch)
-        failover.serving = mandate
-        _use_role(broker, 0 if mandate.rule is not None else failover.own_id or 1)
+                self._nursery.start_soon(give_up, failover, assignment.rule, error)
+                assignment = RoleAssignment(assignment.epoch)
+        failover.serving = assignment
+        _use_role(broker, 0 if assignment.rule is not None else failover.own_id or 1)
 
     async def fit_tables(self) -> None:
         """Call this when the log is ready for the next round. A new master applies all changes, because it will commit its whole log."""

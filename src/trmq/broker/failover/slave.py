@@ -1,4 +1,4 @@
-"""The role of a slave under elections: follow the master of the newest mandate, and truncate the log where their epochs part.
+"""The role of a slave under elections: follow the master of the newest assignment, and truncate the log where their epochs part.
 
 Unlike a slave in a manual group, it needs no operator for that. An elected master has every committed record. That does not hold for
 records from a time without elections, so only an operator gives those up. A log that the master's cannot continue is copied again.
@@ -15,9 +15,9 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import broker_config
 from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation_for
-from trmq.broker.cluster.mandate import Failover, Mandate
 from trmq.broker.operations import late_log
 from trmq.broker.roles.apache_master import ApacheMaster
 from trmq.broker.roles.joining import Joining
@@ -45,7 +45,7 @@ ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 60.0
 
 
 class ElectedJoining(Joining):
-    """Asks the mandate for the master, not the name servers."""
+    """Asks the assignment for the master, not the name servers."""
 
     def __init__(self, broker: BrokerState, follower: Follower, failover: Failover) -> None:
         super().__init__(broker, follower, broker.identity.was_master)
@@ -60,15 +60,15 @@ class ElectedJoining(Joining):
         """Set when this slave has followed a master although it lacks older records."""
 
     async def find(self) -> MasterAddress:
-        mandate = self._failover.mandate
-        if not mandate.master or mandate.rule is not None:
+        assignment = self._failover.assignment
+        if not assignment.master or assignment.rule is not None:
             raise CannotFollow(f"the group has no master: {self._failover.problem or 'an election is under way'}")
-        self.master, self.parted_at = mandate.master, None
+        self.master, self.parted_at = assignment.master, None
         if self.rules.flushes_first:
             await self._broker.store_service.flush()
         try:
             conn = await self.client.connection(self.master, timeout=ASK_S)
-            self._asked = conn, mandate.epoch
+            self._asked = conn, assignment.epoch
             self._common = await self._common_end() if self._broker.store.max_phy else None
             answer = await self._ask_to_join()
             self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
@@ -82,7 +82,7 @@ class ElectedJoining(Joining):
         self._compared = conn
         if self._broker.group_file.lacks_from is not None:
             self.follows_late.set()
-        return attrs.evolve(master, epoch=mandate.epoch)
+        return attrs.evolve(master, epoch=assignment.epoch)
 
     async def _elected_master(self, answer: Command) -> MasterAddress:
         """Equal bytes do not show equal epochs: each master ends a segment with the same blank."""
@@ -237,7 +237,7 @@ class ElectedSlave(SlaveRole):
         self._failover.on_master = self._leave_master
         self._failover.wake.set()  # a notice may have come while the ports were closed
 
-    def _leave_master(self, former: Mandate) -> None:
+    def _leave_master(self, former: RoleAssignment) -> None:
         """Do not wait for a timeout: the former master may be silent."""
         if former.master and former.rule is None:
             self._joining.client.abandon(former.master)

@@ -16,7 +16,7 @@ from functools import partial
 import trio
 
 from trmq.broker.base.transitions import STOP_GRACE_S
-from trmq.broker.cluster.mandate import NEWCOMER_PATH, Failover
+from trmq.broker.cluster.assignment import NEWCOMER_PATH, Failover
 from trmq.broker.state import BrokerState
 from trmq.config.broker import is_loopback
 from trmq.durable_file import sync_name
@@ -197,7 +197,7 @@ class GroupVote:
         """Returns when this list counts for good. Raises `ConfigError`."""
         if len(peers) > LIST_MAX:
             raise ConfigError(f"the list has more than {LIST_MAX} characters: use shorter host names")
-        wanted, rule, voters = self._group.with_peers(peers), self._failover.mandate.rule, self._voters
+        wanted, rule, voters = self._group.with_peers(peers), self._failover.assignment.rule, self._voters
         ids, goal = broker_ids(wanted), rule.committed if rule else 0
         unfinished = late = "the change is not finished, and may still take effect: repeat it when the voters run and have a master"
         with trio.move_on_after(CHANGE_S):
@@ -215,7 +215,7 @@ class GroupVote:
         raise ConfigError(late)
 
     def _follow_settings(self) -> None:
-        rule, voters = self._failover.mandate.rule, self._voters
+        rule, voters = self._failover.assignment.rule, self._voters
         if rule is None or self._changing.locked() or (members := voters.asked_for(trio.current_time())) is None:
             return
         view = voters.view

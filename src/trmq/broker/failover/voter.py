@@ -1,4 +1,4 @@
-"""`Voter`: turns the state of an `Election` into mandates. No Trio: `vote` and the event simulator drive it.
+"""`Voter`: turns the state of an `Election` into assignments. No Trio: `vote` and the event simulator drive it.
 
 The driver repeats: wait for `Failover.wake` or the election's deadline, `tick`, save the vote, send the messages, and `act` unless the
 term has changed meanwhile.
@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from trmq.broker.cluster.mandate import Failover, Mandate
+from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.raft.election import COMPARE_S, Election, Role
 from trmq.raft.messages import ElectionMessage, Heartbeat, Message, TakeOver
 from trmq.replica.commit import Majority
@@ -103,12 +103,12 @@ class Voter:
 
     def _fence(self) -> None:
         """Stop acknowledging in the step in which the term rises, because a vote may follow in the same step."""
-        election, mandate = self._election, self._failover.mandate
+        election, assignment = self._election, self._failover.assignment
         if self._rule is not None:
             self._rule.set_transferring(election.transferring is not None)
-        if election.term > mandate.epoch or (self._rule is not None and election.role is not Role.LEADER):
+        if election.term > assignment.epoch or (self._rule is not None and election.role is not Role.LEADER):
             self._rule = None
-            self._failover.assign(Mandate(election.term))
+            self._failover.assign(RoleAssignment(election.term))
 
     def act(self, now: float) -> None:
         """Take the role that the election shows. Its term is durable."""
@@ -119,9 +119,9 @@ class Voter:
             self._interim_until = now + INTERIM_TIMEOUTS * election.timeouts.election
             if self._taking_over or now > self._failed_at + FORGET_S:
                 self._taking_over, self._lonely_s = 0, LONELY_S
-            failover.assign(Mandate(election.term, self._address(), self._rule, election.won_intact))
-        elif term == election.term and not failover.mandate.master and election.leader is not None:
-            failover.assign(Mandate(term, address))
+            failover.assign(RoleAssignment(election.term, self._address(), self._rule, election.won_intact))
+        elif term == election.term and not failover.assignment.master and election.leader is not None:
+            failover.assign(RoleAssignment(term, address))
         if election.awaited:
             failover.problem = f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} (dLegerPeers)"
         elif election.me not in election.members and not election.leader:

@@ -122,10 +122,10 @@ class Forwarder:
         assert broker.failover is not None
         await self._wait_while(lambda: self._asked > 0)  # the sends under way may return to the line
         await trio.sleep(AGAIN_S)  # no notice says when the successor serves
-        mandate = broker.failover.mandate
-        paused = mandate.rule is not None and mandate.rule.transferring
-        if mandate.master and not paused and await is_master(broker.remoting, broker.config, mandate.master):
-            self._master = broker.remoting.connected(mandate.master)
+        assignment = broker.failover.assignment
+        paused = assignment.rule is not None and assignment.rule.transferring
+        if assignment.master and not paused and await is_master(broker.remoting, broker.config, assignment.master):
+            self._master = broker.remoting.connected(assignment.master)
 
     async def _ask(self, master: Connection, send: Waiting, *, task_status: trio.TaskStatus[None]) -> None:
         """A send returns to the line only if it has certainly stored nothing."""

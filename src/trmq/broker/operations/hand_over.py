@@ -100,7 +100,7 @@ async def _linger(broker: BrokerState, client: RemotingClient, drain_s: float) -
     useful_at = trio.current_time()
     while trio.current_time() < min(broker.rounds.handed_over_at + drain_s, useful_at + WAIT_S):
         await trio.sleep(LOOK_S)
-        master = broker.failover.mandate.master if broker.is_slave else ""
+        master = broker.failover.assignment.master if broker.is_slave else ""
         if master and _drain_s(broker) >= drain_s and await is_master(client, broker.config, master):
             useful_at = trio.current_time()
 

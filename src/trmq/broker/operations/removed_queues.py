@@ -39,8 +39,7 @@ async def inferred_removals(broker: BrokerState, table: Mapping[str, TopicConfig
 
     The log below offset `since` may be from another master. This table may never have had the queues that began there."""
     store, firsts, removed = broker.store, dict[str, int](), set[str]()
-    for topic, queue_id, removed_at in sorted(await unlisted_queues(broker, table)):
-        await trio.lowlevel.checkpoint()
+    async for topic, queue_id, removed_at in paced(sorted(await unlisted_queues(broker, table))):
         inherited = removed_at < since and await loaded(store.disk, partial(began_below, store, topic, queue_id, since))
         if not inherited and await loaded(store.disk, partial(_ended_by, store, topic, queue_id, changed_ms)):
             removed.add(topic)

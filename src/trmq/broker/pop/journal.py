@@ -30,6 +30,7 @@ from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.index_files import UNUSABLE
 from trmq.record import decode_records
+from trmq.signals import paced
 from trmq.watermark import Watermark
 from trmq.wire.names import REVIVE_GROUP
 
@@ -162,9 +163,8 @@ class Replay:
                 logger.error("popped messages may be delivered again, because queue %d of %s is damaged: %s", QUEUE_ID, topic, error)
                 return {}  # the unread records may undo those before them
             await trio.lowlevel.checkpoint()
-        for progress in self._found.values():
+        async for progress in paced(self._found.values()):
             self._complete(progress)
-            await trio.lowlevel.checkpoint()
         return self._found
 
     async def _begins_at(self, place: Place) -> int:

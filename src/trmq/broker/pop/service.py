@@ -66,7 +66,7 @@ class Pops(Feature):
         self.table = LeaseTable()
         """The queues that have leases, or were used lately."""
         self.dry: set[object] = set()
-        """The searches that found nothing since `Holds.marks` had the value `dry_at`. Equal held pops need not repeat them."""
+        """The searches that found nothing since `SuspendedPulls.marks` had the value `dry_at`. Equal held pops need not repeat them."""
         self.dry_at = 0
         self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
         self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0

@@ -57,7 +57,7 @@ class MainPort:
         try:
             return handler(broker, conn, command)
         except DiskFull as error:
-            broker.no_room.refused(error)
+            broker.disk_full.refused(error)
             raise
 
     def disk_failed(self, error: DiskFailed) -> None:
@@ -75,13 +75,13 @@ class MainPort:
         if self.runs is not None:
             conn.decoder.cut_sends, conn.take_sends = self.runs.cut, self.runs.take
         conn.state["born_host"] = encode_host(conn.peer)
-        conn.state["history"] = self.broker.departures.histories[conn] = ConnectionHistory()
+        conn.state["history"] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
 
     def closed(self, conn: Connection) -> None:
         self.broker.replication.joined.pop(conn, None)
         self.broker.rounds.senders.pop(conn, None)
         self.broker.rounds.forwarded.pop(conn, None)
-        self.broker.departures.ended(conn)
+        self.broker.housekeeping.ended(conn)
 
 
 class VipPort(MainPort):
@@ -132,7 +132,7 @@ class Ports:
     async def keep_senders(self, *, also_consuming: bool) -> None:
         """End all that the role has begun, but keep the listeners and the connections of producers. A producer may consume on the same
         connection, and that must end before the log is truncated or gets a new history."""
-        broker, connections = self._broker, dict(self._broker.departures.histories)
+        broker, connections = self._broker, dict(self._broker.housekeeping.histories)
         broker.rounds.between = True
         kept = {conn for conn in producers(broker) & connections.keys() if also_consuming or not connections[conn].size}
         others = [conn for conn in connections if conn.language and conn not in kept]

@@ -30,7 +30,7 @@ from trmq.log import StoreService
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import MessageQueue
 from trmq.replica.commit import DEPOSED, CommitRule
-from trmq.signals import Signal
+from trmq.signals import Signal, paced
 from trmq.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 
@@ -97,14 +97,13 @@ class LockJournal:
     # --- reading
 
     async def _take_over(self) -> None:
-        for record, age_ms in reversed(await self._recent()):
+        async for record, age_ms in paced(reversed(await self._recent())):
             queues = [MessageQueue(*queue) for queue in record.queues]
             if record.released:
                 self._locks.unlock(record.group, queues, record.client)
             else:
                 self._locks.restore(record.group, queues, record.client, self._last_ms - age_ms)
                 self._in_use.set()
-            await trio.lowlevel.checkpoint()
 
     async def _recent(self) -> list[tuple[LockRecord, int]]:
         """The records that may be younger than a lease, newest first, each with its least age in ms."""
@@ -116,13 +115,12 @@ class LockJournal:
         def read(offset: int) -> bytes | None:
             return member_record(store, unit_at(queue, offset)) if offset >= queue.min_offset else None
 
-        for offset in reversed(range(queue.max_offset)):
+        async for offset in paced(reversed(range(queue.max_offset))):
             if age_ms > self._locks.lease_ms or (body := await must_read(store.disk, partial(read, offset))) is None:
                 break
             record = _DECODER.decode(body)
             found.append((record, age_ms))
             age_ms += record.after_ms
-            await trio.lowlevel.checkpoint()
         return found
 
     # --- writing

@@ -200,7 +200,7 @@ class TimerService(Feature):
     async def copied_out(self, end: int) -> bool:
         """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
         copies are committed and durable, or they were given up."""
-        store, refusing, self._asked_at = self._store, bool(self.broker.no_room.problem), trio.current_time()
+        store, refusing, self._asked_at = self._store, bool(self.broker.disk_full.problem), trio.current_time()
         with trio.move_on_after(COPY_S) as waited:
             while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:
                 if self._holds_up is None or self._holds_up[0] != needed:

@@ -5,7 +5,7 @@ Source: ref:ha#5.1; `AdminBrokerProcessor#getBrokerEpochCache`, `#notifyBrokerRo
 
 from __future__ import annotations
 
-from trmq.broker.cluster.mandate import Failover
+from trmq.broker.cluster.assignment import Failover
 from trmq.broker.operations import hand_over
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError, TrmqError

@@ -75,7 +75,7 @@ def _about_store(broker: BrokerState) -> dict[str, str]:
         "dispatchMaxBuffer": "0",
         "remainHowManyDataToFlush": _readable(store.max_phy - store.flushed),
         "earliestMessageTimeStamp": str(store.earliest_ms()),
-        "storeProblem": broker.no_room.problem,
+        "storeProblem": broker.disk_full.problem,
         "pageCacheLockTimeMills": str(round(broker.commits.held_s * 1000)),
         "remainTransientStoreBufferNumbs": str((1 << 31) - 1),
     }

@@ -8,8 +8,6 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-import trio
-
 from trmq.broker.operations.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.operations.offset_check import commits_a_choice, offset_to_store, store_commit
 from trmq.broker.state import BrokerState
@@ -18,6 +16,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Answer, Connection, Job
+from trmq.signals import paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header
@@ -111,12 +110,11 @@ async def _start_earlier(broker: BrokerState, conn: Connection, command: Command
     if earlier_ms and topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
         table.begin(group, topic, earlier_ms)
         key, skipped = f"{topic}@{group}", {}
-        for queue_id, since_ms in table.provisional.get(key, {}).copy().items():
+        async for queue_id, since_ms in paced(table.provisional.get(key, {}).copy().items()):
             if since_ms > earlier_ms + LATE_MS:
                 first = await loaded(broker.host.disk, partial(_skipped, broker, topic, queue_id, earlier_ms, since_ms))
                 if first is not None:
                     skipped[queue_id] = first
-            await trio.lowlevel.checkpoint()
         still, at = table.provisional.get(key, {}), table.queues_of(group, topic)
         if moved := {queue_id: first for queue_id, first in skipped.items() if queue_id in still and first < at.get(queue_id, 0)}:
             logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))

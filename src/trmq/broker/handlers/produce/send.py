@@ -21,7 +21,6 @@ from functools import partial
 import msgspec
 
 from trmq.broker.dedup.recent_keys import has_window, key_hash
-from trmq.broker.handlers.produce.placing import by_priority, dead_letter
 from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.produce.shortcuts import Shortcut, shortcut_for
 from trmq.broker.handlers.produce.static_send import send_logical
@@ -37,6 +36,7 @@ from trmq.log.batch import Batch, BatchPart
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
 from trmq.message import (
     COMPRESSED,
+    DELAY,
     DLQ_PREFIX,
     INNER_BASE,
     INNER_BATCH,
@@ -51,7 +51,9 @@ from trmq.message import (
     PRIORITY,
     PROPERTIES_BYTES_MAX,
     RETRY_PREFIX,
+    SHARDING_KEY,
     TAGS,
+    TIMERS,
     TRANSACTION_MASK,
     UNIQ_KEY,
     UNIT,
@@ -66,7 +68,7 @@ from trmq.record import FIXED_SIZE
 from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
-from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
+from trmq.wire.codes import FLAG_ONEWAY, VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import check_topic
@@ -472,3 +474,37 @@ def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes,
     rare = broker.put_hooks.rare
     kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON and name not in rare}
     return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"
+
+
+def by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
+    """A message's priority is its queue id. A delayed or ordered message loses its priority. In Apache, a transactional one does too."""
+    text = properties[PRIORITY]
+    if not text.isdecimal() or len(text) > 10:
+        return queue_id
+    if SHARDING_KEY in properties or not properties.keys().isdisjoint((DELAY, *TIMERS)):
+        del properties[PRIORITY]
+        return queue_id
+    return min(int(text), max(0, config.write_queue_nums - 1))
+
+
+def dead_letter(
+    broker: BrokerState, command: Command, header: SendMessage, topic: str, queue_id: int, properties: dict[str, str]
+) -> tuple[str, int]:
+    """The queue for a message sent to a retry topic: unchanged, or the dead-letter queue after too many retries.
+
+    A group that holds queue locks consumes in order; its failed messages go straight to the dead-letter topic.
+    Source: `SendMessageProcessor#handleRetryAndDLQ`.
+    """
+    group = topic[len(RETRY_PREFIX) :]
+    config = broker.groups.find(group)
+    if config is None:
+        raise RemoteProtocolError(f"subscription group not exist, {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    times_max = config.retry_max_times
+    if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
+        times_max = header.max_reconsume_times
+    if (header.reconsume_times or 0) <= times_max and not broker.locks.any_held(group, broker.clock_ms()):
+        return topic, queue_id
+    dead = DLQ_PREFIX + group
+    broker.topics.create(dead, 1)
+    properties.pop(DELAY, None)
+    return dead, 0

@@ -1,4 +1,4 @@
-"""What a broker knows of its group's elections: the newest mandate, the epochs of its log, and how much of the log is committed.
+"""What a broker knows of its group's elections: the newest assignment, the epochs of its log, and how much of the log is committed.
 
 `epochFileCheckpoint` has Apache's name and format. An epoch is durable before its first record is written or copied.
 
@@ -34,7 +34,7 @@ EPOCHS_KEPT = 900
 
 
 @attrs.frozen
-class Mandate:
+class RoleAssignment:
     """The result of an election. `master` is the master's client address, "" while none is known. Only the master itself has a `rule`."""
 
     epoch: int = 0
@@ -56,9 +56,9 @@ class Failover:
     ) -> None:
         self.own_id = 0
         """The broker's id while it is a slave."""
-        self.mandate = Mandate()
-        self.serving = self.mandate
-        """The mandate with which the present round began."""
+        self.assignment = RoleAssignment()
+        self.serving = self.assignment
+        """The assignment with which the present round began."""
         self.epochs = _load(store.disk)
         self.newcomer = store.disk.exists(NEWCOMER_PATH)
         self.spent_epoch = self.epochs.last_number
@@ -66,8 +66,8 @@ class Failover:
         self.committed = 0
         self.wake = Signal()
         """Asks the elector to look at the group now."""
-        self.on_master: Callable[[Mandate], None] = lambda former: None
-        """Tells the slave's role that it must leave the master of the former mandate."""
+        self.on_master: Callable[[RoleAssignment], None] = lambda former: None
+        """Tells the slave's role that it must leave the master of the former assignment."""
         self.transfer: Callable[[int], Awaitable[None]]
         """Begins to hand the master's role to the slave with this id. Raises `TrmqError`. The elector sets it."""
         self.voters = ""
@@ -93,35 +93,35 @@ class Failover:
         """The first commit that this broker heard of after a possible loss."""
         self.note_reboot()
 
-    # --- mandates
+    # --- assignments
 
-    def assign(self, mandate: Mandate) -> None:
-        """Take a newer mandate. From this moment, the broker commits and acknowledges nothing under the former one."""
-        former, self.mandate = self.mandate, mandate
-        assert mandate.epoch >= former.epoch
-        self._rebooted &= mandate.rule is None
+    def assign(self, assignment: RoleAssignment) -> None:
+        """Take a newer assignment. From this moment, the broker commits and acknowledges nothing under the former one."""
+        former, self.assignment = self.assignment, assignment
+        assert assignment.epoch >= former.epoch
+        self._rebooted &= assignment.rule is None
         if former.rule is not None:
             former.rule.over, self.spent_epoch = True, max(self.spent_epoch, former.epoch)
-        if former.rule is not None or mandate.rule is not None:
+        if former.rule is not None or assignment.rule is not None:
             self._end_round()
-        if former.master or mandate.master:
+        if former.master or assignment.master:
             self.on_master(former)
 
     def resign(self, rule: CommitRule) -> None:
-        """Give up the mandate with this rule. The elector then lets the group elect again."""
-        if self.mandate.rule is rule:
-            self.assign(Mandate(self.mandate.epoch))
+        """Give up the assignment with this rule. The elector then lets the group elect again."""
+        if self.assignment.rule is rule:
+            self.assign(RoleAssignment(self.assignment.epoch))
             self.wake.set()
 
     def is_current(self, epoch: int) -> bool:
-        return self.mandate.epoch == epoch
+        return self.assignment.epoch == epoch
 
     def report(self) -> dict[str, str]:
         """The keys that an election adds to GET_BROKER_RUNTIME_INFO."""
         rule = self.serving.rule
         waits_for = "" if rule is None else ",".join(map(str, sorted(rule.quorum.among or ())))
         committed = self.committed if rule is None else rule.committed
-        return {"haEpoch": str(self.mandate.epoch), "haCommitted": str(committed), "haWaitsFor": waits_for}
+        return {"haEpoch": str(self.assignment.epoch), "haCommitted": str(committed), "haWaitsFor": waits_for}
 
     # --- the log
 
@@ -148,8 +148,8 @@ class Failover:
         """The log is damaged from `at` on, so this broker lacks what it may have been elected for."""
         self.lost_tail.note(at, *self.position())
         self._intact_at = None
-        if self.mandate.rule is not None:
-            self.resign(self.mandate.rule)
+        if self.assignment.rule is not None:
+            self.resign(self.assignment.rule)
         self.on_loss()
         self.wake.set()
 
@@ -210,7 +210,7 @@ class Failover:
     async def adopt(self, epoch: int, theirs: EpochList, their_end: int) -> None:
         end = self._store.max_phy
         if theirs.last_number != epoch or not self.is_current(epoch):
-            raise CannotFollow(f"the master's last epoch is {theirs.last_number}, but this broker follows epoch {self.mandate.epoch}")
+            raise CannotFollow(f"the master's last epoch is {theirs.last_number}, but this broker follows epoch {self.assignment.epoch}")
         if not self.newcomer and common_end(self.epochs, end, theirs, their_end) not in (None, end):
             raise CannotFollow("the master's log has changed since it was compared with this slave's")
         if theirs.entries != self.epochs.entries:
