@@ -5,7 +5,7 @@ from trmq.log.base.dispatch import delivery_ms, index_keys, unit_tags
 from trmq.log.base.results import Pull, PullStatus, Put
 from trmq.log.opening import open_store
 from trmq.log.service import StoreService
-from trmq.log.store import Queue, Store, StoreStatistics
+from trmq.log.store import Queue, Store
 
 __all__ = [
     "Pull",
@@ -15,7 +15,6 @@ __all__ = [
     "Store",
     "StoreConfig",
     "StoreService",
-    "StoreStatistics",
     "delivery_ms",
     "index_keys",
     "open_store",

@@ -30,7 +30,7 @@ from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
-from trmq.log.base.results import Put, StoreStatistics
+from trmq.log.base.results import Put
 from trmq.log.base.retention import ages
 from trmq.log.batch import Batch
 from trmq.log.commitlog.checksums import record_check
@@ -482,19 +482,5 @@ class Store(StoreReader):
             self.index.close()
         self.log.close()
 
-    def statistics(self) -> StoreStatistics:
-        return StoreStatistics(
-            min_phy=self.min_phy,
-            max_phy=self.max_phy,
-            flushed=self.flushed,
-            confirm=self.confirm,
-            dispatched=self.dispatched,
-            waiting_for_dispatch=len(self._waiting),
-            queues_open=len(self._queues),
-            segments=len(self.log.segments),
-            last_store_ms=self.last_store_ms,
-            writable=self.writable,
-        )
 
-
-__all__ = ["QUEUE_FOLDER", "Entry", "Queue", "Store", "StoreStatistics"]
+__all__ = ["QUEUE_FOLDER", "Entry", "Queue", "Store"]

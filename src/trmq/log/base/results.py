@@ -5,7 +5,6 @@ from __future__ import annotations
 import enum
 import struct
 
-import attrs
 import msgspec
 
 from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
@@ -60,17 +59,3 @@ def record_front(view: memoryview, phy: int) -> int | None:
     if magic not in (MAGIC_V1, MAGIC_V2) or size < FIXED_SIZE or at != phy:
         return None
     return int(size)
-
-
-@attrs.frozen
-class StoreStatistics:
-    min_phy: int
-    max_phy: int
-    flushed: int
-    confirm: int
-    dispatched: int
-    waiting_for_dispatch: int
-    queues_open: int
-    segments: int
-    last_store_ms: int
-    writable: bool
