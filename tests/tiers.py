@@ -52,6 +52,6 @@ def tier_of(item: pytest.Item) -> str:
 
 def wanted(config: pytest.Config) -> str:
     """Without `--tier`, what the command line names or selects runs whatever its tier."""
-    selected = any(config.getoption(name) for name in ("keyword", "markexpr", "lf")) or config.getoption("--profile") == "long"
+    selected = any(config.getoption(name, None) for name in ("keyword", "markexpr", "lf")) or config.getoption("--profile") == "long"
     named = selected or config.args_source is not pytest.Config.ArgsSource.TESTPATHS
     return config.getoption("--tier") or ("all" if named else "first")

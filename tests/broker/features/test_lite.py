@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from trio.testing import MockClock
 
 from broker.harness import Client, running
 from broker.lite_helpers import ack, ask, control, create_group, create_topic, drain, pop, prepared, send
+from patching import costly_items
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, UNIQ_KEY, encode_properties
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -108,6 +110,18 @@ async def test_a_new_subscriber_takes_over_an_exclusive_lite_topic(autojump_cloc
         assert (await drain(old), await drain(new)) == ([], expected)
         notice = {"liteTopic": "a", "consumerGroup": "g", "clientId": "old"}
         assert [(told.code, told.ext) for told in old.told + new.told] == [(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, notice)]
+
+
+async def test_one_of_several_who_take_over_at_once_keeps_the_lite_topic(autojump_clock, monkeypatch):
+    costly_items(monkeypatch)
+    async with running() as lab:
+        await control(await prepared(await lab.client("old"), model="Exclusive"), "a", action="PARTIAL_ADD")
+        clients = [await lab.client(f"new{number}") for number in range(8)]
+        for _ in range(10):
+            async with trio.open_nursery() as nursery:
+                for client in clients:
+                    nursery.start_soon(partial(control, client, "a", action="PARTIAL_ADD"))
+            assert len(list(lab.broker.lite.subscribers.of("T", "a"))) == 1
 
 
 async def test_a_subscription_can_move_the_group(autojump_clock: MockClock) -> None:

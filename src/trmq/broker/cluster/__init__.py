@@ -1,1 +1,1 @@
-"""What a broker knows of other servers: registration, routes, replication and the assignment of an election."""
+"""What a broker knows of other servers: registration, routes, replication and the role that an election has assigned."""

@@ -148,7 +148,7 @@ class ElectedMaster(MasterRole):
         broker.nursery.start_soon(broker.note_role)
         if broker.config.enable_dleger_commit_log:
             try:
-                while (held := self._append_first_record()) is not None:
+                while not self._rule.over and (held := self._append_first_record()) is not None:
                     await held.over()
                 await broker.commit()
                 broker.store_service.request_flush(broker.store.max_phy)
