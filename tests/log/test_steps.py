@@ -11,6 +11,7 @@ import trio
 
 from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from log.test_cleaner import QueuesPerStep
+from patching import costly_items
 from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
@@ -57,6 +58,7 @@ def calls_in_a_step(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> 
 
 
 async def test_retention_looks_at_a_few_segments_at_a_time(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    costly_items(monkeypatch, per_step=32)
     async with serving(Machine()) as service:
         for _ in range(100):
             put(service, "T", 0, bytes(800))

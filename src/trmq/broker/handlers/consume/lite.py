@@ -126,10 +126,10 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
         if (problem := wire.check_lite_topic(name)) is not None:
             raise _invalid(problem)
         if not complete:
-            if attributes.get(wire.MODEL) == "Exclusive":
-                yield from _take_over(broker, one, name, attributes)
+            yield from _take_over(broker, one, name, attributes)
             if entry.offset_option is not None:
                 yield from patiently(partial(_move, broker, one, name, entry.offset_option))
+                yield from _take_over(broker, one, name, attributes)  # the move may have waited
         if subscribers.is_member(one):
             subscribers.add(one, name, count_max)
         if pace.due():
@@ -155,13 +155,14 @@ def _subscriber(broker: BrokerState, conn: Connection, entry: LiteSubscription, 
 
 def _take_over(broker: BrokerState, one: Subscriber, name: str, attributes: Mapping[str, str]) -> Work[None]:
     """Returns in a step in which no other member of the group has the name. Another may take it while this gives way."""
-    subscribers, pace = broker.lite.subscribers, Pace()
-    while rivals := [other for other in subscribers.of(one.topic, name) if other.group == one.group and other is not one]:
+    subscribers, pace, exclusive = broker.lite.subscribers, Pace(), attributes.get(wire.MODEL) == "Exclusive"
+    while exclusive and (rivals := [other for other in subscribers.of(one.topic, name) if other.group == one.group and other is not one]):
         for other in rivals:
-            subscribers.remove(other, name)
-            other.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, other.client_id))
-            if attributes.get(wire.RESET_ON_TAKEOVER) == "true":
-                yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
+            if name in other.names:
+                subscribers.remove(other, name)
+                other.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, other.client_id))
+                if attributes.get(wire.RESET_ON_TAKEOVER) == "true":
+                    yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
             if pace.due():
                 yield
 
