@@ -60,8 +60,10 @@ class Story:
         if len(servers.brokers) > 1:
             await self.promote_a_new_broker()
         await self.send(IDLE, "c")
+        given_up_at = trio.current_time() + 600
         for name in servers.brokers:
             while not await self.read(name, BUSY) or not await self.read(name, IDLE):
+                assert trio.current_time() < given_up_at, f"{name} never serves all that was acknowledged"
                 await trio.sleep(0.5)
         await self.read_with_the_client()
 
@@ -171,7 +173,7 @@ async def keeps_nothing(self: Compaction, wanted: int) -> int:
 
 
 @pytest.mark.parametrize(
-    ("owner", "name", "bug", "story"), [(Compaction, "kept_from", keeps_nothing, 1), (Snapshots, "_continue_queue", lambda *_: None, 5)]
+    ("owner", "name", "bug", "story"), [(Compaction, "kept_from", keeps_nothing, 0), (Snapshots, "_continue_queue", lambda *_: None, 5)]
 )
 def test_a_seeded_bug_is_noticed(owner: type, name: str, bug: Any, story: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(owner, name, bug)
