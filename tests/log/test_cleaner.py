@@ -9,14 +9,15 @@ import pytest
 import trio
 
 from log.store_world import SMALL, Machine, everything, put, serving
+from patching import costly_items
 from trmq.errors import ConfigError, DiskFull, TooManyFiles
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.queue_table import REMOVED
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.marks import MarkKeeper
-from trmq.pacing import UNTIMED_ITEMS
 
-QUEUES = 5 * UNTIMED_ITEMS
+QUEUES_A_STEP = 32
+QUEUES = 5 * QUEUES_A_STEP
 
 
 class QueuesPerStep(trio.abc.Instrument):
@@ -54,11 +55,12 @@ async def test_nobody_waits_while_old_segments_go(used: bool, autojump_clock: ob
             correct_min(self, min_phy)
 
         monkeypatch.setattr(QueueIndex, "correct_min", looked_at)
+        costly_items(monkeypatch, per_step=QUEUES_A_STEP - 1)  # a step is timed from the end of its first item
         trio.lowlevel.add_instrument(rows)
         before = disk.struck["cold-read"]
         assert await service.clean_expired(machine.now_ms, at_once=True) > 0
         assert disk.struck["cold-read"] == before, "the event loop waited for the disk"
-        assert 0 < rows.longest <= UNTIMED_ITEMS * (1 if used else 2)
+        assert 0 < rows.longest <= QUEUES_A_STEP * (1 if used else 2)
         assert sum(map(len, everything(service).values())) < 3 * QUEUES
 
 
