@@ -202,7 +202,8 @@ fn exact_double(value: Value) -> Option<f64> {
 
 /// Reads a plain decimal number. Java's other forms (spaces, suffixes, hexadecimal, NaN, foreign digits) are left to Python.
 fn number(text: &[u8], integer_first: bool) -> Option<Value<'static>> {
-    if text.first().is_some_and(|first| first.is_ascii_alphabetic() && !b"NI".contains(first)) {
+    let first = text.get(..4).unwrap_or(text).utf8_chunks().next().and_then(|chunk| chunk.valid().chars().next());
+    if !first.is_some_and(|first| first.is_numeric() || matches!(first, '\0'..=' ' | '+' | '-' | '.' | 'N' | 'I')) {
         return Some(Null);
     }
     need(text.len() <= NUMBER_BYTES_MAX && text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E')))?;

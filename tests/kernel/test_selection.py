@@ -88,7 +88,7 @@ def test_each_operator_agrees_on_each_pair_of_values() -> None:
     for left, sign, right in product(operands, signs, operands):
         for text in in_three_values(f"{left} {sign} {right}"):
             verdicts = decided(text, singles if "a" in (left, right) else singles[:1])
-            assert left != "a" or right in LONGS or None not in verdicts[: len(PLAIN)], text
+            assert left in LONGS or right in LONGS or None not in verdicts[: len(PLAIN)], text
     for sign in signs:
         for text in in_three_values(f"a {sign} b"):
             decided(text, pairs)
