@@ -350,12 +350,18 @@ def test_bench(server: Server, scenario: str) -> None:
         assert found["messages"] == 2_000
 
 
+def test_bench_waits_for_a_response_that_takes_longer_than_its_window(server: Server) -> None:
+    assert rows(server, "bench", "batch", "--seconds", "0.000001", "--warm", 0, "--concurrency", 1)["messages"] > 0
+
+
 @pytest.mark.parametrize("scenario", ["send", "batch"])
 def test_bench_repeats_no_key_and_no_property(server: Server, scenario: str) -> None:
     topic = f"ordinary_{scenario}"
     rows(server, "bench", scenario, "--topic", topic, "--seconds", 0.3, "--warm", 0, "--size", 10, "--properties", 2, "--chinese")
     with connect(server.name_server) as mq, mq.reader(topic) as reader:
         found = reader.getmany(timeout=20)
+        if len(found) == 1:  # the other queues' pulls are still on their way
+            found += reader.getmany(timeout=20)
     assert len(found) > 1
     assert {message.tag for message in found} <= {"已创建", "已支付", "已发货", "已完成"}
     values = [value for message in found for value in (*message.keys, message.properties["trace"], message.properties["field1"])]

@@ -26,6 +26,7 @@ from trmq.errors import ConfigError, TrmqError
 now = trio.current_time
 TAGS = ("created", "paid", "shipped", "closed")
 CHINESE_TAGS = ("已创建", "已支付", "已发货", "已完成")
+FIRST_RESULT_S = 10.0
 
 
 @attrs.define
@@ -57,15 +58,18 @@ class Measurements:
     errors: dict[str, int] = attrs.field(factory=dict)
     messages: int = 0
     measuring: bool = False
+    has_result: trio.Event = attrs.field(factory=trio.Event)
 
     def ok(self, begin: float, count: int = 1) -> None:
         if self.measuring:
             self.latencies.append(now() - begin)
             self.messages += count
+            self.has_result.set()
 
     def failed(self, what: str) -> None:
         if self.measuring:
             self.errors[what] = self.errors.get(what, 0) + 1
+            self.has_result.set()
 
     def report(self, seconds: float) -> dict[str, Any]:
         found = sorted(self.latencies)
@@ -126,7 +130,7 @@ def bench(
     rate
         Messages per second, open loop. Default for e2e: 1000.
     seconds
-        Length of the measured window, after --warm seconds.
+        Length of the measured window, after --warm seconds. A window without a result waits up to 10 s more for one.
     count
         Messages of the backlog that consume reads.
     """
@@ -153,6 +157,8 @@ def bench(
         report = {"scenario": scenario, "namesrv": addresses(namesrv), "topic": name, "size": size, "concurrency": concurrency}
         report |= {"rate": rate, **run.report(took)}  # a rate of None means a closed loop
         show_one(report, output) if output is not Output.jsonl else print(json.dumps(report))
+        if not run.messages:
+            print("no message got through in the measured window; see the errors above, or run `trmq ha status`", file=sys.stderr)
         return 0 if run.messages else 1
 
     return with_client(work, namesrv)
@@ -205,6 +211,8 @@ async def drive(one: Any, concurrency: int, rate: float | None, warm: float, sec
         await trio.sleep(warm)
         run.measuring, begin = True, now()
         await trio.sleep(seconds)
+        with trio.move_on_after(FIRST_RESULT_S):
+            await run.has_result.wait()
         took = now() - begin
         run.measuring = False
         nursery.cancel_scope.cancel()
