@@ -11,10 +11,10 @@ import pytest
 
 FIRST = (
     # the tree, and its pages
-    "test_static.py::test_clean",
-    "test_tiers.py",
-    "test_traceability.py",
-    "test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
+    "tree/test_static.py::test_clean",
+    "tree/test_tiers.py",
+    "tree/test_traceability.py",
+    "tree/test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
     # the store, the kernel and the brokers
     "property/test_regressions.py",
     "log/test_seeded_bugs.py",

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from source_tree import ROOT
 from trmq.cli import run
 from trmq.cli.tools.spec import NAMES
 from trmq.verify.judge import AS_SEEN, RULES, new_finding
 from trmq_specs.checker import CLAUSES
 from trmq_specs.citations import ANCHOR, ARTICLES, CITATION, TITLES, with_titles
 
-ROOT = Path(__file__).parent.parent
 REFERENCE = ROOT / "docs" / "reference"
 FOLDERS = ("src", "specs", "lab", "tests", "benchmarks", "examples", "docs")
 OLD_FORM = re.compile(

@@ -12,7 +12,7 @@ import tiers
 import workers
 from source_tree import ROOT
 
-SOME = ("tests/client/send/test_sending.py", "tests/client/consume/test_consumer_runs.py", "tests/test_static.py")
+SOME = ("tests/client/send/test_sending.py", "tests/client/consume/test_consumer_runs.py", "tests/tree/test_static.py")
 """They have quick, slow and long tests, repeats through the faces, and a part of `FIRST`."""
 
 
@@ -28,8 +28,8 @@ def test_the_tiers_partition_the_tests() -> None:
     unnamed = ("-o", f"testpaths={' '.join(SOME)}")
     first, heavy, every = collected(*unnamed), collected(*unnamed, "--tier", "heavy"), collected(*unnamed, "--tier", "all")
     assert sorted(first + heavy) == every == collected(*SOME)
-    assert "tests/test_static.py::test_clean[mypy]" in first
-    assert "tests/test_static.py::test_the_examples_pass_pyright" in heavy
+    assert "tests/tree/test_static.py::test_clean[mypy]" in first
+    assert "tests/tree/test_static.py::test_the_examples_pass_pyright" in heavy
     assert 0 < sum("[aio" in name for name in first) < sum("[aio" in name for name in heavy)
 
 

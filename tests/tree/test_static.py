@@ -13,10 +13,9 @@ import pytest
 
 from crate import CRATE, need_cargo
 from integrations import examples
+from source_tree import ROOT
 
 pytestmark = pytest.mark.slow
-
-ROOT = Path(__file__).parent.parent
 
 
 @pytest.mark.parametrize("command", [["mypy"], ["ruff", "check", "."], ["ruff", "format", "--check", "."]], ids=["mypy", "ruff", "format"])

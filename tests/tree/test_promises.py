@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from source_tree import ROOT
 from trmq_specs.clause import REGISTRY
 
-ROOT = Path(__file__).parent.parent
 LEFT_OUT = {
     "spec.md": "generated from the clauses",
     "fault-counts.md": "generated",

@@ -21,6 +21,7 @@ from failover.mutants import MUTANTS as ELECTION_MUTANTS
 from features.every import MUTANTS as FEATURE_MUTANTS
 from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
+from source_tree import ROOT
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
 from trmq_specs import FEATURE_PAGES, PAGES
@@ -28,7 +29,7 @@ from trmq_specs.citations import CITATION
 from trmq_specs.clause import REGISTRY
 from trmq_specs.pages import name_of, prose
 
-TESTS = Path(__file__).parent
+TESTS = ROOT / "tests"
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
 PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, HEALING_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS, FEATURE_MUTANTS)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from chaos.every import MUTANTS as CLUSTER_MUTANTS
 from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
+from source_tree import ROOT
 
 pytestmark = pytest.mark.slow
 
-SOURCE = Path(__file__).parent.parent / "src" / "trmq"
+SOURCE = ROOT / "src" / "trmq"
 COINCIDENCE = {"gives_up"}
 """The client also uses this name for its timeouts."""
 EVERYTHING = """

@@ -16,11 +16,11 @@ from hatchling.builders.wheel import WheelBuilder
 
 from crate import CRATE, need_cargo
 from process.server import SMALL_STORE_ENV, Finished
+from source_tree import ROOT
 from trmq.cli.base.commands import NOUNS, VERBS
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parent.parent
 ENV = SMALL_STORE_ENV | {"TRMQ_PURE_PYTHON": ""}
 OPTIONAL = ("cyclopts", "rich", "trmq_lab")
 MAIN = "from trmq.cli import main; main()"

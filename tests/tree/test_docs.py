@@ -22,11 +22,11 @@ import trmq
 import trmq.sync
 import trmq.testing
 from process.server import Server, wait_until
+from source_tree import ROOT
 from trmq.client.admin.access import Access
 from trmq.client.admin.admin import Admin
 from trmq.client.admin.elections import Elections
 
-ROOT = Path(__file__).parent.parent
 SOURCE, DOCS = ROOT / "src", ROOT / "docs"
 BLOCK = re.compile(r"(?ms)^```(.*?)\n(.*?)^```")
 FEW_OPEN_FILES = ["sh", "-c", 'ulimit -n 256 && exec "$@"', "sh"]

@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
-SOURCE = Path(__file__).parent.parent / "src" / "trmq"
+from source_tree import ROOT
+
+SOURCE = ROOT / "src" / "trmq"
 HOMES = {
     "permission bits": (r"^[\w, ]*\b(READ|WRITE|INHERIT)\b[\w, ]* = \(?\d|perm(ission)? & ~?\d", {"message.py"}),
     "flag bits as numbers": (r"flags? & ~?\d", set()),
