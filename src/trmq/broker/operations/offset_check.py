@@ -48,7 +48,7 @@ def in_doubt(broker: BrokerState, topic: str) -> bool:
 def doubts_log(broker: BrokerState) -> bool:
     """Whether consumers may hold offsets of another log. A slave takes its master's word for a while."""
     guard = broker.offsets.guard
-    return guard.doubtful or (guard.doubtful_until > 0 and trio.current_time() < guard.doubtful_until)
+    return guard.may_have_diverged or (guard.doubtful_until > 0 and trio.current_time() < guard.doubtful_until)
 
 
 def change_of(broker: BrokerState, topic: str, since_ms: int = 0, *, is_new: bool = False) -> Change:

@@ -21,10 +21,10 @@ def doubt_as_master(broker: BrokerState) -> None:
     else:
         lacks, is_new = identity.may_lack(broker.host, broker.last_stop), broker.last_stop == "new" and not identity.takes_over
     parted = identity.part(broker.now_ms(), end, lacks=lacks, is_new=is_new, stored_ms=broker.store.last_store_ms)
-    guard.doubtful, guard.parted_at = parted or not keeps_committed, end
+    guard.may_have_diverged, guard.parted_at = parted or not keeps_committed, end
     if parted and not identity.began_empty:
         guard.parted_at, guard.own_from = identity.parted_at, end
-    elif guard.doubtful:  # another broker may have been the master meanwhile, and this store would not show it
+    elif guard.may_have_diverged:  # another broker may have been the master meanwhile, and this store would not show it
         guard.began_ms, guard.empty_ms = broker.now_ms(), identity.parted_ms if parted else 0
 
 

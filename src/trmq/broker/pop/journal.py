@@ -48,7 +48,7 @@ READ_RECORDS, READ_BYTES = 256, 32 << 10
 """One step of reading."""
 
 
-class Lent(msgspec.Struct, array_like=True, gc=False):
+class InFlight(msgspec.Struct, array_like=True, gc=False):
     """A `Lease` and its offsets. It ends `left_ms` after the record was stored."""
 
     offsets: list[int]
@@ -65,7 +65,7 @@ class Span(msgspec.Struct, array_like=True, gc=False):
     place: Place
     start: int
     end: int
-    lent: list[Lent] = []
+    lent: list[InFlight] = []
     anew: bool = False
 
 
@@ -82,7 +82,7 @@ def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | N
 
 def span(place: Place, start: int, end: int, leases: Iterable[tuple[int, Lease]], now: float) -> Span:
     lent = [
-        Lent([offset for offset, _ in same], lease.pop_ms, int((lease.until - now) * 1000) + 1, lease.times, lease.attempt, lease.free)
+        InFlight([offset for offset, _ in same], lease.pop_ms, int((lease.until - now) * 1000) + 1, lease.times, lease.attempt, lease.free)
         for lease, same in groupby(leases, itemgetter(1))
     ]
     return Span(place, start, end, lent)

@@ -3,8 +3,8 @@
 A queue offset is valid only in the log that assigned it. After a failover, a power loss or a lost disk, the offsets of lost messages are
 assigned again to new messages. A consumer that had read up to 30, in a queue that now ends at 20, would skip the new messages 20 to 29.
 
-So a broker whose log may be shorter (`doubtful`) remembers where the log ended when it became the master. It tells its slaves, and they
-save that offset before they copy a record. An elected master that has every committed record doubts nothing.
+So a broker whose log may be shorter (`may_have_diverged`) remembers where the log ended when it became the master. It tells its slaves,
+and they save that offset before they copy a record. An elected master that has every committed record doubts nothing.
 
 A broker in doubt checks each consumer's first pull of each queue. An offset beyond that end is valid if it came from this broker: in an
 earlier answer to this client, as the queue's end, as the offset for a time, or as the group's committed offset. Otherwise a master answers
@@ -105,10 +105,10 @@ class ConnectionHistory:
 
 
 class OffsetGuard:
-    """If `doubtful` is set, consumers may have read another log. Both logs are equal below `parted_at`."""
+    """If `may_have_diverged` is set, consumers may have read another log. Both logs are equal below `parted_at`."""
 
     def __init__(self) -> None:
-        self.doubtful = False
+        self.may_have_diverged = False
         self.parted_at = 0
         self.own_from = 0
         """A master that may have lost messages wrote the records from this log offset on itself. 0 on other brokers."""
@@ -127,7 +127,7 @@ class OffsetGuard:
     @property
     def parted(self) -> bool:
         """Whether this master knows that its log may lack messages, and does not only suspect it after a start."""
-        return self.doubtful and not self.began_ms
+        return self.may_have_diverged and not self.began_ms
 
     def follow(self, parted_at: int, until: float) -> None:
         """Tell a slave where the group's log diverges from an earlier one. Clients that it has served may have read on elsewhere."""

@@ -2,7 +2,7 @@
 
 `BrokerState.put` offers each `PutRequest` to the hooks of the features. The first hook that returns another one decides where the
 message is stored. Its feature reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
-skip the hooks (`handlers.shortcuts`).
+skip the hooks (`handlers.produce.fast_paths`).
 
 Source: `HookUtils#handleScheduleMessage`, `SendMessageProcessor#sendMessage`; ref:features#1.1, #2.1.
 """
@@ -76,7 +76,7 @@ class PutRequest(msgspec.Struct, frozen=True):
 
 
 class Encoded(msgspec.Struct, frozen=True, gc=False):
-    """A message whose properties are encoded already: the arguments of `Store.append`. See `handlers.shortcuts`."""
+    """A message whose properties are encoded already: the arguments of `Store.append`. See `handlers.produce.fast_paths`."""
 
     topic: str
     queue_id: int

@@ -21,8 +21,8 @@ from functools import partial
 import msgspec
 
 from trmq.broker.dedup.recent_keys import has_window, key_hash
+from trmq.broker.handlers.produce.fast_paths import FastPath, fast_path_for
 from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
-from trmq.broker.handlers.produce.shortcuts import Shortcut, shortcut_for
 from trmq.broker.handlers.produce.static_send import send_logical
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
@@ -114,7 +114,7 @@ class PropertySummary(msgspec.Struct, frozen=True, gc=False):
     """The facts about a message's properties that a send needs."""
 
     rare: bool  # needs the slow path, which parses and encodes the properties again
-    shortcut: Shortcut | None  # stores a half message or a timer that is not rare
+    fast_path: FastPath | None  # stores a half message or a timer that is not rare
     alone: bool  # not allowed in a batch
     unique: str
     tags_code: int
@@ -143,10 +143,10 @@ def _read(text: str, hooks: PutHooks) -> PropertySummary:
         raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
     keys = tuple(index_keys(pairs))
     rare = not hooks.rare.isdisjoint(pairs) or "" in pairs
-    shortcut = shortcut_for(pairs, hooks.rare.intersection(pairs)) if rare and "" not in pairs else None
+    fast_path = fast_path_for(pairs, hooks.rare.intersection(pairs)) if rare and "" not in pairs else None
     return PropertySummary(
-        rare=rare and shortcut is None,
-        shortcut=shortcut,
+        rare=rare and fast_path is None,
+        fast_path=fast_path,
         alone=not hooks.alone.isdisjoint(pairs),
         unique=unique,
         tags_code=tags_code(tags) if tags else 0,
@@ -185,7 +185,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         _check_keyless(config)
     if own.slow:
         wait_for_index(broker)
-    if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.shortcut and header.reconsume_times):
+    if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.fast_path and header.reconsume_times):
         return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
     if broker.replication.policy.gated and own.waits:
         broker.replication.check()
@@ -208,13 +208,13 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         duplicates.window.add(hashed, phy)
     born_ms, host, times, keys = header.born_timestamp, conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
     try:
-        if own.shortcut is None:
+        if own.fast_path is None:
             put, more = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys), None
             broker.stats.topic_puts[topic] += 1
             broker.stats.topic_bytes[topic] += put.size
         else:
             message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys)
-            put, more = own.shortcut(broker, message)
+            put, more = own.fast_path(broker, message)
     except Exception:
         if duplicates is not None:
             duplicates.misplaced(hashed, phy, None)
@@ -275,7 +275,7 @@ def _send_rare(
     queue_id: int,
     properties: dict[str, str],
 ) -> Answer:
-    """The slow path, for delayed, retried and forwarded messages, and others without a shortcut. It encodes the properties again."""
+    """The slow path, for delayed, retried and forwarded messages, and others without a fast path. It encodes the properties again."""
     topic = header.topic
     if header.sys_flag & INNER_BATCH or INNER_NUM in properties:
         raise _not_inner()

@@ -33,11 +33,11 @@ from trmq.wire.transaction import CHECK_IMMUNITY, RELEASED, TRANSACTION_ID
 OF_TIMERS = {TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_DEL_UNIQKEY}
 OF_HOOKS = OF_A_COPY | OF_TIMERS | {REAL_TOPIC, REAL_QID, TRANSACTION_ID, CHECK_IMMUNITY, *RELEASED}
 """Properties that a put hook checks, changes or removes."""
-Shortcut: TypeAlias = Callable[[BrokerState, Encoded], tuple[Put, dict[str, str] | None]]
+FastPath: TypeAlias = Callable[[BrokerState, Encoded], tuple[Put, dict[str, str] | None]]
 """Appends a message whose first key is its UNIQ_KEY. Also returns more fields for the answer. Raises the errors of `BrokerState.put`."""
 
 
-def shortcut_for(properties: Mapping[str, str], rare: Set[str]) -> Shortcut | None:
+def fast_path_for(properties: Mapping[str, str], rare: Set[str]) -> FastPath | None:
     """`rare` names those of the properties that keep the message from being an ordinary one."""
     if not all(properties.values()) or not OF_HOOKS.isdisjoint(properties):
         return None

@@ -1,4 +1,4 @@
-"""The shortcuts of half messages and timers store and answer what the general path does."""
+"""The fast paths of half messages and timers store and answer what the general path does."""
 
 from __future__ import annotations
 
@@ -54,17 +54,17 @@ async def outcome(properties: dict[str, str]) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_shortcut_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+def test_a_fast_path_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     properties, is_short = CASES[name]
 
-    async def takes_a_shortcut() -> bool:
+    async def takes_a_fast_path() -> bool:
         async with running() as lab:
             text = "".join(f"{key}\x01{value}\x02" for key, value in properties.items())
-            return send._read(text, lab.broker.put_hooks).shortcut is not None
+            return send._read(text, lab.broker.put_hooks).fast_path is not None
 
-    assert trio.run(takes_a_shortcut, clock=MockClock(autojump_threshold=0)) == is_short
+    assert trio.run(takes_a_fast_path, clock=MockClock(autojump_threshold=0)) == is_short
     short = trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))
-    monkeypatch.setattr(send, "shortcut_for", lambda *_: None)
+    monkeypatch.setattr(send, "fast_path_for", lambda *_: None)
     assert short == trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))
 
 
