@@ -12,7 +12,9 @@ from trio.testing import MockClock
 
 from broker.harness import Client, bodies, running
 from broker.popping import STALE, Popped, ack, ask, change, fill, pop, seen
+from patching import costly_items
 from trmq.broker.pop import search
+from trmq.broker.write.batcher import WriteBatcher
 from trmq.message import PRIORITY
 from trmq.record import decode_records
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -90,6 +92,29 @@ async def test_a_batch_acks_its_valid_handles(autojump_clock: MockClock) -> None
         assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, b'{"acks":[]}')).code == STALE
         await trio.sleep(11)
         assert seen(await pop(client)) == [(1, 1), (7, 1), (9, 1)]
+
+
+async def test_a_batch_that_ends_with_stale_entries_waits_in_the_order_of_the_log(autojump_clock, monkeypatch):
+    ends, add = [], WriteBatcher.add
+
+    def noted(batcher, conn, answers, quorum):
+        ends.append(answers[-1].end)
+        return add(batcher, conn, answers, quorum)
+
+    monkeypatch.setattr(WriteBatcher, "add", noted)
+    costly_items(monkeypatch)
+    async with running() as lab:
+        client, other = await lab.client(), await lab.client("other")
+        await fill(client, 30)
+        popped = await pop(client)
+        valid = {"c": "g", "t": "T", "pt": popped[0].handle.pop_ms, "b": "AQ=="}
+        body = json.dumps({"acks": [valid] + [valid | {"so": 1, "pt": 1}] * 70}).encode()
+        ends.clear()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.ask, RequestCode.BATCH_ACK_MESSAGE, None, body)
+            for one in popped[2:]:
+                await ack(other, one)
+        assert (len(ends), ends) == (29, sorted(ends))
 
 
 async def test_a_batch_with_an_illegal_entry_leaves_no_record_uncommitted(autojump_clock: MockClock) -> None:

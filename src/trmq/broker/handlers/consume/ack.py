@@ -97,6 +97,8 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
             written = _record(broker, _finished(place, valid))
             end = None if end is None else written
             _finish(broker, progress, valid, one.revive_qid)
+    if end and not valid:  # the response must wait for a record of its own step: an earlier one is out of order, or was refused
+        end = _record(broker, [])
     remark = f"{stale} handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
     frame = encode_response(command, ResponseCode.NO_MESSAGE if stale else ResponseCode.SUCCESS, remark=remark)
     return frame if end == 0 else _answer(broker, command, frame, end)
