@@ -13,6 +13,8 @@ from trio.testing import MockClock
 from broker.harness import Client, running
 from broker.lite_helpers import ack, ask, control, create_group, create_topic, drain, pop, prepared, send
 from patching import costly_items
+from trmq.broker.handlers.consume import lite
+from trmq.host import WouldBlock
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, UNIQ_KEY, encode_properties
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -122,6 +124,28 @@ async def test_one_of_several_who_take_over_at_once_keeps_the_lite_topic(autojum
                 for client in clients:
                     nursery.start_soon(partial(control, client, "a", action="PARTIAL_ADD"))
             assert len(list(lab.broker.lite.subscribers.of("T", "a"))) == 1
+
+
+async def test_a_rival_during_a_subscriptions_move_does_not_undo_the_move(autojump_clock, monkeypatch):
+    async with running() as lab:
+        client = await prepared(await lab.client(), model="Exclusive", reset_offset_exclusive="true")
+        await send(client, "a0")
+        waiting, ready, move = trio.Event(), trio.Event(), lite._move
+
+        def cold_move(*arguments):
+            if not ready.is_set():
+                waiting.set()
+                raise WouldBlock(ready.wait)
+            move(*arguments)
+
+        monkeypatch.setattr(lite, "_move", cold_move)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(control, client, "a", action="PARTIAL_ADD", offsetOption={"type": "POLICY", "value": 2}))
+            await waiting.wait()
+            await control(rival := await lab.client("rival"), "a", action="PARTIAL_ADD")
+            ready.set()
+        await send(client, "a1")
+        assert (await drain(rival), await drain(client)) == ([], ["a1"])
 
 
 async def test_a_subscription_can_move_the_group(autojump_clock: MockClock) -> None:

@@ -116,7 +116,7 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
     subscribers, count_max = broker.lite.subscribers, broker.config.max_lite_subscription_count
     names = dict.fromkeys(() if wildcard else entry.lite_topic_set or ())
     one = yield from _subscriber(broker, conn, entry, wildcard=wildcard)
-    pace = Pace()
+    pace, exclusive = Pace(), attributes.get(wire.MODEL) == "Exclusive"
     for name in list(one.names) if complete else ():
         if name not in names:
             subscribers.remove(one, name)
@@ -126,10 +126,10 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
         if (problem := wire.check_lite_topic(name)) is not None:
             raise _invalid(problem)
         if not complete:
-            yield from _take_over(broker, one, name, attributes)
+            yield from _take_over(broker, one, name, exclusive, reset=attributes.get(wire.RESET_ON_TAKEOVER) == "true")
             if entry.offset_option is not None:
                 yield from patiently(partial(_move, broker, one, name, entry.offset_option))
-                yield from _take_over(broker, one, name, attributes)  # the move may have waited
+                yield from _take_over(broker, one, name, exclusive, reset=False)  # the move may have waited
         if subscribers.is_member(one):
             subscribers.add(one, name, count_max)
         if pace.due():
@@ -153,15 +153,15 @@ def _subscriber(broker: BrokerState, conn: Connection, entry: LiteSubscription, 
     return one
 
 
-def _take_over(broker: BrokerState, one: Subscriber, name: str, attributes: Mapping[str, str]) -> Work[None]:
+def _take_over(broker: BrokerState, one: Subscriber, name: str, exclusive: bool, *, reset: bool) -> Work[None]:
     """Returns in a step in which no other member of the group has the name. Another may take it while this gives way."""
-    subscribers, pace, exclusive = broker.lite.subscribers, Pace(), attributes.get(wire.MODEL) == "Exclusive"
+    subscribers, pace = broker.lite.subscribers, Pace()
     while exclusive and (rivals := [other for other in subscribers.of(one.topic, name) if other.group == one.group and other is not one]):
         for other in rivals:
             if name in other.names:
                 subscribers.remove(other, name)
                 other.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, other.client_id))
-                if attributes.get(wire.RESET_ON_TAKEOVER) == "true":
+                if reset:
                     yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
             if pace.due():
                 yield
