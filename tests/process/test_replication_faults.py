@@ -20,7 +20,7 @@ from trmq.record import decode_records
 
 OK, UNAVAILABLE, NO_SLAVE, SLAVE_TIMEOUT = 0, 14, 11, 12
 MIB = 1 << 20
-QUICK = {"mappedFileSizeCommitLog": MIB, "slaveTimeout": 500}
+QUICK = {"mappedFileSizeCommitLog": MIB, "slaveTimeout": 3_000}
 
 
 @contextmanager

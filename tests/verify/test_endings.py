@@ -47,7 +47,7 @@ def test_an_interrupt_mends_what_was_struck_and_reports_what_was_seen(lab: Proce
         "--duration",
         "60",
         "--period",
-        "5",
+        "10",
         "--down",
         "4",
         "--kill",

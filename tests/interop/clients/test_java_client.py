@@ -127,7 +127,8 @@ def test_an_orderly_failure_blocks_its_queue_and_is_not_overtaken(java: Driver, 
     got = java(do="received", member="m", count=3, seconds=30)
     assert {m["body"] for m in got} == {"0"}
     java(do="received", member="m", count=0, heal=True)
-    got = java(do="received", member="m", count=len(got) + 3, seconds=30)
+    wait_until(lambda: any(m["body"] == "2" for m in java(do="received", member="m", count=0)), 30)
+    got = java(do="received", member="m", count=0)
     java(do="stop", member="m")
     bodies = [m["body"] for m in got]
     assert bodies == sorted(bodies)

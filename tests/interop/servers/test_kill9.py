@@ -10,6 +10,7 @@ import pytest
 
 from interop.cluster import Cluster, commit_log_end, puts
 from interop.jvm import Driver, DriverError
+from process.server import wait_until
 from trmq import kernel
 
 ROUNDS, LONG_ROUNDS = 3, 50
@@ -29,6 +30,7 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
         java(do="subscribe", topic="k", group="g", member="m", keys_only=True)
         for number in range(rounds):
             java(do="load", topic="k", prefix=f"r{number}", producer="loader", inflight=64)
+            wait_until(lambda: sum(puts(cluster.port)) > 200, "the load has begun", 60)
             time.sleep(0.3 + pauses.random())  # real processes need real time under load
             on_kernel += puts(cluster.port)[0]
             cluster.kill_broker()
@@ -37,6 +39,7 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
             for r in java(do="load_stop")["answers"]:
                 if r["status"] == "SEND_OK":
                     acked[r["key"]] = (r["broker"], r["queue"], r["offset"])
+        on_kernel += puts(cluster.port)[0]
         assert len(acked) > 100 * rounds, f"only {len(acked)} acknowledged: this run tests nothing"
         assert (on_kernel > len(acked) / 2) == kernel.compiled
         stored = read_all(java, {(broker, queue) for broker, queue, _ in acked.values()})
