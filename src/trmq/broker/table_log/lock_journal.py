@@ -40,7 +40,7 @@ logger = logging.getLogger("trmq.replica")
 
 QUEUE_ID = 1
 RECORD_CHARS = 16 << 10
-"""A record ends after about this many characters. One step writes or reads one record."""
+"""A record ends after about this many characters, so that a step can write or read it."""
 CHARS_A_QUEUE = 16
 """The size of a queue in a record, without its names."""
 MARGIN_S = 0.01
