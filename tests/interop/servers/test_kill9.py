@@ -29,8 +29,9 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
         java(do="create_topic", topic="k", queues=4)
         java(do="subscribe", topic="k", group="g", member="m", keys_only=True)
         for number in range(rounds):
+            enough = sum(puts(cluster.port)) + 200
             java(do="load", topic="k", prefix=f"r{number}", producer="loader", inflight=64)
-            wait_until(lambda: sum(puts(cluster.port)) > 200, "the load has begun", 60)
+            wait_until(lambda enough=enough: sum(puts(cluster.port)) > enough, "the load has begun", 60)
             time.sleep(0.3 + pauses.random())  # real processes need real time under load
             on_kernel += puts(cluster.port)[0]
             cluster.kill_broker()

@@ -158,7 +158,7 @@ def bench(
         report |= {"rate": rate, **run.report(took)}  # a rate of None means a closed loop
         show_one(report, output) if output is not Output.jsonl else print(json.dumps(report))
         if not run.messages:
-            print("no message got through in the measured window; see the errors above, or run `trmq ha status`", file=sys.stderr)
+            print("no message got through in the measured window; check the cluster with `trmq ha status`", file=sys.stderr)
         return 0 if run.messages else 1
 
     return with_client(work, namesrv)
