@@ -221,6 +221,28 @@ async def test_a_message_in_work_outlasts_a_failed_seek_and_its_repetition(autoj
         assert sorted(numbers(await rest(consumer, quiet=25))) == [0, 8, 9]
 
 
+@pytest.mark.parametrize(("repeated", "expected"), [(True, [2, 8, 9]), (False, [0, *range(2, 10)])])
+async def test_a_failed_seek_leaves_waiting_finished_and_begun_messages_as_they_were(autojump_clock, monkeypatch, repeated, expected):
+    async def stores_nothing(self, caches):
+        return set()
+
+    async with consuming() as (_, consumer):
+        waiting, finished, begun = [await consumer.receive() for _ in range(3)]
+        await waiting.put_back()
+        await finished.ack()
+        with monkeypatch.context() as patch:
+            patch.setattr(Assignment, "commit_chosen", stores_nothing)
+            with pytest.raises(ConnectionLost):
+                await consumer.seek(Q, 8)
+        if repeated:
+            await consumer.seek(Q, 8)
+        await trio.sleep(6)
+        assert await consumer.committed(Q) == expected[0]
+        await begun.nack(delay_level=1)
+        assert sorted(numbers(await rest(consumer, quiet=25))) == expected
+        assert await consumer.committed(Q) == 10
+
+
 async def test_after_a_failed_seek_other_messages_at_the_same_offsets_are_noticed(autojump_clock, monkeypatch):
     async def meets_another_log(self, caches):
         lab.crash("a")
@@ -233,7 +255,8 @@ async def test_after_a_failed_seek_other_messages_at_the_same_offsets_are_notice
         await take(consumer, 3)
         with pytest.raises(ConnectionLost):
             await consumer.seek(Q, 8)
-        assert numbers(await rest(consumer, quiet=60)) == list(range(10))
+        await trio.sleep(60)  # until a pull meets the new log, the cache has messages of the old one
+        assert numbers(await rest(consumer)) == list(range(10))
 
 
 async def test_a_seek_keeps_a_pause(autojump_clock: MockClock) -> None:

@@ -195,16 +195,16 @@ class Controls:
         if self.dedup is not None:
             self.dedup.forget()
         self.assignment.start_offsets.moved(targets)
-        unfinished = {cache.queue: {*_unfinished(cache), cache.pull_offset} for cache in old}
+        unfinished = {cache.queue: cache.unfinished() for cache in old}
         new = [self._replace(cache, targets[cache.queue], in_work[cache.queue]) for cache in old]
-        first_left_behind = [min(unfinished[cache.queue] - _unfinished(cache)) for cache in new]
+        left_behind = [[message for message in unfinished[cache.queue] if message.cache is cache] for cache in old]
         stored: set[MessageQueue] = set()
         try:
             stored = await self.assignment.commit_chosen(new)
         finally:
-            for before, back, cache in zip(old, first_left_behind, new, strict=True):
+            for before, left, cache in zip(old, left_behind, new, strict=True):
                 if self.assignment.caches.get(cache.queue) is cache and not cache.dropped:
-                    kept = cache if cache.queue in stored else self._replace(cache, back, _unfinished(cache))
+                    kept = cache if cache.queue in stored else self._restore(cache, before, left)
                     kept.trail = Trail() if cache.queue in stored else before.trail
                     if not self.ready.stopped:  # a stopped consumer still commits
                         self._go_on(kept)
@@ -231,6 +231,17 @@ class Controls:
         self.assignment.forget(old)
         self.ready.offer(new, len(new.pending))
         return new
+
+    def _restore(self, moved: ProcessQueue[Delivery], before: ProcessQueue[Delivery], left: Iterable[Delivery]) -> ProcessQueue[Delivery]:
+        """Undo a failed seek. The messages that it `left` in the cache `before` wait again, and those that it took along stay in work."""
+        cache = self._replace(moved, before.pull_offset, _unfinished(moved))
+        cache.newest_ms = before.newest_ms
+        copies = [message.again() for message in left]
+        for message in copies:
+            message.cache = cache
+        cache.merge(copies)
+        self.ready.offer(cache, len(copies))
+        return cache
 
     def _go_on(self, cache: ProcessQueue[Delivery]) -> None:
         self._start_pulling(cache, next(each for each in self.subscriptions if each.topic == cache.queue.topic))

@@ -132,6 +132,11 @@ class ProcessQueue(Generic[D]):
         self._unfinished = {message.offset: message for message in messages}
         self._bytes = sum(message.size for message in messages)
 
+    def merge(self, messages: Sequence[D]) -> None:
+        """Before the first pull: add pending messages that lie among the inherited ones."""
+        self.inherit(sorted([*self.unfinished(), *messages], key=attrgetter("offset")))
+        self.pending = deque(sorted([*self.pending, *messages], key=attrgetter("offset")))
+
     def renew(self, message: D) -> None:
         """This copy of an unfinished message takes the place of the earlier one."""
         if message.offset in self._unfinished:
