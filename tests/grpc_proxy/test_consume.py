@@ -308,3 +308,15 @@ async def test_an_early_ack_is_forgotten_when_the_earlier_message_comes_again_al
         await client.ack("g", (await client.receive("T", "g"))[1])
         await client.ack("g", *await client.receive("T", "g", 1, wait=15))
         assert bodies(await client.receive("T", "g")) == [b"1"]
+
+
+async def test_mistakes_that_a_client_may_hide_are_logged_once(autojump_clock, seed, caplog):
+    async with running(seed) as rig:
+        client = rig.client()
+        await rig.admin.create_topic("F", attributes={"message.type": "FIFO"})
+        for _ in range(2):
+            with refused("TOPIC_NOT_FOUND"):
+                await client.call("QueryRoute", topic="typo")
+            await client.receive("F", "g", wait=0)
+            await client.receive("T", "h", wait=0)
+        assert [caplog.text.count(text) for text in ("topic create typo", "group create g --orderly", "group create h")] == [1, 1, 0]

@@ -5,6 +5,7 @@ from contextlib import suppress
 import pytest
 import trio
 
+import trmq
 from grpc_proxy.rig import bodies, running
 from trmq import kernel
 from trmq.errors import TrmqError
@@ -49,6 +50,42 @@ async def test_while_a_group_is_down_only_messages_without_a_message_group_move(
                 await client.send("T", key, message_group=key)
                 taken.append(key)
         assert taken == at_b
+
+
+@pytest.mark.parametrize("sent_after", [None, 3.5])
+async def test_a_simple_consumer_gets_the_message_of_a_group_that_it_did_not_name(autojump_clock, seed, sent_after):
+    async with running(seed, groups=3) as rig, rig.mq.producer() as producer:
+        client = rig.client()
+
+        async def send(delay):
+            await trio.sleep(delay)
+            await producer.send("T", b"at a", queue=trmq.MessageQueue("T", "a", 0))
+
+        with trio.move_on_after(2) as held:
+            await client.receive("T", "g", broker="b", wait=20)
+        assert held.cancelled_caught
+        await trio.sleep(20)
+        await send(0) if sent_after is None else rig.nursery.start_soon(send, sent_after)
+        with trio.fail_after(0.5 if sent_after is None else sent_after + 1.5):
+            (message,) = await client.receive("T", "g", broker="b", wait=20)
+        await client.ack("g", message)
+        await trio.sleep(60)
+        assert not await client.receive("T", "g", broker="a")
+
+
+async def test_a_simple_consumer_passes_over_a_group_while_it_is_down(autojump_clock, seed):
+    async with running(seed, groups=2, flushDiskType="SYNC_FLUSH") as rig, rig.mq.producer() as producer:
+        client = rig.client()
+        assert not await client.receive("T", "g")
+        for name in "ab":
+            await producer.send("T", name, queue=trmq.MessageQueue("T", name, 0))
+        await trio.sleep(10)
+        await rig.cluster.kill("b-0")
+        (message,) = await client.receive("T", "g", broker="b", wait=20)
+        await client.ack("g", message)
+        assert (message.body, await client.receive("T", "g", broker="b", wait=40)) == (b"a", [])
+        await rig.cluster.restart("b-0")
+        assert bodies(await client.receive("T", "g", broker="b", wait=10)) == [b"b"]
 
 
 def a_message_group_has_no_queue(patch):

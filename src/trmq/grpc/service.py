@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from functools import lru_cache, partial
 from itertools import groupby
@@ -13,9 +14,11 @@ import trio
 from google.protobuf.message import DecodeError
 
 from trmq import kernel
+from trmq.broker.access.guard import QUIET_S
 from trmq.broker.access.policy import on_topic
-from trmq.errors import TrmqError
+from trmq.errors import RemoteRefused, TrmqError
 from trmq.wire.names import check_group, is_system_group
+from trmq.wire.signature import NOT_AUTHENTICATED
 
 from . import schema as pb
 from .access import User
@@ -34,6 +37,9 @@ log = logging.getLogger("trmq.grpc")
 
 CLIENT_ID_BYTES_MAX = 255
 PUB, SUB = ("Pub",), ("Sub",)
+MISTAKES = frozenset(
+    {Code.TOPIC_NOT_FOUND, Code.ILLEGAL_TOPIC, Code.CONSUMER_GROUP_NOT_FOUND, Code.ILLEGAL_CONSUMER_GROUP, Code.ILLEGAL_FILTER_EXPRESSION}
+)
 
 
 def _topic_of_send(request: pb.SendMessageRequest) -> str:
@@ -87,6 +93,7 @@ class Service:
         self._shared, self._sessions_max, config = shared, sessions_max, shared.config
         self.sessions: dict[tuple[str, bytes], Session] = {}
         """By user and client id."""
+        self._quiet_until: dict[Code, float] = {}
         self.methods = {
             (pb.SERVICE + rpc.name).encode(): Method(
                 partial(self._take, rpc), config.request_body_bytes_max + config.max_message_size * (rpc is SEND), rpc is TELEMETRY
@@ -140,10 +147,19 @@ class Service:
         except Exception as error:  # a client must not be able to stop the server with a bug
             if not isinstance(error, TrmqError):
                 log.exception("%s failed", rpc.name)
+            self._log_mistake(rpc, call, error)
             if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
                 yield from shared.tasks.wait(partial(trio.sleep, AGAIN_S), "pause")
             _refuse(rpc, call, request, error)
         call.channel.finished(size)
+
+    def _log_mistake(self, rpc: Rpc, call: Call, error: Exception) -> None:
+        """Clients meet a mistake of the set-up in the background, and some show no cause."""
+        code, ours = code_of(error), isinstance(error, RemoteRefused) and NOT_AUTHENTICATED in (error.remark or "")
+        if (ours or code in MISTAKES) and (now := trio.current_time()) >= self._quiet_until.get(code, -math.inf):
+            self._quiet_until[code] = now + QUIET_S
+            cause = "a broker does not accept the proxy: give both the same innerClientAuthenticationCredentials" if ours else str(error)
+            log.warning("%s from %s:%d is refused: %.600r", rpc.name, *call.channel.peer, cause)
 
     def _session(self, call: Call, user: User) -> Session:
         key = user.name, call.metadata[0]

@@ -44,6 +44,8 @@ class Topic:
     brokers: tuple[str, ...] = ()
     fetched: float = 0.0
     turn: int = 0
+    unordered: set[str] = attrs.Factory(set)
+    """The groups of which the log has said that they lose the order of this topic."""
 
     def follow(self, route: TopicRoute, masterless: tuple[str, ...]) -> None:
         def with_former(listed: tuple[MessageQueue, ...], former: tuple[MessageQueue, ...]) -> tuple[MessageQueue, ...]:

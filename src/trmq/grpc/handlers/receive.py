@@ -1,11 +1,14 @@
 """ReceiveMessage: a pop at one broker group.
 
+A push consumer keeps a receive open for each broker group. A simple consumer has only one, so its receive also tries the others.
+
 Source: ref:grpc#6.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from copy import copy
 from functools import partial
 
@@ -20,10 +23,10 @@ from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow, quietly, run
 from trmq.grpc.http2 import Call, framed
 from trmq.grpc.leases import LEASE_MS, RENEWED_MAX, Lease
-from trmq.grpc.links import PATIENCE_S, WAY_S, Own
+from trmq.grpc.links import PATIENCE_S, WAY_S, Caller, Own, is_passing
 from trmq.grpc.messages import fill, translator
 from trmq.grpc.receipts import CHARS_MAX, Receipt
-from trmq.grpc.schema import Code, ms_of
+from trmq.grpc.schema import Code, MessageType, ms_of
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused
 from trmq.grpc.topics import Topic
@@ -48,19 +51,19 @@ FOUND = pb.ReceiveMessageResponse(status=OK)
 _FRAMED_FOUND = framed(FOUND)
 ONE_AT_A_TIME = ("GO", "RUST", "CPP")
 """After a failure in an orderly batch, these push consumers go on with the rest, or retry for ever."""
+ROUND_S = 1.0
+"""A simple consumer waits this long at one broker group, before the others are asked again."""
 _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCode.NO_MESSAGE)
 
 
 def receive_message(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
     if len(session.leases.renewed) >= RENEWED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {RENEWED_MAX} messages: finish some first")
-    broker = request.message_queue.broker.name or session.shared.topics.any_broker(topic)
-    group = yield from session.group_config(call, topic.name, broker, request.group.name)
-    receive = Receive(session, call, request, broker, group)
-    if (popped := (yield from receive.pop())) is None:
+    if (found := (yield from Search(session, call, topic, request).run())) is None:
         return NOTHING
+    receive, popped = found
     try:  # the user may have lost a right during the wait
-        session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, group.group_name)
+        session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group.name)
     except TrmqError:
         receive.give_back(popped)
         raise
@@ -69,6 +72,59 @@ def receive_message(session: Session, call: Call, topic: Topic, request: pb.Rece
     elif receive.deliver_plain(popped) or (yield from receive.deliver(popped)):
         return pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(session.shared.instance.host.wall_ms()))
     return NOTHING
+
+
+class Search:
+    """Chooses the broker groups at which a call pops, and for how long."""
+
+    def __init__(self, session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> None:
+        self._session, self._call, self._topic, self._request = session, call, topic, request
+        self._receives: dict[str, Receive] = {}
+        now = trio.current_time()
+        named = request.HasField("long_polling_timeout")  # older clients only add it to their deadline
+        wait_s = ms_of(request.long_polling_timeout) / 1000 if named else call.deadline - now - session.request_timeout_s
+        self._until = min(now + min(wait_s, PATIENCE_S), call.deadline - WAY_S)
+
+    def run(self) -> Flow[tuple[Receive, Command] | None]:
+        topics, topic = self._session.shared.topics, self._topic
+        named = self._request.message_queue.broker.name or topics.any_broker(topic)
+        if self._request.auto_renew or len(topic.brokers) == 1 or named not in topic.brokers:
+            return (yield from self._pop(named, self._call, self._until))
+        for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / ROUND_S))):
+            live = sorted((broker for broker in topic.brokers if topics.is_up(topic.name, broker)), key=lambda broker: broker < named)
+            if not live:
+                return (yield from self._pop(named, self._call, self._until))
+            found = yield from self._round(live, min(self._until, trio.current_time() + ROUND_S) if number else 0)
+            if found or trio.current_time() >= self._until:
+                return found
+        return None
+
+    def _round(self, live: list[str], until: float) -> Flow[tuple[Receive, Command] | None]:
+        """Only the first group holds the pop, and only its refusal ends the call. The client names each other one in its turn."""
+        for broker in live:
+            if not self._call.open or self._session.leaving:
+                break
+            try:
+                if found := (yield from self._pop(broker, Own(), until if broker == live[0] else 0)):
+                    return found
+            except TrmqError as error:
+                if broker == live[0] and not is_passing(error, repeatable=True):
+                    raise
+        return None
+
+    def _pop(self, broker: str, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
+        if (receive := self._receives.get(broker)) is None:
+            group = yield from self._session.group_config(caller, self._topic.name, broker, self._request.group.name)
+            _warn_of_disorder(self._topic, group)
+            receive = self._receives[broker] = Receive(self._session, self._call, self._request, broker, group)
+        popped = yield from receive.pop(caller, until)
+        return None if popped is None else (receive, popped)
+
+
+def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
+    if topic.types == (MessageType.FIFO,) and not group.consume_message_orderly and (name := group.group_name) not in topic.unordered:
+        topic.unordered.add(name)
+        log.warning("group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name)
 
 
 class Receive:
@@ -81,10 +137,7 @@ class Receive:
         self._counts_attempts = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
         wanted, orderly = session.subscribe(group.group_name, self._topic, request.filter_expression), group.consume_message_orderly
         self._tags = wanted.tags_set
-        now, least_ms = trio.current_time(), session.shared.config.min_invisible_time_mills_for_recv
-        named = request.HasField("long_polling_timeout")  # older clients only add it to their deadline
-        wait_s = ms_of(request.long_polling_timeout) / 1000 if named else call.deadline - now - session.request_timeout_s
-        self._until = min(now + min(wait_s, PATIENCE_S), call.deadline - WAY_S)
+        least_ms = session.shared.config.min_invisible_time_mills_for_recv
         overtakes = orderly and request.auto_renew and session.language in ONE_AT_A_TIME
         self._asked = PopMessage(
             group.group_name,
@@ -102,9 +155,9 @@ class Receive:
         queue = self._topic, broker, self._asked.queue_id
         self._loan = session.leases.new_loan(queue, call.channel, request.attempt_id[:CHARS_MAX]) if request.auto_renew else None
 
-    def pop(self) -> Flow[Command | None]:
+    def pop(self, caller: Caller, until: float) -> Flow[Command | None]:
         try:
-            return (yield from self._session.links.insist(self._call, self._topic, self._attempt))
+            return (yield from self._session.links.insist(caller, self._topic, partial(self._attempt, until)))
         except TrmqError as error:
             if self._session.leaving or (isinstance(error, RemoteRefused) and error.code in _EMPTY):
                 return None
@@ -119,10 +172,10 @@ class Receive:
         )
         return reader.read(self._broker, self._asked, answer)[0]
 
-    def _attempt(self) -> Flow[Command]:
+    def _attempt(self, until: float) -> Flow[Command]:
         """After a lost answer, an orderly pop with the same attempt id gets the same messages."""
         session, asked = self._session, self._asked
-        asked.poll_time, asked.born_time = max(0, int((self._until - trio.current_time()) * 1000)), self._instance.host.wall_ms()
+        asked.poll_time, asked.born_time = max(0, int((until - trio.current_time()) * 1000)), self._instance.host.wall_ms()
         if not self._lite:
             return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
         yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)
