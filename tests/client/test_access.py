@@ -14,7 +14,7 @@ from broker.harness import running
 from broker.secured import ROOT, SECURED, create, grant, member, signing, user
 from client.lab import pair, take
 from trmq import entry
-from trmq.client.admin.access import Permission, User
+from trmq.client.admin.access import Permission, User, by_broker_group
 from trmq.real_host import environment_credentials
 from trmq.wire.headers.admin import ONLY_GROUP
 
@@ -75,6 +75,22 @@ async def test_a_change_needs_every_master(autojump_clock: MockClock) -> None:
         await trio.sleep(1)
         with pytest.raises(trmq.ConfigError, match="a has no master"):
             await mq.admin.access.delete_user("shop")
+
+
+async def test_a_change_does_not_pass_over_a_group_that_is_wholly_down(autojump_clock):
+    async with pair(slave=SECURED, **SECURED) as lab, lab.connect(credentials=ROOT) as mq:
+        access = mq.admin.access
+        await lab.start_broker("b", **SECURED)
+        await access.create_user("shop", "secret-2")
+        lab.crash("b")
+        await trio.sleep(1)
+        for change in partial(access.delete_user, "shop"), partial(by_broker_group, access, None, None):
+            with pytest.raises(trmq.ConfigError, match="group b is down"):
+                await change()
+        await (await by_broker_group(access, None, "a"))["a"].update_user("shop", enabled=False)
+        assert User("shop", False, False) in await access.users()
+        await mq.admin.name_servers.forget((await mq.admin.name_servers.groups())[0]["b"])
+        await access.delete_user("shop")
 
 
 def test_credentials_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -80,8 +80,8 @@ class Access:
     [('Topic:orders-*', ('Pub',))]
     """
 
-    def __init__(self, instance: Instance, brokers: Callable[[], Awaitable[Sequence[ListedBroker]]]) -> None:
-        self._instance, self._all_brokers = instance, brokers
+    def __init__(self, instance: Instance, brokers: Callable[[], Awaitable[Sequence[ListedBroker]]], *, one_group: bool = False) -> None:
+        self._instance, self._all_brokers, self._one_group = instance, brokers, one_group
 
     async def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
         """A new user may do nothing until `allow` says so, unless it is a Super user."""
@@ -155,8 +155,18 @@ class Access:
             raise ConfigError(f"{', '.join(sorted(missing))} has no master now, and keeps users of its own: try again later")
         return brokers
 
+    async def _refuse_down_groups(self, cluster: str | None) -> None:
+        """A group without any running broker is not among the listed brokers. Only trmq's name servers remember it."""
+        groups, _ = await self._instance.name_servers.groups()
+        for name, group in sorted(groups.items()):
+            if not group.broker_addrs and cluster in (None, group.cluster):
+                remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user apply -b` changes one group alone"
+                raise ConfigError(f"broker group {name} is down, and keeps users of its own: {remedy}")
+
     async def _change(self, cluster: str | None, code: int, fields: Mapping[str, str], body: Body | None = None) -> None:
         """A trmq slave copies the users of its master. Apache's slaves need the request too."""
+        if not self._one_group:
+            await self._refuse_down_groups(cluster)
         done: set[str] = set()
         for broker in await self._brokers(cluster):  # each master comes before its slaves
             if broker.broker_name not in done:
@@ -176,15 +186,17 @@ class Access:
 
 
 async def by_broker_group(access: Access, cluster: str | None, only: str | None) -> dict[str, Access]:
-    """An `Access` for each broker group, or for the group `only`. Raises `ConfigError` if there is none."""
+    """An `Access` for each broker group, or for the group `only`. Raises `ConfigError` if there is none, or one is down."""
 
     async def members(group: str | None) -> list[ListedBroker]:
         return [one for one in await access._all_brokers() if cluster in (None, one.cluster) and group in (None, one.broker_name)]
 
+    if only is None:
+        await access._refuse_down_groups(cluster)
     if not (groups := sorted({one.broker_name for one in await members(only)})):
         place = f"{f' in group {only!r}' if only else ''}{f' in cluster {cluster!r}' if cluster else ''}"
         raise ConfigError(f"no broker is registered{place}: `trmq cluster list` shows the brokers")
-    return {group: Access(access._instance, partial(members, group)) for group in groups}
+    return {group: Access(access._instance, partial(members, group), one_group=True) for group in groups}
 
 
 def _type(is_super: bool | None) -> str | None:
