@@ -17,7 +17,8 @@ groups:
           summary: "The server at {{ $labels.instance }} cannot serve its role."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqNoMaster
-        expr: max by (cluster, node_id) (trmq_master) == 0
+        expr: >-  # a pod that is gone has no target, so TrmqDown misses it
+          max by (cluster, node_id) (max_over_time(trmq_master[1h])) unless max by (cluster, node_id) (trmq_master) == 1
         for: 1m
         labels: {severity: critical}
         annotations:

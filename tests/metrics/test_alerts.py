@@ -97,6 +97,17 @@ def test_promtool_accepts_the_rules():
 
 
 @pytest.mark.slow
+def test_a_group_whose_targets_vanish_has_no_master(tmp_path):
+    series = [{"series": f'trmq_master{{node_id="{name}"}}', "values": values} for name, values in (("a", "1x5 stale"), ("b", "1x30"))]
+    alert = {"labels": '{alertname="TrmqNoMaster",node_id="a"}', "value": 1}
+    check = {"expr": 'sum by (alertname, node_id) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": [alert]}
+    tests = [{"interval": "1m", "input_series": series, "promql_expr_test": [check]}]
+    (tmp_path / "test.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
+    done = subprocess.run([need("promtool"), "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True)
+    assert done.returncode == 0, done
+
+
+@pytest.mark.slow
 def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
     group, ports = three_brokers("vote", tmp_path / "group", voterElectionTimeoutMs=3000, handOverDrainMs=0), free_ports(3)
     for broker, port in zip(group.brokers, ports, strict=True):

@@ -113,6 +113,21 @@ async def test_lag_of_a_group_that_pulls(autojump_clock):
         assert await lag(lab.broker) == [0] * 5
 
 
+async def test_a_topic_has_lag_unless_all_members_have_left_it(autojump_clock):
+    async with running() as lab:
+        client, other = await lab.client(), await lab.client("other")
+        await fill(client, 5)
+        await client.heartbeat("g", {"T": "*"})
+        await client.commit("g", "T", 0, 1)
+        assert (await lag(lab.broker))[0] == 4
+        await client.heartbeat("g", {"U": "*"})
+        assert not (await scrape(lab.broker.source)).all("rocketmq_consumer_lag_messages", topic="T")
+        await other.heartbeat("g", {"T": "*"})
+        await client.heartbeat("g", {"U": "*"})
+        await trio.sleep(1)
+        assert (await lag(lab.broker))[0] == 4
+
+
 async def test_groups_that_keep_moving_take_turns_for_their_ages(autojump_clock, monkeypatch):
     monkeypatch.setattr("trmq.metrics.broker.lag.READS_MAX", 1)
     async with running() as lab:

@@ -289,6 +289,11 @@ class Clients(Generic[C]):
             return None
         return next((member for member in known.members.values() if member.client_id == client_id), None)
 
+    def has_left(self, group: str, topic: str) -> bool:
+        """Whether the group's members agree on subscriptions without this topic. Its offsets there stay behind for ever."""
+        known = self.consumers.get(group)
+        return known is not None and bool(known.subscriptions) and not known.conflicts and topic not in known.subscriptions
+
     def groups_of_topic(self, topic: str) -> list[str]:
         """The consumer groups with a subscription to `topic`, sorted."""
         return sorted(name for name, group in self.consumers.items() if topic in group.subscriptions)

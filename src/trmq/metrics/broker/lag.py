@@ -54,7 +54,8 @@ class Lag:
             topic, _, group = (key := keys[number % len(keys)]).rpartition("@")
             if self._reads < READS_MAX:
                 self._first = (number + 1) % len(keys)
-            if (config := broker.topics.get(topic)) is not None:
+            left = broker.clients.has_left(group, topic) and not topic.startswith(RETRY_PREFIX)  # a pop needs no subscription to retries
+            if (config := broker.topics.get(topic)) is not None and not left:
                 yield from self._of_group(key, group, topic, config.read_queue_nums)
             yield None
         for known in list(self._oldest):

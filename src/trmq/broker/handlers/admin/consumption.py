@@ -69,10 +69,7 @@ def _known_topic(broker: BrokerState, topic: str) -> TopicConfig:
 
 def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterable[str]:
     """The existing topics among `topics` that the group subscribes to. All existing ones if no member is connected."""
-    known = broker.clients.consumers.get(group)
-    for topic in topics:
-        if topic in broker.topics and (known is None or not known.subscriptions or topic in known.subscriptions):
-            yield topic
+    return (topic for topic in topics if topic in broker.topics and not broker.clients.has_left(group, topic))
 
 
 def _progress(broker: BrokerState, group: str, topic: str, queue_id: int) -> OffsetWrapper:
