@@ -96,6 +96,14 @@ def test_search_by_key_and_read_the_trace(page, console, broker):
     expect(page.locator("dialog tbody tr")).to_contain_text("checkout")
 
 
+def test_a_search_by_key_says_that_it_has_left_messages_out(page, console, mq):
+    mq.admin.create_topic("many", queues=1)
+    with mq.producer() as producer:
+        producer.send_batch("many", [producer.prepare("many", b"x", keys=["k"]) for _ in range(70)])
+    page.goto(f"{console.url}/#messages?by=key&topic=many&text=k")
+    expect(page.get_by_text("set Until for older ones")).to_be_visible()
+
+
 def test_resend_a_dead_letter_and_see_the_lag_rise(page, console, mq):
     make_dead_letters(mq, "billing", [b"first", b"second"], MARKUP)
     page.goto(f"{console.url}/#dead-letters")

@@ -67,7 +67,7 @@ async def search(mq: Client, asked: Search) -> object:
     elif not asked.topic:
         raise ConfigError("this search needs a topic")
     elif asked.by == "key":
-        rows = [_row(message) for message in await mq.admin.messages_by_key(asked.topic, asked.text, end_ms=asked.until_ms)]
+        rows = [_row(message) for message in await mq.admin.messages_by_key(asked.topic, asked.text, max_count=PAGE, end_ms=asked.until_ms)]
     else:
         rows = await _last_of_each_queue(mq, asked.topic, asked.until_ms)
     return _newest_first(rows)

@@ -28,6 +28,7 @@ import itertools, signal, sys
 from trmq.cli import main
 from trmq.cli.base.progress import Meter
 
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
 writes = itertools.count()
 Meter.count = lambda *_: next(writes) == 4 and signal.raise_signal(int(sys.argv[1]))
 main(sys.argv[2:])
@@ -157,11 +158,11 @@ def test_a_backup_does_not_make_its_broker_delete_messages(original, store, tmp_
     assert "deletes messages early" in store("backup", old, tmp_path / "backup").sentence
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_an_interrupted_command_leaves_nothing_usable_and_can_be_repeated(command, store, tmp_path, number):
     target = tmp_path / "target"
     done = subprocess.run([sys.executable, "-c", SIGNALLED, str(number), "store", *command, target], capture_output=True, text=True)
-    if number == signal.SIGTERM:
+    if number != signal.SIGKILL:
         assert "was interrupted" in Finished(done.returncode, done.stdout, done.stderr).sentence
         assert (done.returncode, os.listdir(tmp_path)) == (130, [])
     elif command[0] == "backup":
@@ -197,6 +198,7 @@ def with_a_path_outside(path):
         ("files/trmq/checkpoint", os.remove),
         ("manifest.json", lambda path: path.write_text(path.read_text().replace('"size":16', '"size":17'))),
         ("manifest.json", lambda path: os.truncate(path, 100)),
+        ("manifest.json", os.remove),
         ("manifest.json", with_a_path_outside),
     ],
 )

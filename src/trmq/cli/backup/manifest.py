@@ -54,6 +54,8 @@ def read_manifest(backup: Path) -> Manifest:
     if (backup / UNFINISHED).exists():
         raise CorruptRecord(f"the backup {backup} is not finished: use another backup, or run `trmq store backup` again")
     if not (backup / MANIFEST).is_file():
+        if (backup / FILES).is_dir():
+            raise damaged(backup, f"{MANIFEST} is missing")
         raise ConfigError(f"{backup} has no {MANIFEST}: give a folder that `trmq store backup` has written, and then the new store")
     try:
         envelope = msgspec.json.decode((backup / MANIFEST).read_bytes(), type=_Envelope)

@@ -61,7 +61,8 @@ def restore_store(backup: Path, store: Path, /, *, commit_log: str = LINK) -> in
 
 def _run(what: str, work: Callable[[Path, Path, Meter, Path], Manifest], source: Path, target: Path, commit_log: str) -> int:
     source, target = (Path(os.path.normpath(folder_of(path))) for path in (source, target))
-    former = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    stops = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGHUP") and signal.getsignal(one) != signal.SIG_IGN]  # nohup
+    former = {one: signal.signal(one, signal.default_int_handler) for one in stops}
     try:
         with progress_line() as show:
             manifest = work(source, target, meter := Meter(show), Path(commit_log).expanduser())
@@ -75,6 +76,7 @@ def _run(what: str, work: Callable[[Path, Path, Meter, Path], Manifest], source:
         size = f" of about {amount(meter.total)}" if meter.total else ""
         return fail(f"{target} has no room for the {what}{size}: free some space, or give a folder on another disk")
     finally:
-        signal.signal(signal.SIGTERM, former)
+        for one, handler in former.items():
+            signal.signal(one, handler)
     print(f"the {what} is done: {target} has the state of {when(manifest.began_ms)}, {len(manifest.files)} files, {amount(manifest.used)}")
     return 0

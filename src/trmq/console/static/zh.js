@@ -105,6 +105,7 @@ export default {
   "The consumers of the topic get this message like any other.": "该主题的消费者会像收到普通消息一样收到这条消息。",
   "The group has no master": "该组没有主节点",
   "The group has not consumed anything.": "该组尚未消费任何消息。",
+  "The newest results; set Until for older ones": "仅显示最新的结果；设置截止时间可查看更早的消息",
   "The last messages of each queue": "各队列最后的消息",
   "This is only the beginning. `trmq message get` prints the whole body.": "这里只显示开头部分。`trmq message get` 可输出完整的消息体。",
   "This is the state at {time}: ": "以下是 {time} 的状态：",

@@ -8,6 +8,7 @@ import { t, time } from "../words.js";
 import { opener } from "./message.js";
 
 const WAYS = { time: t("By time"), key: t("By key"), id: t("By id") };
+const PAGE = 64; // as in messages.py
 const COLUMNS = [
   [t("Message id"), opener],
   [t("Stored"), (row) => time(row.store_ms), "whole"],
@@ -32,7 +33,8 @@ export function messages({ by = "time", topic = "", text = "", until = "" }) {
     history.replaceState(null, "", href("messages", { by, ...values }));
     const until_ms = values.until ? new Date(values.until).getTime() + 999 : undefined;
     const rows = await asVisitor("search", { by, topic: values.topic.trim(), text: values.text?.trim(), until_ms });
-    return card(by === "time" ? t("The last messages of each queue") : t("Results"), table(rows, COLUMNS));
+    const found = rows.length < PAGE ? t("Results") : t("The newest results; set Until for older ones");
+    return card(by === "time" ? t("The last messages of each queue") : found, table(rows, COLUMNS));
   }
 
   return [
