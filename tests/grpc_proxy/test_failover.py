@@ -11,8 +11,10 @@ from trmq import kernel
 from trmq.errors import TrmqError
 from trmq.grpc import leases
 from trmq.grpc.handlers.fast_paths import Acks
+from trmq.grpc.links import Links
 from trmq.grpc.topics import Topics
 from trmq.wire.command import Command
+from trmq.wire.headers.pop import PopMessage
 from trmq_lab.features.search import FeatureStory
 
 
@@ -86,6 +88,15 @@ async def test_a_simple_consumer_passes_over_a_group_while_it_is_down(autojump_c
         assert (message.body, await client.receive("T", "g", broker="b", wait=40)) == (b"a", [])
         await rig.cluster.restart("b-0")
         assert bodies(await client.receive("T", "g", broker="b", wait=10)) == [b"b"]
+
+
+async def test_a_pop_carries_no_time_of_the_proxy(autojump_clock, seed, monkeypatch):
+    """Apache's broker refuses a pop whose wait ended 500 ms ago by its own clock."""
+    request, sent = Links.request, []
+    monkeypatch.setattr(Links, "request", lambda *arguments: sent.extend(arguments) or request(*arguments))
+    async with running(seed, groups=2) as rig:
+        await rig.client().receive("T", "g")
+    assert {one.born_time for one in sent if isinstance(one, PopMessage)} == {0}
 
 
 def a_message_group_has_no_queue(patch):

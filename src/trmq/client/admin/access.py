@@ -160,7 +160,7 @@ class Access:
         groups, _ = await self._instance.name_servers.groups()
         for name, group in sorted(groups.items()):
             if not group.broker_addrs and cluster in (None, group.cluster):
-                remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user apply -b` changes one group alone"
+                remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user export` and `apply` take -b GROUP"
                 raise ConfigError(f"broker group {name} is down, and keeps users of its own: {remedy}")
 
     async def _change(self, cluster: str | None, code: int, fields: Mapping[str, str], body: Body | None = None) -> None:

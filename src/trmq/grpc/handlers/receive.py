@@ -90,8 +90,9 @@ class Search:
         named = self._request.message_queue.broker.name or topics.any_broker(topic)
         if self._request.auto_renew or len(topic.brokers) == 1 or named not in topic.brokers:
             return (yield from self._pop(named, self._call, self._until))
+        readable = dict.fromkeys(queue.broker_name for queue in topic.readable)
         for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / ROUND_S))):
-            live = sorted((broker for broker in topic.brokers if topics.is_up(topic.name, broker)), key=lambda broker: broker < named)
+            live = sorted((broker for broker in readable if topics.is_up(topic.name, broker)), key=lambda broker: broker < named)
             if not live:
                 return (yield from self._pop(named, self._call, self._until))
             found = yield from self._round(live, min(self._until, trio.current_time() + ROUND_S) if number else 0)
@@ -175,7 +176,7 @@ class Receive:
     def _attempt(self, until: float) -> Flow[Command]:
         """After a lost answer, an orderly pop with the same attempt id gets the same messages."""
         session, asked = self._session, self._asked
-        asked.poll_time, asked.born_time = max(0, int((until - trio.current_time()) * 1000)), self._instance.host.wall_ms()
+        asked.poll_time = max(0, int((until - trio.current_time()) * 1000))  # no born time: Apache would compare it with its own clock
         if not self._lite:
             return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
         yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)
