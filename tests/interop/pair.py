@@ -41,7 +41,8 @@ class Pair:
     """`group` with `master` running and its one `slave`, which is started here, and the official client that sends to `topic`.
 
     `alone` holds the intervals (ms) in which the slave was surely dead or stopped: a message sent and answered inside one of them
-    has one copy, so it cannot be SEND_OK. Both clocks are this machine's.
+    has one copy, so it cannot be SEND_OK. Both clocks are this machine's. They are rounded down, so the first and the last
+    millisecond of an interval prove nothing.
     """
 
     def __init__(self, group: Group, master: Broker, slave: Broker, java: Driver, topic: str = "t") -> None:
@@ -157,7 +158,7 @@ class Pair:
 
     def check_alone(self) -> None:
         """Check that no message got SEND_OK if it was sent and answered while the slave was dead or stopped."""
-        wrong = [a for a in self.acked if any(begin <= a["began"] and a["ended"] <= end for begin, end in self.alone)]
+        wrong = [a for a in self.acked if any(begin < a["began"] and a["ended"] < end for begin, end in self.alone)]
         assert not wrong, f"{len(wrong)} were answered SEND_OK while no slave could have them, first {wrong[0]} in {self.alone}"
 
     def check_end(self) -> tuple[int, int]:
