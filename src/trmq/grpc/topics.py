@@ -42,6 +42,7 @@ class Topic:
     writable: tuple[MessageQueue, ...] = ()
     readable: tuple[MessageQueue, ...] = ()
     brokers: tuple[str, ...] = ()
+    readable_brokers: tuple[str, ...] = ()
     fetched: float = 0.0
     turn: int = 0
     unordered: set[str] = attrs.Factory(set)
@@ -54,6 +55,7 @@ class Topic:
         self.writable = with_former(route.publish, self.writable if self.brokers else route.subscribe)
         self.readable = with_former(route.subscribe, self.readable)
         self.brokers = tuple(sorted({queue.broker_name for queue in (*self.writable, *self.readable)}))
+        self.readable_brokers = tuple(sorted({queue.broker_name for queue in self.readable}))
 
 
 class Topics:

@@ -90,7 +90,7 @@ class Search:
         named = self._request.message_queue.broker.name or topics.any_broker(topic)
         if self._request.auto_renew or len(topic.brokers) == 1 or named not in topic.brokers:
             return (yield from self._pop(named, self._call, self._until))
-        readable = dict.fromkeys(queue.broker_name for queue in topic.readable)
+        readable = topic.readable_brokers
         for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / ROUND_S))):
             live = sorted((broker for broker in readable if topics.is_up(topic.name, broker)), key=lambda broker: broker < named)
             if not live:
@@ -180,7 +180,7 @@ class Receive:
         if not self._lite:
             return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
         yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)
-        times = asked.invisible_time, asked.poll_time, asked.born_time
+        times = asked.invisible_time, asked.poll_time
         fields = PopLiteMessage(session.client_id, asked.consumer_group, self._topic, asked.max_msg_nums, *times)
         return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_LITE_MESSAGE, fields))
 

@@ -68,7 +68,7 @@ def _known_topic(broker: BrokerState, topic: str) -> TopicConfig:
 
 
 def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterable[str]:
-    """The existing topics among `topics` that the group subscribes to. All existing ones if no member is connected."""
+    """The existing topics among `topics` that the group has not left. A group without members has left none."""
     return (topic for topic in topics if topic in broker.topics and not broker.clients.has_left(group, topic))
 
 
