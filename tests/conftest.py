@@ -6,7 +6,9 @@ import gc
 import logging
 import os
 import random
+import shlex
 import sys
+import zlib
 from collections import Counter, defaultdict
 from collections.abc import Generator
 from itertools import chain
@@ -14,6 +16,9 @@ from itertools import chain
 import pytest
 import trio._core._run as trio_run  # private: the scheduler's generator, seeded so that a failure can be replayed
 from hypothesis import HealthCheck, settings
+from hypothesis import core as hypothesis_core  # private: the seed that `--hypothesis-seed` sets
+from hypothesis.internal.conjecture import providers  # private: see `pytest_configure`
+from hypothesis.internal.constants_ast import Constants
 from xdist.remote import Producer
 
 import tiers
@@ -21,19 +26,29 @@ import workers
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of processes, and each would compile all its imports
 sys.dont_write_bytecode = False
-settings.register_profile("dev", max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("ci", max_examples=100, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("long", max_examples=3000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+os.environ.setdefault("PYTHONHASHSEED", "0")  # for the workers, and for the processes that tests start
+
+EXAMPLES = {"dev": 100, "ci": 100, "long": 3000}
+"""Hypothesis's examples for each test, by profile."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--profile", default="ci" if os.environ.get("CI") else "dev", choices=["dev", "ci", "long"], help="how long to search")
+    parser.addoption("--profile", default="dev", choices=list(EXAMPLES), help="how long to search; long also takes fresh seeds")
     parser.addoption("--tier", choices=["first", "heavy", "all"], help="default: first, or all of the paths that you name")
+    parser.addoption("--fresh-seeds", action="store_true", help="give each test a new random seed instead of its fixed one")
     parser.addoption("--seed", type=int, default=None, help="replay: the seed that a failed test printed")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    settings.load_profile(config.getoption("--profile"))
+    """Hypothesis's examples follow from the fixture `seed` alone: not from earlier runs, the machine's speed, or the variable `CI`."""
+    name, parent = config.getoption("--profile"), settings.get_profile("default")
+    settings.register_profile(
+        name, parent, max_examples=EXAMPLES[name], database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
+    settings.load_profile(name)
+    config.addinivalue_line("filterwarnings", "ignore:The --hypothesis-seed=.* has no effect")  # on a test with `derandomize=True`
+    # Hypothesis also draws literals of the imported modules, and those depend on the files that this worker has run.
+    providers._get_local_constants = Constants
 
 
 @pytest.hookimpl(wrapper=True)
@@ -85,17 +100,24 @@ def profile(request: pytest.FixtureRequest) -> str:
     return str(request.config.getoption("--profile"))
 
 
+def seed_of(item: pytest.Item) -> int:
+    if (given := item.config.getoption("--seed")) is not None:
+        return int(given)
+    if item.config.getoption("--fresh-seeds") or item.config.getoption("--profile") == "long":
+        return random.SystemRandom().randrange(1 << 31)
+    return zlib.crc32(item.nodeid.encode()) >> 1
+
+
 @pytest.fixture(autouse=True)
-def seed(request: pytest.FixtureRequest) -> int:
-    """The seed of this test: its scheduling follows from it. Use it to seed the test's own generators."""
-    chosen = request.config.getoption("--seed")
-    if chosen is None:
-        chosen = random.SystemRandom().randrange(1 << 31)
+def seed(request: pytest.FixtureRequest, profile: str) -> int:
+    """The seed of this test: Trio's scheduling and Hypothesis's examples follow from it. Use it to seed the test's own generators."""
+    chosen = seed_of(request.node)
     logging.disable(logging.NOTSET)  # a search or a command that was run in this process has switched it off
     logging.getLogger("trmq").setLevel(logging.NOTSET)
     trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True
     trio_run._r.seed(chosen)
-    print(f"replay: pytest {request.node.nodeid} --seed {chosen}")
+    hypothesis_core.global_force_seed = chosen
+    print(f"replay: pytest {shlex.quote(request.node.nodeid)} --seed {chosen}" + " --profile long" * (profile == "long"))
     return chosen
 
 

@@ -189,9 +189,7 @@ ALIKE = (
 
 
 @pytest.mark.slow
-async def test_records_that_look_alike_are_not_taken_for_each_other(autojump_clock: object) -> None:
-    seed = random.randrange(1 << 32)
-    print(f"seed {seed}")
+async def test_records_that_look_alike_are_not_taken_for_each_other(autojump_clock: object, seed: int) -> None:
     rng = random.Random(seed)
     source = await master(0)
     for number in range(500):

@@ -94,10 +94,10 @@ def check(machine: Machine, workload: Workload, must_hold: dict[tuple[str, int],
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "power"])
 @pytest.mark.parametrize("sync_flush", [False, True], ids=["async", "sync"])
-def test_a_crash_in_any_disk_call_keeps_what_was_acknowledged(sync_flush: bool, how: str, profile: str) -> None:
+def test_a_crash_in_any_disk_call_keeps_what_was_acknowledged(sync_flush: bool, how: str) -> None:
     last = calls_of(sync_flush)
     assert last > 60
-    for seed in range(1 if profile == "dev" else 2):
+    for seed in range(2):
         for fuse in range(1, last + 1):
             machine = Machine(SimDisk(seed=f"{seed}/{fuse}"))
             machine.disk.fuse = fuse
