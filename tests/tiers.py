@@ -16,7 +16,7 @@ FIRST = (
     "tree/test_traceability.py",
     "tree/test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
     # the store, the kernel and the brokers
-    "property/test_regressions.py",
+    "store_faults/test_regressions.py",
     "log/test_seeded_bugs.py",
     "kernel/test_records.py",
     "broker/disk/test_disk_trouble.py",

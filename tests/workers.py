@@ -29,8 +29,8 @@ WAITING = (
 LONG = (
     "chaos/test_scenarios.py",
     "chaos/test_outages.py",
-    "property/test_scenarios.py",
-    "property/test_crash_points.py",
+    "store_faults/test_scenarios.py",
+    "store_faults/test_crash_points.py",
     "cli/test_verbs.py",
     "chaos/test_cluster_sim.py",
     "log/test_follower.py",

@@ -28,9 +28,9 @@ from controller import random_requests
 from failover import healing_bugs, healing_stories, stories
 from failover import mutants as election_mutants
 from features import every as features
-from property import upkeep, upkeep_mutants
-from property.mutants import Mutant
 from raft import seeded_bugs
+from store_faults import upkeep, upkeep_mutants
+from store_faults.mutants import Mutant
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim

@@ -6,8 +6,8 @@ import random
 from collections.abc import Iterator
 
 from controller.test_decide import Desk
-from property.mutants import Mutant
 from raft.seeded_bugs import Bug, mutants_of
+from store_faults.mutants import Mutant
 from trmq.controller.decide import Rules
 from trmq.controller.elect import Elector
 from trmq.wire.headers.controller import GetNextBrokerId

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from failover.mutants import Patch, after, nothing, pin
-from property.mutants import Mutant, Seed
+from store_faults.mutants import Mutant, Seed
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.join_protocol import SlaveJoin
 from trmq.broker.failover.slave import ElectedJoining

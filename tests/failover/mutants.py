@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from property.mutants import Mutant, Seed
+from store_faults.mutants import Mutant, Seed
 from trmq.broker import state
 from trmq.broker.cluster import assignment, join_protocol
 from trmq.broker.cluster.assignment import Failover

@@ -7,7 +7,7 @@ from typing import Any
 
 from chaos.bugs.mutants import Patch
 from chaos.bugs.once_mutants import MUTANTS
-from property.mutants import wrap
+from store_faults.mutants import wrap
 from trmq.broker.dedup.duplicates import Duplicates
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from property.mutants import Mutant, Seed
+from store_faults.mutants import Mutant, Seed
 from trmq_lab.features.search import FeatureStory
 from trmq_specs.history import History
 

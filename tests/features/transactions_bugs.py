@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from features.registry import mutant
-from property.mutants import wrap
+from store_faults.mutants import wrap
 from trmq.broker.handlers.produce import transaction
 from trmq.broker.transactions import half, recovery
 from trmq.broker.transactions.ledger import Ledger, State

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
-from property.mutants import Mutant
 from raft.storm import Storm
+from store_faults.mutants import Mutant
 from trmq.raft.core import Raft
 from trmq.raft.election import Election
 from trmq_specs.clause import REGISTRY

@@ -2,7 +2,7 @@
 
 FILE gets one pickled `Call` after the other, in the order in which the broker's loop made them; a sync appears twice, when it was asked for
 and when it was known to be done. Syncs take `SYNC_SECONDS` longer than they would: an answer that does not wait for its sync then falls
-between the two. BUG names a seeded bug of tests/property or tests/chaos, or is
+between the two. BUG names a seeded bug of tests/store_faults or tests/chaos, or is
 "-".
 """
 
@@ -160,7 +160,7 @@ def main() -> None:
         import pytest
 
         from chaos.every import MUTANTS as OF_CLUSTERS
-        from property.mutants import MUTANTS as OF_STORES
+        from store_faults.mutants import MUTANTS as OF_STORES
 
         (OF_STORES | OF_CLUSTERS)[bug].seed(pytest.MonkeyPatch())
     from trmq.cli import main as trmq

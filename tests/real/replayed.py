@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
-from property.image import Sent, found_in_log, look
 from real.recorded import Call
+from store_faults.image import Sent, found_in_log, look
 from trmq.errors import CorruptRecord, StoreMismatch
 from trmq.log import StoreConfig
 from trmq.log.opening import open_store

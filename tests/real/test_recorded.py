@@ -17,9 +17,9 @@ import trio
 import trmq
 from interop.cluster import Group, slaves_at
 from process.server import wait_until
-from property.image import Sent
 from real.recorded import Call, read
 from real.replayed import Crash, TimedAck, crashes, history_of, lost, recover
+from store_faults.image import Sent
 from trmq.broker.base.settings import store_config
 from trmq.config import load_broker
 from trmq.log import StoreConfig

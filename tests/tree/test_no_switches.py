@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from chaos.every import MUTANTS as CLUSTER_MUTANTS
-from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from source_tree import ROOT
+from store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
 
 pytestmark = pytest.mark.slow
 
@@ -23,7 +23,7 @@ import trmq
 names = [m.name for m in pkgutil.walk_packages(trmq.__path__, "trmq.") if not m.name.endswith("__main__")]
 modules = [importlib.import_module(name) for name in names]
 assert len(modules) > 100
-strange = [name for name in sys.modules if name.split(".")[0] in ("chaos", "property", "tests", "hypothesis")]
+strange = [name for name in sys.modules if name.split(".")[0] in ("chaos", "store_faults", "tests", "hypothesis")]
 assert not strange, strange
 for module in modules:
     for name, thing in vars(module).items():
@@ -34,7 +34,7 @@ for module in modules:
             if isinstance(function, types.FunctionType) and isinstance(thing, type):
                 home = function.__module__
                 # what stands in a class comes from its own package, from the standard library, or from what it is built with
-                assert home.split(".")[0] not in ("chaos", "property", "tests"), (module.__name__, label, home)
+                assert home.split(".")[0] not in ("chaos", "store_faults", "tests"), (module.__name__, label, home)
 print(len(modules))
 """
 

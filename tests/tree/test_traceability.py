@@ -1,6 +1,6 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
-The clauses and seeded bugs run in `property/test_scenarios.py`, `chaos/test_scenarios.py`, `failover/test_clauses.py`,
+The clauses and seeded bugs run in `store_faults/test_scenarios.py`, `chaos/test_scenarios.py`, `failover/test_clauses.py`,
 `failover/test_healing.py`, `raft/test_storm.py`, `controller/test_clauses.py` and `features/test_clauses.py`.
 """
 
@@ -19,9 +19,9 @@ from controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
 from failover.healing_bugs import MUTANTS as HEALING_MUTANTS
 from failover.mutants import MUTANTS as ELECTION_MUTANTS
 from features.every import MUTANTS as FEATURE_MUTANTS
-from property.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
 from source_tree import ROOT
+from store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
 from trmq_specs import FEATURE_PAGES, PAGES
@@ -71,7 +71,7 @@ def test_specs_use_nothing_of_what_they_judge() -> None:
             names = [a.name for a in node.names] if isinstance(node, ast.Import) else []
             if isinstance(node, ast.ImportFrom) and not node.level:
                 names = [node.module or ""]
-            assert not [n for n in names if n.split(".")[0] in ("trmq", "trmq_lab", "tests", "property")], (
+            assert not [n for n in names if n.split(".")[0] in ("trmq", "trmq_lab", "tests", "store_faults")], (
                 f"{path.name}:{getattr(node, 'lineno', 0)}"
             )
 

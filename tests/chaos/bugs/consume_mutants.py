@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
 from patching import replace_handler
-from property.mutants import wrap
+from store_faults.mutants import wrap
 from trmq.broker.clients.locks import QueueLocks as BrokerLocks
 from trmq.broker.clients.registry import Clients
 from trmq.broker.delay.delay_level import Level

@@ -8,8 +8,8 @@ import attrs
 import trio
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from property.mutants import wrap
 from remoting.helpers import hub_of
+from store_faults.mutants import wrap
 from trmq.broker.server.ports import MainPort
 from trmq.errors import RemoteProtocolError
 from trmq.remoting.connection import Connection

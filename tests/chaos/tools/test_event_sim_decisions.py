@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from property.mutants import wrap
+from store_faults.mutants import wrap
 from trmq.broker.cluster.join_protocol import SlaveJoin
 from trmq.broker.tables.identity import Identity
 from trmq.client.core.lost_brokers import LostBrokers

@@ -1,6 +1,6 @@
 """Every seeded bug has a clause that must catch it, every clause has such a bug, and the kill matrix notices a survivor.
 
-Other tests play the bugs (`test_scenarios.py`, `property/test_scenarios.py`, `test_event_sim.py`); here names are compared.
+Other tests play the bugs (`test_scenarios.py`, `store_faults/test_scenarios.py`, `test_event_sim.py`); here names are compared.
 """
 
 from __future__ import annotations

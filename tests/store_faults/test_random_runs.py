@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, note
 from hypothesis import strategies as st
 
-from property.lab import Op, StoreRig
-from property.test_crash_points import EVERY
+from store_faults.lab import Op, StoreRig
+from store_faults.test_crash_points import EVERY
 from trmq_specs.clause import Verdict, checks
 
 COMMON: list[Op] = [

@@ -20,8 +20,8 @@ import attrs
 import trio
 
 from broker.ack_probe import flush_acks, probe
-from property.image import Sent, decode_delivered, found_in_log, look
-from property.loaded_config import loaded_config
+from store_faults.image import Sent, decode_delivered, found_in_log, look
+from store_faults.loaded_config import loaded_config
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull, LogError, MessageIllegal
 from trmq.log import PullStatus, StoreConfig, StoreService, index_keys, opening
 from trmq.log.base import config_file

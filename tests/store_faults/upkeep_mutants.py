@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 from msgspec.structs import replace
 
-from property.mutants import MUTANTS, Patch, mutant, wrap
+from store_faults.mutants import MUTANTS, Patch, mutant, wrap
 from trmq import kernel
 from trmq.log import reader, store
 from trmq.log.base.config import HOUR_MS, StoreConfig

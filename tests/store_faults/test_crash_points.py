@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from property.sweep import RETENTION, WORKLOAD, crashes_in_recovery, sweep
+from store_faults.sweep import RETENTION, WORKLOAD, crashes_in_recovery, sweep
 from trmq_specs import STORE
 from trmq_specs.clause import Verdict, checks
 from trmq_specs.history import History

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator, Sequence
 
-from property.lab import Op, StoreRig, crash_points
+from store_faults.lab import Op, StoreRig, crash_points
 from trmq.sim.disk import Crash
 from trmq.sim.platter import Kept
 from trmq_specs.history import History

@@ -10,9 +10,9 @@ from typing import Any
 import attrs
 import trio
 
-from property.image import Sent, decode_delivered
-from property.lab import BORN_MS, SMALL, Op, StoreRig
-from property.scenarios import SCENARIOS, scenario
+from store_faults.image import Sent, decode_delivered
+from store_faults.lab import BORN_MS, SMALL, Op, StoreRig
+from store_faults.scenarios import SCENARIOS, scenario
 from trmq.log import PullStatus, StoreService
 from trmq.log.base.config import HOUR_MS
 from trmq_specs.history import History, KeyQueried, PullAnswered, RetentionRan, TimeSearched

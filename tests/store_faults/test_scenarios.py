@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from property.judging import holds_and_speaks
-from property.scenarios import damage
-from property.test_crash_points import judge
-from property.upkeep import SCENARIOS
-from property.upkeep_mutants import MUTANTS
+from store_faults.judging import holds_and_speaks
+from store_faults.scenarios import damage
+from store_faults.test_crash_points import judge
+from store_faults.upkeep import SCENARIOS
+from store_faults.upkeep_mutants import MUTANTS
 from trmq_specs import STORE
 from trmq_specs.clause import REGISTRY, Verdict, checks
 

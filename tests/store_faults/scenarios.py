@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from property.image import segments
-from property.lab import SMALL, Op, StoreRig, crash_points
-from property.sweep import AFTER, RETENTION, WORKLOAD, crashes_in_recovery, survivors, sweep
+from store_faults.image import segments
+from store_faults.lab import SMALL, Op, StoreRig, crash_points
+from store_faults.sweep import AFTER, RETENTION, WORKLOAD, crashes_in_recovery, survivors, sweep
 from trmq.errors import LogError
 from trmq.log import opening
 from trmq.sim.determinism import run_seeded

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from property.lab import StoreRig
-from property.sweep import WORKLOAD, afterwards, crashes_in_recovery, survivors
-from property.test_crash_points import judge
-from property.test_random_runs import Incarnation
+from store_faults.lab import StoreRig
+from store_faults.sweep import WORKLOAD, afterwards, crashes_in_recovery, survivors
+from store_faults.test_crash_points import judge
+from store_faults.test_random_runs import Incarnation
 from trmq_specs.clause import REGISTRY, Verdict, checks
 
 pytestmark = pytest.mark.slow
