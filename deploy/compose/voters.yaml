@@ -9,7 +9,7 @@
 name: trmq-voters
 
 x-container: &container
-  image: localhost/trmq:0.1.0
+  image: localhost/trmq:0.2.0
   pull_policy: never
   restart: unless-stopped
   read_only: true

@@ -1,4 +1,4 @@
-# In a clone: docker build -f deploy/container/Dockerfile -t localhost/trmq:0.1.0 .
+# In a clone: docker build -f deploy/container/Dockerfile -t localhost/trmq:0.2.0 .
 # Podman and Buildah keep the health check only with `--format docker`.
 
 # Debian builds its Python with PGO.
@@ -11,7 +11,7 @@ FROM python AS build
 # Debian's package `cargo` is too old for the kernel.
 RUN apt-get update && apt-get install -y --no-install-recommends cargo-web gcc libc6-dev python3-pip
 COPY . /source
-ARG EXTRAS=cli,acl,grpc,metrics,console
+ARG EXTRAS=all
 RUN python3 -m venv --without-pip /opt/trmq \
     && TRMQ_BUILD_KERNEL=always pip --python /opt/trmq install --no-cache-dir "/source[$EXTRAS]" \
     && install /source/deploy/container/trmq-ready /opt/trmq/bin

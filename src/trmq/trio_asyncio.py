@@ -18,11 +18,12 @@ from outcome import Outcome, acapture
 from .client.consume.serving import check_serving
 from .errors import ConfigError
 from .faces.calls import Call, give_back
+from .installation import needs_extra
 
 try:
     import trio_asyncio  # type: ignore[import-untyped]
 except ModuleNotFoundError as error:
-    raise ConfigError("trmq.trio_asyncio needs the package trio-asyncio: run `pip install '.[trio-asyncio]'` in trmq's clone") from error
+    raise ConfigError(f"trmq.trio_asyncio {needs_extra('trio-asyncio')}") from error
 except AttributeError as error:  # trio-asyncio 0.16 uses classes that Python 3.14 has removed
     raise ConfigError(
         "this version of trio-asyncio does not work with this Python: upgrade it, use Python 3.13, or use trmq.aio"

@@ -95,12 +95,11 @@ def test_help_is_quick_because_it_loads_nothing() -> None:
 
 
 def test_version() -> None:
-    from importlib.metadata import version
-
+    from trmq.installation import VERSION
     from trmq.kernel import describe
 
     done = trmq("--version")
-    assert (done.code, done.out) == (0, f"trmq {version('trmq')}, {describe()}\n")
+    assert (done.code, done.out) == (0, f"trmq {VERSION}, {describe()}\n")
 
 
 @pytest.mark.parametrize(

@@ -143,7 +143,7 @@ async def main():
 trio.run(main)
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert done.stderr.endswith("ConfigError: tracing needs OpenTelemetry: install trmq with the extra [otel]\n")
+    assert "ConfigError: tracing needs the extra [otel]: run `" in done.stderr.splitlines()[-1]
 
 
 async def test_the_spans_of_timers_and_transactions_say_so(autojump_clock: MockClock) -> None:

@@ -20,6 +20,7 @@ from programs import need
 from source_tree import ROOT
 from trmq.cli.servers.server_options import parse_options
 from trmq.config import BrokerConfig, load_broker, load_namesrv
+from trmq.installation import VERSION
 
 CHART = DEPLOY / "helm" / "trmq"
 UNITS = sorted(DEPLOY.glob("systemd/*.service"))
@@ -30,7 +31,7 @@ KUBERNETES = "--kube-version=1.28.0"
 def test_the_files_name_this_version_and_extras_that_exist() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     texts = [DOCKERFILE, *(path.read_text() for path in (*DEPLOY.glob("compose/*"), CHART / "Chart.yaml", ROOT / "docs" / "deploy.md"))]
-    assert set(re.findall(r"(?:/trmq:|appVersion: )([\d.]+)", "".join(texts))) == {project["version"]}
+    assert set(re.findall(r"(?:/trmq:|appVersion: )([\d.]+)", "".join(texts))) == {VERSION}
     assert set(IMAGE["ARG"].removeprefix("EXTRAS=").split(",")) <= set(project["optional-dependencies"])
 
 

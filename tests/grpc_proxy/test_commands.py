@@ -108,4 +108,4 @@ def test_a_busy_port_and_a_missing_name_server_get_one_sentence(tmp_path):
 def test_without_the_extra_a_command_says_what_to_install(command, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "ngh2", None)
     assert run([command, "--grpc-port", "8081"]) == 2
-    assert "pip install '.[grpc]'" in capsys.readouterr().err
+    assert "needs the extra [grpc]: run `" in capsys.readouterr().err

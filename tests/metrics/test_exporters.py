@@ -113,9 +113,9 @@ async def test_otlp_goes_on_after_a_refusal(nursery, tmp_path, caplog):
 def test_without_the_extra_a_file_of_apache_warns_and_the_flag_is_refused(monkeypatch):
     assert not metrics.exporter_warnings(load_broker("metricsExporterType=prom").config)
     monkeypatch.setitem(metrics.MODULES, "metrics", ("not_installed",))
-    for value, remedy in ("PROM", ".[metrics]"), ("2", ".[metrics]"), ("LOG", "use PROM"), ("OTLP_GRPC", "metricsGrpcExporterTarget"):
+    for value, remedy in ("PROM", "[metrics]"), ("2", "[metrics]"), ("LOG", "use PROM"), ("OTLP_GRPC", "metricsGrpcExporterTarget"):
         assert remedy in metrics.exporter_warnings(load_broker(f"metricsExporterType={value}").config)[0]
-    with pytest.raises(ConfigError, match=r"--metrics-port.*\.\[metrics\]"):
+    with pytest.raises(ConfigError, match=r"--metrics-port.*extra \[metrics\]"):
         metrics.exporter_warnings(load_broker("metricsPort=0").config)
 
 

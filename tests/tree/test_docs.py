@@ -197,7 +197,7 @@ def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> N
     pages = [*ROOT.glob("README*.md"), *DOCS.glob("*.md"), *DOCS.glob("internals/*.md"), *DOCS.glob("zh/*.md")]
     pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/**/*.py")]
     elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
-    from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
+    from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?![\w,\[\]]* @ git\+)(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
     assert [(page.name, found) for page in pages for found in elsewhere.findall(page.read_text())] == []
     assert [page.name for page in [*pages, *SOURCE.rglob("*.py")] if from_an_index.search(page.read_text())] == []
 

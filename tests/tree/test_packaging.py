@@ -2,9 +2,12 @@
 
 import os
 import re
+import shlex
 import subprocess
 import sys
+import sysconfig
 import tarfile
+import tomllib
 import zipfile
 from importlib.metadata import Distribution
 from pathlib import Path
@@ -14,6 +17,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
+from packaging.requirements import Requirement
 
 import trmq.testing
 from crate import CRATE, need_cargo
@@ -21,6 +25,7 @@ from process.server import SMALL_STORE_ENV, Finished
 from source_tree import ROOT
 from trmq.cli.base.commands import NOUNS, VERBS
 from trmq.cli.servers.server_options import SERVERS
+from trmq.installation import VERSION
 
 pytestmark = pytest.mark.slow
 
@@ -37,6 +42,26 @@ async def main():
 asyncio.run(main())
 print("the kernel is loaded:", "trmq._kernel" in sys.modules)
 """
+TRACING = """
+import trmq.sync
+with trmq.sync.connect("127.0.0.1:1", tracing=True):
+    pass
+"""
+UNPACK = "import trmq.message as m, trmq.client.values.packing as p; p.decompress(b'x', m.COMPRESSED | m.COMPRESSION_{})"
+USES = {
+    "cli": ("cyclopts", MAIN, "topic list"),
+    "acl": ("cryptography", "import trmq.broker.access.seal", ""),
+    "grpc": ("ngh2", MAIN, "serve --grpc-port 0 --store {}"),
+    "metrics": ("prometheus_client", MAIN, "serve --metrics-port 0 --store {}"),
+    "otlp": ("grpc", "import trmq.metrics; sys.exit(trmq.metrics.missing_extra('otlp'))", ""),
+    "console": ("hypercorn", MAIN, "console"),
+    "lz4": ("lz4", UNPACK.format("LZ4"), ""),
+    "zstd": ("backports compression", UNPACK.format("ZSTD"), ""),
+    "otel": ("opentelemetry", TRACING, ""),
+    "trio-asyncio": ("trio_asyncio", "import trmq.trio_asyncio", ""),
+}
+"""Extra -> the modules that are taken away, and a program with its arguments that then fails."""
+FOR_LIBRARY_USERS = {"otel", "trio-asyncio"}
 
 
 def unpacked_sdist(project: Path, folder: Path) -> Path:
@@ -81,6 +106,17 @@ def metadata(site: Path) -> Distribution:
     return Distribution.at(next(site.glob("*.dist-info")))
 
 
+def packages_of(site: Path, extra: str) -> set[str]:
+    """What pip installs for this extra, on this Python or on an older one."""
+    required = [Requirement(line) for line in metadata(site).requires]
+    here = {"extra": extra, "python_version": "3.11"}
+    return {f"{each.name}{each.specifier}" for each in required if each.marker and each.marker.evaluate(here)}
+
+
+def command_in(text: str) -> str:
+    return re.findall(r"needs the extra \[[\w-]+\]: run `(.*?)`", text)[-1]
+
+
 def top_level(site: Path) -> set[str]:
     return {path.name for path in site.iterdir() if path.suffix != ".dist-info"}
 
@@ -112,6 +148,19 @@ def test_with_cargo_the_wheel_has_the_kernel_for_every_python_of_its_platform(co
     assert top_level(compiled_site) == {"trmq", "trmq_specs"}
     assert path_of(compiled_site) == "compiled kernel"
     assert path_of(compiled_site, TRMQ_PURE_PYTHON="1").startswith("pure Python (TRMQ_PURE_PYTHON is set")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="manylinux is for Linux")
+def test_auditwheel_makes_it_a_manylinux_wheel_whose_kernel_runs(compiled_site: Path, tmp_path: Path) -> None:
+    (wheel,) = compiled_site.parent.glob("*.whl")
+    repair = [sys.executable, "-m", "auditwheel", "repair", "--wheel-dir", str(tmp_path), str(wheel)]
+    done = run(repair, PATH=os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"]]))
+    assert done.code == 0, done.err
+    (repaired,) = tmp_path.glob(f"trmq-{VERSION}-cp311-abi3-manylinux*.whl")
+    with zipfile.ZipFile(repaired) as archive:
+        archive.extractall(tmp_path / "site")
+    assert top_level(tmp_path / "site") == {"trmq", "trmq_specs"}, "the kernel needs no library that must be bundled"
+    assert path_of(tmp_path / "site") == "compiled kernel"
 
 
 def test_without_cargo_the_wheel_is_pure_and_says_what_to_do(site: Path) -> None:
@@ -166,6 +215,19 @@ def test_the_wheel_requires_few_packages_without_upper_limits(site: Path) -> Non
     assert {re.sub(r">=[0-9.]+$", "", line) for line in required} == {"attrs", "cattrs", "msgspec", "outcome", "sniffio", "trio"}
 
 
+def test_the_extra_all_has_what_servers_and_operators_need(site: Path) -> None:
+    assert set(metadata(site).metadata.get_all("Provides-Extra")) == {*USES, "all", "docs", "test"}
+    assert packages_of(site, "all") == {package for extra in USES.keys() - FOR_LIBRARY_USERS for package in packages_of(site, extra)}
+    assert [line for line in metadata(site).requires if Requirement(line).name == "trmq"] == [], "pip could look for it on an index"
+
+
+def test_all_packages_and_the_changelog_have_the_version_that_trmq_prints(site: Path) -> None:
+    assert run(python(site, MAIN, "--version")).out.startswith(f"trmq {metadata(site).version}, ")
+    others = [ROOT / "lab" / "pyproject.toml", *ROOT.glob("integrations/*/pyproject.toml")]
+    assert {tomllib.loads(path.read_text())["project"]["version"] for path in others} == {metadata(site).version}
+    assert re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[0] == metadata(site).version
+
+
 def test_the_lab_is_a_wheel_of_its_own(site: Path, tmp_path: Path) -> None:
     lab = install(ROOT / "lab", tmp_path)
     assert top_level(lab) == {"trmq_lab"}
@@ -205,7 +267,7 @@ def test_servers_and_client_work_without_extras(request: pytest.FixtureRequest, 
 
 
 @pytest.mark.parametrize(
-    ("line", "text"), [("", "[cli]"), ("--version", "trmq 0."), ("serve -h", "--broker-id"), ("--help namesrv", "--listen-port")]
+    ("line", "text"), [("", "[cli]"), ("--version", f"trmq {VERSION}"), ("serve -h", "--broker-id"), ("--help namesrv", "--listen-port")]
 )
 def test_help_works_without_extras(site: Path, line: str, text: str) -> None:
     done = run(python(site, MAIN, *line.split()))
@@ -217,7 +279,32 @@ def test_help_works_without_extras(site: Path, line: str, text: str) -> None:
 def test_other_commands_say_what_to_install(site: Path, command: str) -> None:
     done = run(python(site, MAIN, command))
     assert done.code == 2
-    assert ("pip install . ./lab" if command == "sim" else "pip install '.[cli]'") in done.sentence
+    assert ("pip install . ./lab" if command == "sim" else "needs the extra [cli]: run `") in done.sentence
+
+
+@pytest.mark.parametrize("extra", USES)
+def test_a_missing_extra_is_named_with_a_command_that_installs_its_packages_here(site: Path, extra: str, tmp_path: Path) -> None:
+    missing, code, line = USES[extra]
+    done = run(python(site, code, *line.format(tmp_path).split(), missing=tuple(missing.split())))
+    assert done.code != 0
+    words = shlex.split(command_in(done.err))
+    assert words[:4] == [sys.executable, "-m", "pip", "install"]
+    assert {f"{each.name}{each.specifier}" for each in map(Requirement, words[4:])} == packages_of(site, extra) != set()
+
+
+def test_a_shell_and_pip_understand_the_command_for_an_extra_with_a_condition(site: Path) -> None:
+    command = command_in(run(python(site, UNPACK.format("ZSTD"), missing=("backports", "compression"))).err)
+    done = run(["sh", "-c", f"{command} --dry-run --no-index --disable-pip-version-check"])
+    assert (done.code, "backports-zstd" in done.out) == (0, True), done.err
+
+
+@pytest.mark.parametrize(("installer", "words"), [("uv", "uv pip install --python {}"), ("pip", "pip --python {} install")])
+def test_an_environment_without_pip_gets_a_command_for_its_installer(site: Path, installer: str, words: str, tmp_path: Path) -> None:
+    (info := tmp_path / f"trmq-{VERSION}.dist-info").mkdir()
+    (info / "METADATA").write_text(metadata(site).read_text("METADATA"))
+    (info / "INSTALLER").write_text(f"{installer}\n")
+    done = run(python(site, f"sys.path.insert(0, {str(tmp_path)!r}); {MAIN}", "topic", missing=("cyclopts", "pip")))
+    assert command_in(done.sentence).startswith(words.format(shlex.quote(sys.executable)) + " 'cyclopts>=")
 
 
 def test_the_console_needs_only_its_own_extra_and_its_files_are_in_the_wheel(site: Path) -> None:
@@ -236,7 +323,7 @@ def test_the_console_needs_only_its_own_extra_and_its_files_are_in_the_wheel(sit
 def test_the_console_says_what_to_install(site: Path, line: str, tmp_path: Path) -> None:
     done = run(python(site, MAIN, *line.format(tmp_path).split(), missing=("hypercorn",)))
     assert (done.code, list(tmp_path.iterdir())) == (2, [])
-    assert "pip install '.[console]'" in done.sentence
+    assert "needs the extra [console]: run `" in done.sentence
 
 
 @pytest.mark.parametrize("line", ["--help", "spec show P-ACK-8", "verify --help"])

@@ -14,6 +14,7 @@ from importlib import import_module
 from importlib.util import find_spec
 
 from trmq.errors import ConfigError, TrmqError
+from trmq.installation import needs_extra
 
 from .base.commands import NOUNS, VERBS, plain_help, unknown_command, version_text
 from .base.exit_codes import explain, first_known
@@ -92,4 +93,4 @@ def _check_available(command: str) -> None:
     if command == "sim" and not find_spec("trmq_lab"):
         raise ConfigError("`trmq sim` needs the package trmq-lab: run `pip install . ./lab` in a clone of trmq's repository")
     if not _has_cli_extra():
-        raise ConfigError(f"`trmq {command}` needs the extra [cli]: run `pip install '.[cli]'` in trmq's clone")
+        raise ConfigError(f"`trmq {command}` {needs_extra('cli')}")

@@ -21,6 +21,7 @@ import trio
 from trmq.credentials import Credentials
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
+from trmq.installation import needs_extra
 from trmq.message import TRACE_TOPIC
 from trmq.option_names import names_checked
 from trmq.route import rebalance
@@ -637,7 +638,7 @@ async def connect(
     if trace_topic and (problem := check_topic(trace_topic)) is not None:
         raise ConfigError(f"message_trace: {problem}")
     if tracing and find_spec("opentelemetry") is None:
-        raise ConfigError("tracing needs OpenTelemetry: install trmq with the extra [otel]")
+        raise ConfigError(f"tracing {needs_extra('otel')}")
     async with open_scope() as nursery:
         shielded = trio.CancelScope(shield=True)
         opened, instances = trio.open_memory_channel[Instance](1)

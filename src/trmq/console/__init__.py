@@ -7,9 +7,10 @@ browser (static/) ─ guard ─ api ─┬─ watcher: samples the cluster as th
 from importlib.util import find_spec
 
 from trmq.errors import ConfigError
+from trmq.installation import needs_extra
 
 
 def check_installed() -> None:
     """Call it before the import of `server`. Raises `ConfigError`."""
     if not all(find_spec(name) for name in ("starlette", "hypercorn")):
-        raise ConfigError("the console needs the extra [console]: run `pip install '.[console]'` in trmq's clone")
+        raise ConfigError(f"the console {needs_extra('console')}")

@@ -11,9 +11,10 @@ Source: ref:grpc#1 to #6.
 from importlib.util import find_spec
 
 from trmq.errors import ConfigError
+from trmq.installation import needs_extra
 
 
 def check_installed() -> None:
     """Call it before the import of a module of this package. Raises `ConfigError`."""
     if not all(find_spec(name) for name in ("ngh2", "cryptography", "google", "google.protobuf")):
-        raise ConfigError("gRPC needs the extra [grpc]: run `pip install '.[grpc]'` in trmq's clone")
+        raise ConfigError(f"gRPC {needs_extra('grpc')}")

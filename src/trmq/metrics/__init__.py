@@ -12,13 +12,14 @@ from importlib.util import find_spec
 
 from trmq.config.metrics import MetricsConfig
 from trmq.errors import ConfigError
+from trmq.installation import needs_extra
 
 MODULES = {"metrics": ("prometheus_client", "h11"), "otlp": ("grpc", "opentelemetry", "opentelemetry.proto")}
 
 
 def missing_extra(extra: str) -> str:
     installed = all(map(find_spec, MODULES[extra]))
-    return "" if installed else f"needs the extra [{extra}]: run `pip install '.[{extra}]'` in trmq's clone"
+    return "" if installed else needs_extra(extra)
 
 
 def obstacle(config: MetricsConfig) -> str:

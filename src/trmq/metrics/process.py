@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from importlib.metadata import version
-
 from trmq import kernel
+from trmq.installation import VERSION
 from trmq.real_host.usage import process_usage
 from trmq.remoting import loop_delay
 from trmq.remoting.delay_histogram import BUCKETS
@@ -25,7 +24,6 @@ RESPONSE_NAMES = {int(code): code.name.lower() for code in ResponseCode}
 ROUND_BOUNDS_S = [(1 << number) / 1e6 for number in range(BUCKETS - 1)]
 SERVED_BOUNDS_S = ROUND_BOUNDS_S[10:23]
 """From 1 ms to 4 s."""
-VERSION = version("trmq")
 
 
 def process_points() -> Points:

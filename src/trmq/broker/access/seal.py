@@ -14,13 +14,14 @@ import msgspec
 
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
+from trmq.installation import needs_extra
 
 try:
     from cryptography.exceptions import InvalidTag
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV
     from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 except ImportError as error:
-    raise ConfigError("innerClientAuthenticationCredentials needs the extra [acl]: run `pip install '.[acl]'` in trmq's clone") from error
+    raise ConfigError(f"innerClientAuthenticationCredentials {needs_extra('acl')}") from error
 
 BLOCK_BYTES = 32
 """A password is filled up to a multiple of this, to hide its length."""

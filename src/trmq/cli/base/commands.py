@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from trmq.installation import VERSION, needs_extra
+
 SUMMARY = "Apache RocketMQ's broker, name server and tools in Python. `trmq serve` starts both on loopback."
 EPILOGUE = """\
 Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 cannot connect,
@@ -116,11 +118,9 @@ NOUNS: dict[str, dict[str, str]] = {
 
 
 def version_text() -> str:
-    from importlib.metadata import version
-
     from trmq import kernel
 
-    return f"trmq {version('trmq')}, {kernel.describe()}"
+    return f"trmq {VERSION}, {kernel.describe()}"
 
 
 def unknown_command(word: str, noun: str | None = None) -> str:
@@ -138,7 +138,7 @@ def plain_help() -> str:
     """The text of `trmq --help` without the extra [cli]."""
     helps = {verb: text for verb, (_, text) in VERBS.items()} | NOUN_HELP
     lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
-    note = "All commands after testserver need the extra [cli]: pip install '.[cli]' in trmq's clone"
+    note = f"Each command after testserver {needs_extra('cli')}"
     return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"
 
 

@@ -9,6 +9,7 @@ import zlib
 from typing import Any
 
 from trmq.errors import MessageIllegal
+from trmq.installation import needs_extra
 from trmq.message import COMPRESSED, COMPRESSION_LZ4, COMPRESSION_MASK, COMPRESSION_ZLIB, COMPRESSION_ZSTD
 
 UNPACKED_BYTES_MAX = 64 << 20
@@ -46,7 +47,7 @@ def decompress(body: bytes, sys_flag: int) -> bytes:
         return _unpack(zlib.decompressobj(), body, UNPACKED_BYTES_MAX)
     except ImportError as error:
         name = "lz4" if kind == COMPRESSION_LZ4 else "zstd"
-        raise MessageIllegal(f"the body is compressed with {name}: install trmq with the extra [{name}] to read it") from error
+        raise MessageIllegal(f"the body is compressed with {name}, and reading it {needs_extra(name)}") from error
     except Exception as error:
         raise MessageIllegal(f"the compressed body cannot be read: {error}") from error
 
