@@ -11,6 +11,8 @@ from trmq_lab.cluster_sim import play
 from trmq_lab.scenario import Scenario, Step
 from trmq_lab.taps.disks import DiskLog, records_of
 
+STATES = 30
+
 
 async def a_log(size: int) -> SimDisk:
     disk = SimDisk()
@@ -45,12 +47,17 @@ def record(at: int) -> bytes:
 
 @pytest.mark.parametrize("number", range(8))
 async def test_what_was_seen_is_looked_at_again_when_it_changed(seed: int, number: int) -> None:
-    """An observer with a cache and one without must agree after any change to the disk."""
+    """An observer with a cache and one without must agree after any change to the disk.
+
+    Power cuts can keep the log short for long. So the run goes on until the observers have agreed on enough different states.
+    """
     rng, size, seen = random.Random(f"{seed} {number}"), 1000, set()
     disk = SimDisk(rng=random.Random(number))
     one, other = DiskLog(disk, size), DiskLog(disk, size)
     at = 0
-    for step in range(300):
+    for step in range(10_000):
+        if step >= 300 and len(seen) > STATES:
+            break
         path = f"commitlog/{at // size * size:020d}"
         match rng.randrange(9):
             case 0 | 1 | 2 | 3:
@@ -77,7 +84,7 @@ async def test_what_was_seen_is_looked_at_again_when_it_changed(seed: int, numbe
             other._seen, other._kept = (), ()
             assert (one.end, one.durable) == (other.end, other.durable), f"seed {seed}, number {number}, step {step}"
             seen.add((one.end, one.durable))
-    assert len(seen) > 30
+    assert len(seen) > STATES
 
 
 def test_nothing_rots_where_nothing_is_durable() -> None:
