@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from process.server import CLEAN_ENV, Finished, Server, trmq, wait_until
+from trmq.installation import VERSION
 from trmq.sync import connect
 
 pytestmark = pytest.mark.slow
@@ -330,7 +331,9 @@ def test_cluster_list(server: Server) -> None:
     (row,) = rows(server, "cluster", "list")
     assert (row["cluster"], row["broker"], row["id"], row["state"]) == ("DefaultCluster", "b", 0, "up")
     assert row["address"] == f"127.0.0.1:{server.port}"
-    assert "127.0.0.1" in cli(server, "cluster", "list").out
+    assert (row["release"], row["version"]) == (f"trmq {VERSION}", "V5_5_0")
+    table = cli(server, "cluster", "list").out
+    assert ("127.0.0.1" in table, f"trmq {VERSION}" in table, "V5_5_0" in table) == (True, True, False)
 
 
 KEYS = {"scenario", "topic", "seconds", "messages", "per_s", "p50_us", "p99_us", "p999_us", "max_us", "failed", "errors"}

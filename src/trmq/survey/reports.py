@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -68,11 +69,27 @@ def is_denial(error: BaseException) -> bool:
     return isinstance(error, RemoteRefused) and error.code == ResponseCode.NO_PERMISSION
 
 
+def release(runtime: Mapping[str, str]) -> str:
+    """Which program a broker is, with its version: "trmq 0.2.0" or "Apache 5.5.0". Empty without an answer."""
+    if "trmqVersion" in runtime:
+        return f"trmq {runtime['trmqVersion']}"
+    if "haState" in runtime or "eventLoopDelayMax" in runtime:  # only trmq has these keys, and each release before 0.2.0 was 0.1.0
+        return "trmq 0.1.0"
+    text = runtime.get("brokerVersionDesc", "")
+    return f"Apache {text[1:].replace('_', '.')}" if re.match(r"V\d", text) else text
+
+
+def _latest_rate(rates: str) -> float:
+    """The first of three rates. In its first seconds, Apache's broker has none, and sends only the blanks between them."""
+    return float(next(iter(rates.split()), 0))
+
+
 def traffic(runtime: Mapping[str, str]) -> dict[str, Any]:
-    """A broker's version, and its messages per second."""
+    """A broker's version, and its messages per second. `version` is the release of Apache whose protocol it speaks."""
     return {
         "version": runtime.get("brokerVersionDesc", ""),
-        "in_per_s": float((runtime.get("putTps") or "0").split()[0]),
-        "out_per_s": float((runtime.get("getTransferredTps") or "0").split()[0]),
+        "release": release(runtime),
+        "in_per_s": _latest_rate(runtime.get("putTps", "")),
+        "out_per_s": _latest_rate(runtime.get("getTransferredTps", "")),
         "delay_ms": runtime.get("eventLoopDelay999", ""),
     }

@@ -12,7 +12,7 @@ from trmq.survey.reports import traffic
 
 
 def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """All brokers with version, rates, and the delay (p99.9) of trmq's event loop. (mqadmin clusterList)"""
+    """All brokers with their release of trmq or Apache, rates, and the delay (p99.9) of trmq's event loop. (mqadmin clusterList)"""
 
     async def work(mq: Client) -> None:
         rows = []
@@ -22,6 +22,8 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
                 row |= traffic(await mq.admin.broker_runtime(info.address)) | {"state": "up"}
             except TrmqError as error:
                 row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT)}
+            if output is Output.table:  # people would take the protocol's version for the broker's
+                del row["version"]
             rows.append(row)
         show(rows, output, empty="no broker is registered")
 

@@ -8,6 +8,7 @@ Source: ref:protocol#11.6; `AdminBrokerProcessor#prepareRuntimeInfo`, `StoreStat
 
 from __future__ import annotations
 
+from trmq import installation
 from trmq.broker.operations import late_log
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
@@ -47,6 +48,7 @@ def _about_broker(broker: BrokerState) -> dict[str, str]:
         "brokerActive": "true",
         "brokerVersion": str(VERSION),
         "brokerVersionDesc": VERSION_TEXT,
+        "trmqVersion": installation.VERSION,  # the two keys above stay Apache's: its tools read abilities from them
         "bootTimestamp": str(broker.stats.boot_ms),
         "runtime": _duration(broker.now_ms() - broker.stats.boot_ms),
         "startAcceptSendRequestTimeStamp": "0",

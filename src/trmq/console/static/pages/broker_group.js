@@ -40,7 +40,7 @@ function state(group) {
 const controller = ([address, role]) => badge([address, role === "leader" && ` · ${t("leader")}`], role === "no answer" ? "bad" : "good");
 
 function node(member, isMaster) {
-  const title = (mark) => h("div.row", h("b", { title: member.version }, member.address), mark);
+  const title = (mark) => h("div.row", h("b", { title: member.release }, member.address), mark);
   if (member.denied) return h("div.node", title(badge(t("Unknown"))));
   if (!member.alive) return h("div.node.down", title(badge(t("Down"), "bad")));
   const disk = member.disk != null && h("span", t("disk {percent}%", { percent: Math.round(member.disk * 100) }));

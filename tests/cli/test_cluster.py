@@ -1,0 +1,27 @@
+"""What `trmq cluster list` reads from a broker's runtime info. `test_verbs.py` runs the command."""
+
+from __future__ import annotations
+
+import pytest
+
+from trmq.survey.reports import release, traffic
+
+
+@pytest.mark.parametrize(
+    ("runtime", "shown"),
+    [
+        pytest.param({"brokerVersionDesc": "V5_5_0", "haState": "master", "trmqVersion": "0.3.1"}, "trmq 0.3.1", id="a later trmq"),
+        pytest.param({"brokerVersionDesc": "V5_4_0", "haState": "following"}, "trmq 0.1.0", id="the first trmq"),
+        pytest.param({"brokerVersionDesc": "V5_5_0", "eventLoopDelayMax": "0.10"}, "trmq 0.1.0", id="an earlier trmq between roles"),
+        pytest.param({"brokerVersionDesc": "V4_9_8"}, "Apache 4.9.8", id="Apache"),
+        pytest.param({"brokerVersionDesc": "HIGHER_VERSION"}, "HIGHER_VERSION", id="no number"),
+        pytest.param({}, "", id="no answer"),
+    ],
+)
+def test_the_release_of_a_broker(runtime: dict[str, str], shown: str) -> None:
+    assert release(runtime) == shown
+
+
+def test_a_broker_of_apache_that_has_just_started_has_no_rates() -> None:
+    row = traffic({"putTps": "  ", "getTransferredTps": "2.5  "})
+    assert (row["in_per_s"], row["out_per_s"]) == (0.0, 2.5)

@@ -1,0 +1,17 @@
+"""`trmq cluster list` tells Apache's broker from trmq's, although both announce the same version of the protocol."""
+
+from __future__ import annotations
+
+import json
+
+from interop import jvm
+from interop.cluster import Cluster
+from process.server import trmq
+from trmq.installation import VERSION
+
+
+def test_cluster_list_shows_the_release_of_each_kind_of_broker(cluster: Cluster) -> None:
+    done = trmq("cluster", "list", "-n", cluster.name_server, "-o", "json")
+    assert done.code == 0, done.err
+    (row,) = json.loads(done.out)
+    assert row["release"] == {"trmq": f"trmq {VERSION}", "apache": f"Apache {jvm.VERSION}"}[cluster.kind]
