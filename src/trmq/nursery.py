@@ -1,4 +1,4 @@
-"""Helpers for nurseries: find the cause of a failure, and cancel work when an event is set."""
+"""Helpers for nurseries: find the cause of a failure, name a task, and cancel work when an event is set."""
 
 from __future__ import annotations
 
@@ -17,6 +17,11 @@ def first_cause(group: BaseException) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = next((inner for inner in error.exceptions if not isinstance(inner, trio.Cancelled)), error.exceptions[0])
     return error
+
+
+def name_task_after(work: Callable[..., object]) -> None:
+    """Name the running task as if a nursery had started `work`. `trio.serve_listeners` gives the tasks of all ports the same name."""
+    trio.lowlevel.current_task().name = f"{work.__module__}.{work.__qualname__}"
 
 
 async def unless(event: trio.Event, work: Callable[[Unpack[Arguments]], Awaitable[T]], *arguments: *Arguments) -> T | None:

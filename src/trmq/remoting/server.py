@@ -10,6 +10,7 @@ import trio
 
 from trmq.errors import ConnectionLost
 from trmq.host import Address, Host
+from trmq.nursery import name_task_after
 from trmq.remoting.budget import Budget
 from trmq.remoting.connection import Connection
 from trmq.remoting.delay_histogram import loop_delay
@@ -82,6 +83,7 @@ async def serve_remoting(
 
     async def serve_one(stream: trio.abc.Stream) -> None:
         if (conn := admission.admit(stream, hub.connection)) is not None:
+            name_task_after(ConnectionReader.run)
             await ConnectionReader(hub, conn, service).run()
 
     async with trio.open_nursery() as nursery:

@@ -19,7 +19,7 @@ from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed
 from trmq.host import Address, Host, NotInMemory
 from trmq.log import StoreService
-from trmq.nursery import first_cause
+from trmq.nursery import first_cause, name_task_after
 from trmq.replica.transfer import MasterEnd
 from trmq.signals import Broadcast, Signal
 
@@ -223,6 +223,7 @@ class Master:
         if session is None:
             return
         connection = self._connections[session] = _SlaveConnection(self._host, stream, self.sessions, session)
+        name_task_after(connection.run)
         try:
             await connection.run(self._answered)
         except BaseExceptionGroup as group:
