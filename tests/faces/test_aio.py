@@ -108,12 +108,17 @@ def test_what_came_for_a_cancelled_caller_is_put_back(names: str) -> None:
             await mq.admin.create_topic("Later", queues=1)
             async with mq.consumer("Later", group="late") as consumer:
                 taker: Any = consumer._target  # type: ignore[attr-defined]
-                taker.__anext__ = cancels(taker.__anext__, caller)
+                take, asked = taker.__anext__, asyncio.Event()
+
+                async def note_and_take() -> Any:
+                    del taker.__anext__
+                    asked.set()
+                    return await take()
+
+                taker.__anext__ = cancels(note_and_take, caller)
                 caller.append(asyncio.create_task(anext(consumer)))
-                await asyncio.sleep(0.1)
-                del taker.__anext__
-                other = asyncio.create_task(anext(consumer))
-                await asyncio.sleep(0.1)
+                await asked.wait()
+                other = asyncio.create_task(anext(consumer))  # it waits before the broker can answer the send
                 await producer.send("Later", b"1")
                 async with await asyncio.wait_for(other, 30) as message:
                     assert message.body == b"1", "whoever waits beside the cancelled one gets it"

@@ -23,6 +23,7 @@ import trmq
 import trmq.aio
 import trmq.sync
 import trmq.testing
+from faces.interrupts import interrupting
 from source_tree import ROOT
 from trmq.faces import log_relay
 
@@ -130,22 +131,13 @@ def test_a_cancelled_close_logs_the_failures(caplog: pytest.LogCaptureFixture) -
 
 def test_a_close_that_a_signal_interrupts_logs_the_failures(caplog: pytest.LogCaptureFixture) -> None:
     async def close(*args: Any) -> None:
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
-        await trio.to_thread.run_sync(came.wait)
+        await trio.to_thread.run_sync(interrupt)
         await close_producer(*args)
 
-    def interrupt(*_: object) -> None:
-        came.set()
-        raise LookupError
-
-    came, before = threading.Event(), signal.signal(signal.SIGUSR1, interrupt)
-    try:
-        with trmq.sync.connect(NOWHERE, drain_timeout=0.01) as mq:
-            close_producer, mq._target._close_producer = mq._target._close_producer, close
-            with pytest.raises(LookupError), mq.producer() as producer:
-                producer.enqueue("T", b"x")
-    finally:
-        signal.signal(signal.SIGUSR1, before)
+    with interrupting(signal.SIGUSR1, LookupError) as interrupt, trmq.sync.connect(NOWHERE, drain_timeout=0.01) as mq:
+        close_producer, mq._target._close_producer = mq._target._close_producer, close
+        with pytest.raises(LookupError), mq.producer() as producer:
+            producer.enqueue("T", b"x")
     assert losses(caplog) == 1
 
 

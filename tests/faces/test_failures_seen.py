@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
@@ -15,6 +14,7 @@ import trio
 import trmq
 import trmq.aio
 import trmq.sync
+from faces.interrupts import interrupting
 from trmq.client.send.sender import Sender
 from trmq.faces.calls import Call
 
@@ -72,23 +72,15 @@ def test_in_asyncio(call: str, interrupted: bool) -> None:
 @pytest.mark.parametrize("interrupted", [True, False])
 @pytest.mark.parametrize("call", CALLS)
 def test_in_a_thread(call: str, interrupted: bool) -> None:
-    def interrupt(*_: object) -> None:
-        if not came.is_set():
-            came.set()
-            raise LookupError
-
-    def send_signal() -> None:
-        while not came.wait(0.01):  # a signal just before the caller's wait does not end that wait
-            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
-
-    came, before = threading.Event(), signal.signal(signal.SIGUSR1, interrupt)
-    try:
-        with raised_at_the_end(interrupted=interrupted), trmq.sync.connect(NOWHERE) as mq, mq.producer(buffer_messages=1) as producer:
-            handle = producer.enqueue("T", b"x")
-            with suppress(ExceptionGroup):
-                producer.flush()
-            got = LookupError if interrupted else (trmq.SendFailed, ExceptionGroup)
-            with when_a_call_fails(send_signal if interrupted else int), pytest.raises(got):
-                CALLS[call](producer, handle)
-    finally:
-        signal.signal(signal.SIGUSR1, before)
+    with (
+        interrupting(signal.SIGUSR1, LookupError) as interrupt,
+        raised_at_the_end(interrupted=interrupted),
+        trmq.sync.connect(NOWHERE) as mq,
+        mq.producer(buffer_messages=1) as producer,
+    ):
+        handle = producer.enqueue("T", b"x")
+        with suppress(ExceptionGroup):
+            producer.flush()
+        got = LookupError if interrupted else (trmq.SendFailed, ExceptionGroup)
+        with when_a_call_fails(interrupt if interrupted else int), pytest.raises(got):
+            CALLS[call](producer, handle)

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import signal
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -17,21 +17,24 @@ import trio.testing
 import sync_stub
 import trmq
 import trmq.sync
+from faces.interrupts import interrupting
 from trmq.client.consume.serving import RUN_WORKER
 from trmq.client.send.producer import MANY
 from trmq.faces import feed, proxies, trio_thread
 
+CtrlC = Callable[[], None]
+
 
 @pytest.fixture
 def mq(names: str) -> Iterator[trmq.sync.Client]:
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # jobs that a shell runs in the background ignore it
     with trmq.sync.connect(names) as client:
         yield client
-    signal.signal(signal.SIGINT, before)
 
 
-def ctrl_c() -> None:
-    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+@pytest.fixture
+def ctrl_c() -> Iterator[CtrlC]:
+    with interrupting(signal.SIGINT, KeyboardInterrupt) as interrupt:
+        yield interrupt
 
 
 def lag(mq: trmq.sync.Client, name: str) -> int:
@@ -101,11 +104,10 @@ def test_it_works_inside_a_running_asyncio_loop(names: str) -> None:
     asyncio.run(cell())
 
 
-def interrupted(function: Any) -> Any:
+def interrupted(function: Any, ctrl_c: CtrlC) -> Any:
     """Ctrl-C comes after `function` has its result, but before the caller gets it."""
 
     async def then(*args: Any, **options: Any) -> Any:
-
         result = await function(*args, **options)
         ctrl_c()
         try:
@@ -116,14 +118,14 @@ def interrupted(function: Any) -> Any:
     return then
 
 
-def test_ctrl_c_loses_no_message(mq: trmq.sync.Client) -> None:
+def test_ctrl_c_loses_no_message(mq: trmq.sync.Client, ctrl_c: CtrlC) -> None:
     mq.admin.create_topic("Late", queues=1)
     producer, reader, consumer = mq.producer(), mq.reader("Late"), mq.consumer("Late", group="Late", from_where="first")
-    producer._target.send = interrupted(producer._target.send)
+    producer._target.send = interrupted(producer._target.send, ctrl_c)
     with pytest.raises(KeyboardInterrupt, match="is stored; its unique key"):
         producer.send("Late", "x")
     for proxy, name in (reader, "getmany"), (consumer, "receive"):
-        setattr(proxy._target, name, interrupted(getattr(proxy._target, name)))
+        setattr(proxy._target, name, interrupted(getattr(proxy._target, name), ctrl_c))
         with pytest.raises(KeyboardInterrupt):
             getattr(proxy, name)(timeout=30)
         delattr(proxy._target, name)
@@ -169,7 +171,7 @@ def test_handlers_run_side_by_side_and_call_the_client(mq: trmq.sync.Client, nam
     assert sorted(message.body for message in mq.reader("Answers").getmany()) == [b"a", b"b", b"c", b"d"]
 
 
-def test_ctrl_c_in_serve_lets_a_handler_finish(mq: trmq.sync.Client) -> None:
+def test_ctrl_c_in_serve_lets_a_handler_finish(mq: trmq.sync.Client, ctrl_c: CtrlC) -> None:
     def handle(message: trmq.sync.Delivery) -> None:
         ctrl_c()
         for _ in range(20):
@@ -181,7 +183,7 @@ def test_ctrl_c_in_serve_lets_a_handler_finish(mq: trmq.sync.Client) -> None:
     assert lag(mq, "Stopped") == 0
 
 
-def test_a_handler_that_hangs_is_left_behind(mq: trmq.sync.Client, names: str) -> None:
+def test_a_handler_that_hangs_is_left_behind(mq: trmq.sync.Client, ctrl_c: CtrlC, names: str) -> None:
     free = threading.Event()
 
     def handle(message: trmq.sync.Delivery) -> None:
@@ -196,16 +198,16 @@ def test_a_handler_that_hangs_is_left_behind(mq: trmq.sync.Client, names: str) -
 
 
 @pytest.mark.parametrize("orderly", [False, True])
-def test_the_drain_timeout_of_serve_counts(mq: trmq.sync.Client, names: str, orderly: bool) -> None:
+def test_the_drain_timeout_of_serve_counts(mq: trmq.sync.Client, ctrl_c: CtrlC, names: str, orderly: bool) -> None:
     name, free, ended = f"Draining{orderly}", threading.Event(), threading.Event()
 
     def handle(message: trmq.sync.Delivery) -> None:
         ctrl_c()
-        free.wait(10)
+        free.wait(60)
         ended.set()
 
     mq.producer().send(name, "x")
-    with trmq.sync.connect(names, drain_timeout=30) as other, pytest.raises(KeyboardInterrupt):
+    with trmq.sync.connect(names, drain_timeout=120) as other, pytest.raises(KeyboardInterrupt):
         other.serve(name, handle, group=name, from_where="first", orderly=orderly, drain_timeout=0.05)
     assert not ended.is_set()
     free.set()
@@ -282,7 +284,7 @@ def test_send_many_sends_while_its_generator_waits(mq: trmq.sync.Client) -> None
     assert [each.offset for each in mq.producer().send_many("Waits", bodies())] == [0, 1]
 
 
-def test_send_many_draws_little_ahead_and_ctrl_c_ends_it(mq: trmq.sync.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_send_many_draws_little_ahead_and_ctrl_c_ends_it(mq: trmq.sync.Client, ctrl_c: CtrlC, monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(*args: Any, **options: Any) -> None:
         await trio.sleep_forever()
 
@@ -326,9 +328,9 @@ def test_a_callback_in_the_client_s_thread_cannot_wait_for_it(mq: trmq.sync.Clie
             producer.send("Callback", "x", selector=lambda queues, message: producer.queues("Callback")[0])
 
 
-def test_ctrl_c_at_the_end_of_enqueue_names_the_message(mq: trmq.sync.Client) -> None:
+def test_ctrl_c_at_the_end_of_enqueue_names_the_message(mq: trmq.sync.Client, ctrl_c: CtrlC) -> None:
     producer = mq.producer()
-    producer._target.enqueue = interrupted(producer._target.enqueue)
+    producer._target.enqueue = interrupted(producer._target.enqueue, ctrl_c)
     with pytest.raises(KeyboardInterrupt, match="is enqueued; its unique key"):
         producer.enqueue("Noted", "x")
 
