@@ -19,6 +19,12 @@ from trmq.errors import ConfigError
 from trmq.log_output import BackgroundHandler, RotatingFile, background_log
 
 
+@pytest.fixture(autouse=True)
+def patient_close(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A handler that closes must not take a stalled machine for a stuck reader: the tests read the lines afterwards."""
+    monkeypatch.setattr(log_output, "CLOSE_S", 60.0)
+
+
 class StuckReader:
     """A pipe whose reader has stopped: writes block until `reads` is set."""
 

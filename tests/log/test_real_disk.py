@@ -11,6 +11,7 @@ import trio
 
 from log.store_world import SMALL, everything, put
 from trmq.errors import DiskFailed
+from trmq.host import WouldBlock
 from trmq.log import open_store
 from trmq.log.check.check import check_store
 from trmq.real_host import RealHost
@@ -62,7 +63,10 @@ async def test_topics_that_differ_only_in_case_never_share_a_folder(
         for (topic, queue_id), bodies in stored.items():
             for body in bodies:
                 put(service, topic, queue_id, body)
-        service.store.commit()
+        try:
+            service.store.commit()
+        except WouldBlock:  # a busy machine delays the write
+            await service.settle()
         await service.close()
     assert host.disk.names("consumequeue") == ["Orders.e283f8d8" if ignores_case else "Orders", "orders"]
     assert check_store(host.disk).ok

@@ -12,6 +12,7 @@ from process.server import PULL, SEND, Peer, Server, frame, pull_fields, request
 SYSTEM_ERROR, NOT_SUPPORTED, MESSAGE_ILLEGAL, NO_PERMISSION, NO_TOPIC, OFFSET_MOVED, INVALID = 1, 3, 13, 16, 17, 21, 29
 CREATE_TOPIC, CREATE_GROUP, HEART_BEAT, MAX_OFFSET, MIN_OFFSET, BY_TIME, VIEW, UPDATE_OFFSET, LOCK = 17, 200, 34, 30, 31, 29, 33, 15, 41
 MIB = 1 << 20
+LAST_WORD, LAST_LINE = struct.pack(">II", 20, 4711) + bytes(16), "header length 4711 reaches beyond the frame of 20 bytes"
 
 
 def topic_fields(topic: str, **changes: object) -> dict[str, object]:
@@ -43,6 +44,15 @@ def server(running: Server) -> Iterator[Server]:
     """The one broker of this file; after each test it must still keep its promises."""
     yield running
     running.check()
+
+
+def whole_log(server: Server) -> str:
+    """All that the broker has logged so far. A thread writes the lines in order, so this waits for one more line, and leaves it out."""
+    before = len(server.errors())
+    with server.peer() as peer:
+        peer.send(LAST_WORD)
+        wait_until(lambda: LAST_LINE in server.errors()[before:], "a line about the connection", 60)
+    return "".join(line for line in server.errors().splitlines(keepends=True) if LAST_LINE not in line)
 
 
 # ---------------------------------------------------------------------------------------------------------------------- frames
@@ -85,12 +95,12 @@ FATAL = {
 @pytest.mark.parametrize("name", FATAL)
 def test_a_frame_without_sense_ends_its_connection_with_one_line(server: Server, name: str) -> None:
     data, sentence = FATAL[name]
-    before = len(server.errors())
+    before = len(whole_log(server))
     with server.peer() as peer, server.peer() as bystander:
         peer.send(data)
         assert peer.closed_by_the_other_side()
         assert bystander.ask(28).code == 0
-    lines = wait_until(lambda: server.errors()[before:].splitlines(), "a line about the connection")
+    lines = whole_log(server)[before:].splitlines()
     assert len(lines) == 1, lines
     assert sentence in lines[0]
 
@@ -212,7 +222,7 @@ REFUSED = {
 @pytest.mark.parametrize("name", REFUSED)
 def test_a_bad_request_gets_its_code_and_the_connection_goes_on(server: Server, name: str) -> None:
     code, fields, body, expected, word = REFUSED[name]
-    before = server.errors()
+    before = whole_log(server)
     with server.peer() as peer:
         answer = peer.ask(code, fields, body)
         assert answer.code == expected if expected is not None else answer.code not in (0, 10, 11, 12), answer
@@ -220,7 +230,7 @@ def test_a_bad_request_gets_its_code_and_the_connection_goes_on(server: Server, 
         assert "\n" not in answer.remark
         assert not any(slip in answer.remark for slip in ("Traceback", "Error:", "msgspec"))
         assert peer.ask(28).code == 0
-    assert server.errors() == before, "an answer is enough: nothing is logged"
+    assert whole_log(server) == before, "an answer is enough: nothing is logged"
 
 
 @pytest.mark.parametrize("offset", [-5, -(1 << 63), 1 << 40, (1 << 63) - 1])

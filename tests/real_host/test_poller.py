@@ -24,12 +24,14 @@ async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time
     listener = (await host.listen(("127.0.0.1", 0)))[0]
     peers = [socket.create_connection(host.bound(listener)) for _ in range(300)]
     heard: list[bytes] = []
-    rounds = Rounds()
+    rounds, all_heard = Rounds(), trio.Semaphore(0)
 
     async def read(stream: trio.abc.Stream) -> None:
         async with stream:
             while data := await stream.receive_some(100):
                 heard.append(data)
+                if len(heard) % len(peers) == 0:
+                    all_heard.release()
 
     async with listener, trio.open_nursery() as nursery:
         for _ in peers:
@@ -39,6 +41,8 @@ async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time
         for word in (b"one", b"two", b""):
             for peer in peers:
                 peer.sendall(word) if word else peer.close()
+            if word:
+                await all_heard.acquire()
             await trio.testing.wait_all_tasks_blocked()
     trio.lowlevel.remove_instrument(rounds)
     assert sorted(heard) == [b"one"] * 300 + [b"two"] * 300

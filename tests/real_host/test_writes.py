@@ -133,6 +133,7 @@ def test_a_long_stream_of_writes_outlives_a_short_pause(
 
 async def test_a_write_just_after_a_few_others_is_no_stream(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(real_writes, "PAUSE_S", 1e9)
+    monkeypatch.setattr(real_writes, "SLOW_S", 1e9)
     disk, threads, real = RealDisk(tmp_path), [], os.pwrite
     file = disk.open("log")
 

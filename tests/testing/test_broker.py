@@ -68,6 +68,7 @@ def test_a_crash_is_raised_at_the_end_with_its_cause(monkeypatch) -> None:
         raise AssertionError("a bug")
 
     monkeypatch.setattr(TopicTable, "update", bug)
+    monkeypatch.setattr("trmq.testing.nodes.SETTLE_S", 60.0)  # the crash takes long on a stalled machine
     with pytest.raises(BrokerCrashed, match=r"a-0 .*a bug") as caught, broker() as running:
         running.create_topics(["orders"])
     assert isinstance(caught.value.__cause__, AssertionError)

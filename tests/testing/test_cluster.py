@@ -10,6 +10,7 @@ import trio
 from trio.testing import MockClock
 
 import trmq
+from process.server import BROKER_RUNTIME, Peer
 from testing.users import held, listens, round_trip
 from trmq.route.broker_requests import BrokerRequests
 from trmq.testing import Cluster, cluster
@@ -71,10 +72,11 @@ def test_a_kill_is_no_orderly_stop(monkeypatch) -> None:
     with cluster(groups=2, role="async_master") as running:
         assert running.brokers == ["a-0", "a-1", "b-0", "b-1"]
         ip, _, port = running.address("a-0").rpartition(":")
-        with socket.create_connection((ip, int(port))) as client:
-            running.check()  # the broker has accepted the connection
+        with Peer(int(port)) as client:
+            assert client.ask(BROKER_RUNTIME).code == 0, "the broker has accepted the connection"
+            client.socket.setblocking(False)
             running.kill("a-0")
-            assert client.recv(1, socket.MSG_DONTWAIT) == b""
+            assert client.socket.recv(1) == b""
         assert not listens(running.address("a-0"))
         with socket.socket() as thief, pytest.raises(OSError, match="in use"):
             thief.bind((ip, int(port)))
