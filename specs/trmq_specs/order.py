@@ -29,6 +29,7 @@ from .delivery import GroupQueue
 from .elections import FAULTS, promised_from
 from .history import (
     AnswerReceived,
+    BrokerRemembers,
     BrokerStarted,
     ConsumerJoined,
     ConsumerLeft,
@@ -124,6 +125,9 @@ class Leases:
     mutants=("offsets_in_the_order_of_ids",),
 )
 def offsets_ascend(history: History) -> Witnesses:
+    """A broker's window answers a retry with the place of the first copy, which may be earlier or in another queue."""
+    has_window = {window.node for window in history.all(BrokerRemembers)}
+    retried: set[str] = set()
     last: dict[tuple[str, str, int], int] = {}
     place: dict[tuple[str, str], tuple[str, str, int]] = {}
     floor: dict[tuple[str, str], int] = {}
@@ -138,11 +142,12 @@ def offsets_ascend(history: History) -> Witnesses:
             case NodeStopped() if event.how not in ("close", "kill"):
                 last, floor = {}, {}
             case SendAttempted(id=id, group=group):
+                retried |= {id} if (id, group) in place else set()
                 place[id, group] = (group, event.topic, event.queue_id)
                 floor[id, group] = last.get(place[id, group], -1)
             case SendAnswered(id=id, node=node, status="OK") if event.queue_offset >= 0:
                 told[id, node] = event
-            case AnswerReceived(id=id, node=node, status="OK") if (id, node) in told:
+            case AnswerReceived(id=id, node=node, status="OK") if (id, node) in told and not (node in has_window and id in retried):
                 key = next((where for (tried, group), where in place.items() if tried == id and masters.get(group) == node), None)
                 if key is not None and (id, key[0]) in floor:
                     yield event, told[id, node].queue_offset > floor[id, key[0]]

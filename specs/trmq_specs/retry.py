@@ -185,12 +185,14 @@ def comes_again(history: History) -> Witnesses:
 def dead_letters(history: History) -> Witnesses:
     dead: dict[tuple[str, str], int] = {}
     lying: dict[tuple[str, str], int] = {}
-    firsts: dict[str, CopyStored] = {}
+    firsts = {copy.own: copy for copy in history.all(CopyStored)}  # a dead letter may be in another broker group than its origin
+    tries = Tries()
     last: dict[tuple[str, str], int] = {}
     waited: dict[tuple[str, str], int] = {}
     seen: set[tuple[str, GroupQueue, int]] = set()
     crashes = 0
     for event in history.events:
+        tries.step(event)
         match event:
             case NodeStopped():
                 crashes += 1
@@ -201,15 +203,16 @@ def dead_letters(history: History) -> Witnesses:
                     last[of, event.id] = event.times
             case MessageDelivered(consumer_group=of, id=id) if event.queue[0] == RETRY + of:
                 place = (id, (of, event.group, event.queue), event.queue_offset)
-                if (of, id) in dead:  # an earlier try may repeat if its offset (P-DUP-R3, P-SLV-R1) or delivery (P-DUP-R4) was lost
-                    yield event, event.times <= last[of, id] and (place in seen or crashes > waited[of, id])
+                if (of, id) in dead:
+                    # An earlier try may repeat if its offset (P-DUP-R3, P-SLV-R1) or its delivery (P-DUP-R4) was lost. It has two copies
+                    # if a member sent the message back and died before its commit, and the next member sent it back too (P-DUP-R2).
+                    may_repeat = place in seen or crashes > waited[of, id] or len(tries.before(event)) > 1
+                    yield event, event.times <= last[of, id] and may_repeat
                 seen.add(place)
             case CopyStored(queue=(topic, _)) if topic.startswith(DEAD):
                 key = (topic.removeprefix(DEAD), event.id)
                 lying[key] = lying.get(key, 0) + 1
                 first = firsts.get(event.origin)
                 yield event, first is not None and (first.id, first.body, first.queue[0]) == (event.id, event.body, event.first_topic)
-            case CopyStored():
-                firsts[event.own] = event
             case FinalRead():
                 yield from ((key, lying.get(key, 0) == count) for key, count in dead.items())

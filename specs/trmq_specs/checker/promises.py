@@ -70,7 +70,7 @@ class Promises:
         that was sent twice has two answers, each for its own position.
         """
         faults = self.cluster.faults.get(queue.group, [])
-        debt = None if later else self.debts_by_place.get((id, queue, offset)) or self.debts.get((id, queue.group))
+        debt = None if later else self.debts_by_place.get((id, queue, offset)) or self._debt_as_of(id, queue.group, since)
         if debt is not None:
             left = after(debt[0].at(debt[1]), faults[debt[0].index :])
             return left.may_be_lost if everywhere else left.own_gone
@@ -80,3 +80,8 @@ class Promises:
             or (isinstance(fault, NodeStopped) and fault.how in TAKES_CACHE | TAKES_ALL)
             for fault, _ in faults[since:]
         )
+
+    def _debt_as_of(self, id: str, group: str, faults: int) -> tuple[Cohort, float] | None:
+        """A SEND_OK that came after further faults answered a retry. It promises nothing for a copy that was seen before them."""
+        debt = self.debts.get((id, group))
+        return debt if debt is not None and debt[0].index <= faults else None

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from trmq_specs.history import QueueName
 
-SYSTEM_TOPICS = ("%", "SCHEDULE_TOPIC", "RMQ_SYS_", "TBW102")
-"""Prefixes of the topics that brokers write themselves: retries, dead letters, delays."""
+SYSTEM_TOPICS = ("%", "SCHEDULE_TOPIC", "RMQ_SYS_", "rmq_sys_", "TBW102")
+"""Prefixes of the topics that brokers write themselves: retries, dead letters, delays, timers, the journal of pops."""
 
 
 class GroupProgress:
