@@ -63,7 +63,7 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-SLOW = ("interop", "process", "real")
+SLOW = ("interop", "process", "property", "real")
 """Folders whose tests all get the marker `slow`."""
 
 

@@ -23,6 +23,10 @@ FIRST = (
     "broker/features/test_delay.py",
     "broker/replication/test_replication.py",
     # clusters under faults
+    "property/test_sync_master.py",
+    "property/test_elections.py",
+    "property/test_consumer_groups.py",
+    "property/test_kept_failures.py",
     "chaos/test_kept_scenarios.py",
     "chaos/test_event_sim.py::test_fresh_seeds",
     "failover/test_clauses.py::test_random_faults_break_no_clause",

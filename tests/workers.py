@@ -27,6 +27,7 @@ WAITING = (
 )
 """Folders and files whose tests mostly wait."""
 LONG = (
+    "property/",
     "chaos/test_scenarios.py",
     "chaos/test_outages.py",
     "store_faults/test_scenarios.py",

@@ -11,6 +11,7 @@ import trmq
 from trmq.errors import SendFailed
 from trmq.sim.world import World
 from trmq_lab.taps.choices import Choices
+from trmq_specs.ack import RECOVERS_S
 from trmq_specs.history import Event, MessageDelivered, MessageHandled, ProducerStays, SendFinished
 
 TOPIC = "T"
@@ -25,6 +26,7 @@ class Clients:
         self.named: set[str] = set()  # ids of messages whose sender chose the queue
         self.consuming: list[str] = []  # consumer groups
         self.sending = 0  # sends without an outcome
+        self.outcomes: dict[str, SendFinished] = {}  # by message id
         self._clients: dict[str, trmq.Client] = {}
         self._producers: dict[str, trmq.Producer] = {}
 
@@ -73,8 +75,15 @@ class Clients:
             status = "FAILED"  # every broker that had the topic is gone
         finally:
             self.sending -= 1
-        self.note(SendFinished(id, status, began, queue is not None, trio.current_time(), *place))
+        self.outcomes[id] = SendFinished(id, status, began, queue is not None, trio.current_time(), *place)
+        self.note(self.outcomes[id])
         return id
+
+    async def send_until_ok(self) -> None:
+        """Send new messages until one gets SEND_OK, or until a send that began too late for P-ACK-12 has failed."""
+        deadline = trio.current_time() + RECOVERS_S
+        while (sent := self.outcomes[await self.send()]).status != "OK" and sent.began <= deadline:  # noqa: ASYNC110 (simulated time)
+            await trio.sleep(5)
 
     async def send_many(self, count: int, **options: Any) -> list[str]:
         """Send messages one after the other and return their ids."""

@@ -296,11 +296,12 @@ class Cluster(Faults):
 
     # --- observing the disks
 
-    def look(self) -> None:
-        """Record the log on every disk."""
+    def look(self, nodes: Collection[str] | None = None) -> None:
+        """Record the log on the disks of these nodes, or on every disk. After a power cut a log may be torn until its broker starts."""
         self.moment += 1
         _note_cuts(self)
-        for node, log in sorted(self.logs.items()):
+        for node in sorted(self.logs if nodes is None else nodes):
+            log = self.logs[node]
             data = log.read(log.start, log.end - log.start)
             now = trio.current_time()
             self.note(LogSnapshot(node, self.group_of(node), self.moment, log.start, data, log.records(), now))
@@ -353,8 +354,11 @@ def _note_cuts(cluster: Cluster) -> None:
 
 
 def _copies_needed(config: BrokerConfig) -> int:
+    """The copies that SEND_OK promises. 0 stands for all connected slaves and the master."""
     if config.broker_role != "SYNC_MASTER":
         return 1
+    if config.enable_auto_in_sync_replicas:  # the master may lower its demand to the minimum at any time
+        return config.min_in_sync_replicas
     wanted = getattr(config, "in_sync_replicas", "2")
     return 0 if wanted == "all" else int(wanted or 2)
 
@@ -399,7 +403,11 @@ async def running(seed: object, groups: Mapping[str, int] | None = None, **confi
     async with trio.open_nursery() as nursery:
         cluster = Cluster(World(seed), nursery, {"a": 0} if groups is None else groups, **config)
         await cluster.start()
-        yield cluster
+        try:
+            yield cluster
+        finally:
+            for host in cluster.world.hosts.values():
+                host.resume()  # a paused task cannot be cancelled
         cluster.down.update(cluster.roles)
         nursery.cancel_scope.cancel()
 

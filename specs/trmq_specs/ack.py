@@ -33,6 +33,7 @@ from .history import (
     BrokerStarted,
     Event,
     FaultBegan,
+    FaultsHealed,
     FinalRead,
     History,
     LogCorrupted,
@@ -42,8 +43,10 @@ from .history import (
     NodeResumed,
     NodeStopped,
     PullAnswered,
+    ReplicasIdle,
     SendAbandoned,
     SendAnswered,
+    SendFinished,
     SendReceived,
     SlaveConnected,
     SlaveDisconnected,
@@ -55,6 +58,8 @@ TRANSFER = "org.apache.rocketmq.store.ha.GroupTransferService"
 SLACK_S = 0.25
 HELD_S = 10.0
 """With a slow disk, the operating system may block a write and the previous write for this long."""
+RECOVERS_S = 200.0
+"""Mostly a few seconds. A master waits longest if the name servers still list an interim master that lost power (P-RT-8)."""
 
 
 class Reports:
@@ -445,6 +450,36 @@ def nobody_reads_ahead(history: History) -> Witnesses:
             if waits and last >= shown.get(event.node, 0) and in_sync(board, event.node, last + event.behind, event.at):
                 reported = [offset for (master, _), offset in board.reports.furthest.items() if master == event.node]
                 yield event, max(reported) > last  # a slave that is just disconnecting still had the record
+
+
+@clause(
+    "P-ACK-12",
+    f"After the last fault has ended, a producer that keeps sending gets SEND_OK within {RECOVERS_S:g} s, if all brokers of the group run"
+    " and none has records that the master lacks.",
+    source=BOTH_WROTE,
+    kind="eventually",
+    mutants=("no_reconnect",),
+    modes=PAIRS,
+    faults=("kill", "power", "pause", "cut"),
+)
+def sends_succeed_again(history: History) -> Witnesses:
+    """`ReplicasIdle` shows that all faults are over, and which brokers are copies of the master."""
+    calm, sends, members = 0.0, list[SendFinished](), dict[str, set[str]]()
+    for event in history.of(BrokerStarted, NodeStopped, NodeResumed, FaultBegan, FaultsHealed, SendFinished, ReplicasIdle):
+        match event:
+            case SendFinished():
+                sends += [event] if event.began >= calm else []
+            case ReplicasIdle() if sends and len(event.ends) > 1 and set(event.ends) == members.get(event.group):
+                deadline = sends[0].began + RECOVERS_S
+                succeeded = any(send.status == "OK" and send.at <= deadline for send in sends)
+                kept_trying = any(send.began > deadline for send in sends)
+                if succeeded or kept_trying:
+                    yield (event, sends[-1]), succeeded
+            case BrokerStarted():
+                calm, sends = event.at, []
+                members.setdefault(event.group, set()).add(event.node)
+            case NodeStopped() | NodeResumed() | FaultBegan() | FaultsHealed():
+                calm, sends = event.at, []
 
 
 @reachable(

@@ -3,7 +3,7 @@
 If an answer is lost, the producer sends the message again to another master, and it is stored twice. One article asks how to solve this
 (ref:articles#practice). The first step is to know all causes. A group may handle a message twice in these cases:
 
-- The message is stored twice, because the producer retried after a missing or negative answer (P-DUP-1, P-DUP-2).
+- The message is stored twice, because the producer retried after a missing or negative answer (P-DUP-1, P-DUP-2, P-DUP-R6).
 - The queue moved to another member before the commit (P-DUP-R1), or the member died before the commit (P-DUP-R2).
 - A broker restarted with offsets that are up to 5 s old (P-DUP-R3). A slave's offsets are older (P-SLV-R1).
 - A broker died after it delivered a delayed message or a retry, but before it recorded that (P-DUP-R4). A broker that stops cleanly while
@@ -341,3 +341,17 @@ def given_back_twice(history: History) -> Iterator[object]:
             found.add((line_of(event), event.queue_offset))
             if back[key] > 1 and len(found) > 1:
                 yield event
+
+
+@reachable(
+    "P-DUP-R6",
+    "Duplicates are possible after a lost ack, also within one broker group: without a window, the retry is a second record in the log.",
+    source=LOST_ANSWER,
+    faults=("cut", "link", "kill"),
+)
+def twice_in_one_log(history: History) -> Iterator[object]:
+    topic_of = {attempt.id: attempt.topic for attempt in history.all(SendAttempted)}
+    delayed = {event.id for event in history.all(DelayRequested)}
+    for log in history.all(LogSnapshot):
+        copies = Counter(record.id for record in log.records if record.queue[0] == topic_of.get(record.id) and record.id not in delayed)
+        yield from ((log.node, id, count) for id, count in copies.items() if count > 1)

@@ -19,6 +19,7 @@ import trio
 from trmq.errors import TrmqError
 from trmq.sim.determinism import run_seeded
 from trmq_lab.cluster import Cluster, Flush, running
+from trmq_lab.manual_group import ManualGroup
 from trmq_specs.history import FaultBegan, FaultsHealed, History
 
 Step = tuple[str, int]
@@ -39,21 +40,17 @@ class BrokerGroupRun:
 
     def __init__(self, lab: Cluster) -> None:
         self.lab = lab
-        self.nodes = [f"a{id}" for id in range(lab.groups["a"] + 1)]
+        self.group = ManualGroup(lab)
+        self.nodes, self.up = self.group.nodes, self.group.is_up
         self.paused: set[str] = set()
         self.sick: set[str] = set()
-        self.replaced: set[str] = set()
-        """Replaced masters. Records that only they hold were not acknowledged by the group, or count as lost."""
 
     @property
     def master(self) -> str:
-        return self.lab.masters["a"]
+        return self.group.master
 
     def pick(self, number: int) -> str:
         return self.nodes[number % len(self.nodes)]
-
-    def up(self, node: str) -> bool:
-        return node not in self.lab.down
 
     # --- work
 
@@ -93,30 +90,14 @@ class BrokerGroupRun:
     async def start(self, number: int) -> None:
         for node in self.nodes[number % len(self.nodes) :]:
             if not self.up(node):
-                await self._start(node)
+                await self.group.start(node)
                 return
-
-    async def _start(self, node: str) -> None:
-        taken = {self.lab.roles[other] for other in self.nodes if other != node}
-        id = 0 if node == self.master else next(id for id in range(1, 9) if id not in taken)
-        await self.lab.start_broker(node, broker_id=id)
 
     async def promote(self, number: int) -> None:
         """If the master is down, promote the slave with the longest log."""
-        slaves = [node for node in self.nodes if node != self.master]
-        best = max(slaves, key=lambda node: self.lab.logs[node].end)
         if not self.up(self.master) and number % 2:
-            await self._promote(best)
-
-    async def _promote(self, node: str) -> None:
-        self.lab.resume(node)
-        self.paused.discard(node)
-        if node in self.replaced and not self.up(node):
-            await self._start(node)  # as the manual says: if started directly as master, it would count as the replaced master
-        if self.up(node):
-            await self.lab.close(node)
-        self.replaced.add(self.master)
-        await self.lab.start_broker(node, broker_id=0)
+            self.paused.discard(best := self.group.longest_slave())
+            await self.group.promote(best)
 
     async def pause(self, number: int) -> None:
         node = self.pick(number)
@@ -200,17 +181,9 @@ class BrokerGroupRun:
                 lab.world.host(node).disk._faults.clear()
         lab.note(FaultsHealed(trio.current_time()))
         await trio.sleep(8)  # pending sends and failures finish
-        for node in (self.master, *self.nodes):
-            if not self.up(node):
-                await self._start(node)
+        await self.group.start_all()
         await trio.sleep(12)
-        for node in self.nodes:
-            if node != self.master and node not in self.replaced and lab.logs[node].common(lab.logs[self.master]) < lab.logs[node].end:
-                old = self.master
-                await lab.close(old)
-                await self._promote(node)
-                await self._start(old)
-                break
+        await self.group.promote_a_slave_that_is_ahead()
         await lab.settle(16)
         await lab.finish()
 

@@ -8,20 +8,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import given, note, settings
-from hypothesis import strategies as st
 
 from trmq_lab import coverage_goals
 from trmq_lab.atlas import FAULTS, draw
 from trmq_lab.campaign import counts
 from trmq_lab.cluster_sim import play
-from trmq_lab.scenario import Scenario, parse
+from trmq_lab.scenario import parse
 from trmq_specs import CLUSTER
 from trmq_specs.clause import Verdict, checks
 
 pytestmark = pytest.mark.slow
 
-CI_SEEDS, CI_EXAMPLES = 60, 15
+CI_SEEDS = 60
 RARE = (81, 96, 97, 103, 112, 132, 143, 144, 150, 175, 265, 274, 279, 307, 308, 325, 328, 346, 348)
 """Extra seeds that reach rare situations. If one no longer does, find another; the test prints the situations reached."""
 KEPT = Path(__file__).parent / "scenarios"
@@ -32,13 +30,6 @@ def quiet() -> Iterator[None]:
     logging.disable(logging.CRITICAL)
     yield
     logging.disable(logging.NOTSET)
-
-
-def judge(scenario: Scenario, verdict: Verdict | None = None) -> Verdict:
-    verdict = Verdict() if verdict is None else verdict
-    verdict.judge(play(scenario).history, CLUSTER)
-    assert not verdict.violations, "\n".join(f"{id} {witness}\n{origin}" for id, witness, origin in verdict.violations[:3])
-    return verdict
 
 
 @checks(*CLUSTER)
@@ -58,15 +49,3 @@ def test_seeds(seed: int, profile: str) -> None:
     print(f"struck: {counts(hits)}\nreached: {counts(came)}\nwitnesses: {counts(verdict.witnesses)}")
     assert coverage_goals.never("shell", came) + [name for name in coverage_goals.BY_HAND if not came[name]] == [], "coverage goals missed"
     assert not [fault for fault in FAULTS if not hits[fault]], "faults that never struck"
-
-
-@checks(*CLUSTER)
-@settings(max_examples=CI_EXAMPLES, derandomize=True)
-@given(seed=st.integers(0, 2**32), schedule=st.integers(0, 2**32), kept=st.sets(st.integers(0, 30), max_size=30))
-def test_whatever_is_done_every_clause_holds(seed: int, schedule: int, kept: set[int]) -> None:
-    """Hypothesis draws the steps' seed, the schedule's seed and which steps are played, and shrinks failures."""
-    drawn = draw(seed)
-    steps = [step for number, step in enumerate(drawn.steps) if number not in kept]
-    scenario = Scenario(drawn.mode, drawn.flush, schedule, tuple(steps), drawn.comment)
-    note(scenario.render())
-    judge(scenario)

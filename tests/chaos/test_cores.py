@@ -1,33 +1,14 @@
-"""Both ends of the replication protocol with the ack rule: any order of steps, any split of the stream, any false report."""
+"""Both ends of the replication protocol: any split of the stream, and a false report. The scenario `core_runs` has their random runs."""
 
 from __future__ import annotations
 
-from hypothesis import given, note
+from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.cores import SETTINGS, VERBS, Cores, Log, fed, play
+from chaos.cores import Cores, Log, fed, play
 from trmq_specs.clause import Verdict, checks
 
 CORE = ("P-HA-1", "P-HA-2", "P-HA-3", "P-HA-4", "P-HA-8", "P-ACK-1", "P-ACK-5", "P-ACK-6", "P-ACK-7", "P-ACK-8", "P-ACK-9")
-STEP = st.tuples(st.sampled_from(VERBS), st.integers(0, 5))
-
-
-@checks(*CORE)
-@given(
-    steps=st.lists(STEP, max_size=60),
-    seed=st.integers(0, 2**32),
-    announced=st.booleans(),
-    last=st.booleans(),
-    setting=st.sampled_from(SETTINGS),
-)
-def test_whatever_happens_the_clauses_hold(
-    steps: list[tuple[str, int]], seed: int, announced: bool, last: bool, setting: tuple[int, int, int, int, bool]
-) -> None:
-    need, minimum, gap, slaves, auto = setting
-    lab = Cores(seed, need=need, minimum=minimum, gap=gap, slaves=slaves, announced=announced, last_segment=last, auto=auto)
-    verdict = Verdict().judge(play(lab, steps).history(), CORE)
-    note(f"{dict(verdict.witnesses)}")
-    assert not verdict.violations, verdict.violations[:3]
 
 
 @checks("P-HA-7")

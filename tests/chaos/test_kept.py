@@ -19,6 +19,7 @@ MAY = {
     "P-DUP-R3": "brokers_return",
     "P-DUP-R4": "delayed",
     "P-DUP-R5": "answers_to_give_backs_are_lost",
+    "P-DUP-R6": "ack_is_lost_in_one_group",
     "P-LOSS-2": "asynchronous_pair",
     "P-REB-R1": "members_come_and_go",
     "P-SLV-R1": "consumer_switches",
@@ -44,6 +45,7 @@ def test_every_sentence_about_what_can_happen_has_its_story() -> None:
     "P-DUP-R3",
     "P-DUP-R4",
     "P-DUP-R5",
+    "P-DUP-R6",
 )
 @pytest.mark.parametrize("id", MAY)
 def test_it_is_seen_in_the_kept_history_and_again_today(id: str) -> None:

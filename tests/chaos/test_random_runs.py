@@ -11,16 +11,14 @@ from collections.abc import Iterator
 
 import pytest
 import trio
-from hypothesis import given, note, settings
-from hypothesis import strategies as st
 
-from chaos.random_runs import SETTINGS, VERBS, Step, drawn, play
+from chaos.random_runs import Step, drawn, play
 from trmq.sim.determinism import run_seeded
 from trmq_lab.cluster import running
 from trmq_specs import CLUSTER
 from trmq_specs.clause import Verdict, checks
 
-CI_EXAMPLES, CI_RUNS, CI_SEED = 20, 40, 3000
+RUNS, LONG_RUNS = 40, 2000
 
 
 @pytest.fixture(autouse=True)
@@ -39,25 +37,10 @@ def judge(seed: object, steps: list[Step], setting: int, verdict: Verdict | None
 
 @pytest.mark.slow
 @checks(*CLUSTER)
-@settings(max_examples=CI_EXAMPLES)
-@given(
-    seed=st.integers(0, 2**32),
-    setting=st.integers(0, len(SETTINGS) - 1),
-    steps=st.lists(st.tuples(st.sampled_from(sorted(set(VERBS))), st.integers(0, 5)), max_size=20),
-)
-def test_whatever_is_done_every_clause_holds(seed: int, setting: int, steps: list[Step]) -> None:
-    """Hypothesis draws the schedule's seed, too, and shrinks failures."""
-    note(f"{dict(judge(seed, steps, setting).witnesses)}")
-
-
-@pytest.mark.slow
-@checks(*CLUSTER)
 def test_fresh_runs(seed: int, profile: str) -> None:
-    """Only the long profile uses fresh seeds, because about one in 500 fails and takes time to investigate. A failure prints the call that
-    replays the run."""
+    """A failure prints the call that replays the run."""
     verdict = Verdict()
-    seed = seed if profile == "long" else CI_SEED
-    for number in range(2000 if profile == "long" else CI_RUNS):
+    for number in range(LONG_RUNS if profile == "long" else RUNS):
         judge(seed + number, drawn(seed + number), number, verdict)
     print(f"{verdict.histories} runs from seed {seed}: {dict(sorted(verdict.witnesses.items()))}")
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import attrs
@@ -63,31 +64,41 @@ async def random_faults(run: Run) -> None:
     await run.faults.run()
 
 
+@asynccontextmanager
+async def running(plan: Plan, **config: Any) -> AsyncIterator[Run]:
+    """A group whose servers are starting. They crash at the end. `config` has further keys for the brokers."""
+    async with trio.open_nursery() as nursery:
+        servers = Servers(plan, nursery, **config)
+        clients = Clients(servers)
+        try:
+            yield Run(servers, clients, Faults(servers, clients))
+        finally:
+            for host in servers.world.hosts.values():
+                if host.name != "client":
+                    host.crash()
+        nursery.cancel_scope.cancel()
+
+
 def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
     """`config` has further keys for the brokers."""
 
     async def main() -> Played:
-        async with trio.open_nursery() as nursery:
-            servers = Servers(plan, nursery, **config)
-            clients = Clients(servers)
-            run = Run(servers, clients, Faults(servers, clients))
+        async with running(plan, **config) as run:
+            servers = run.servers
             if await servers.whole(plan.patience_s):
-                await clients.create_topic()
+                await run.clients.create_topic()
                 if plan.applications:
-                    await nursery.start(clients.run_applications)
+                    await servers.nursery.start(run.clients.run_applications)
                 await story(run)
-                await _finish(run)
+                await finish(run)
             history = History(tuple(servers.events), origin=str(plan))
-            for host in servers.world.hosts.values():
-                if host.name != "client":
-                    host.crash()
-            nursery.cancel_scope.cancel()
         return Played(history, servers.failures, +servers.sometimes)
 
     return run_seeded(main, plan.seed, END_S)
 
 
-async def _finish(run: Run) -> None:
+async def finish(run: Run) -> None:
+    """Heal all faults, wait until the group and its consumers have caught up, and read every queue."""
     servers, clients, patience_s = run.servers, run.clients, run.servers.plan.patience_s
     run.faults.heal()
     with trio.move_on_after(patience_s):

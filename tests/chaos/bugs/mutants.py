@@ -356,7 +356,7 @@ def push_stops(patch: Patch) -> None:
     wrap(patch, MasterEnd, "next_slice", next_slice)
 
 
-@mutant("P-HA-5", scenarios=("slow_and_stopped_slaves",))
+@mutant("P-HA-5", "P-ACK-12", scenarios=("slow_and_stopped_slaves", "a_pair_recovers"))
 def no_reconnect(patch: Patch) -> None:
     async def follow(original: Any, self: Slave, master: Any) -> None:
         try:

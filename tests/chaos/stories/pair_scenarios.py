@@ -164,6 +164,37 @@ def ack_is_lost(seed: str, patient: bool) -> Iterator[History]:
 
 
 @scenario
+def ack_is_lost_in_one_group(seed: str, patient: bool) -> Iterator[History]:
+    """The connection breaks inside the answer. The producer has no other group, so it sends to the same master again."""
+
+    async def story(lab: Cluster) -> None:
+        await lab.create_topic(2)
+        for _ in range(2):
+            await lab.send()
+            lab.world.net.drop_after("a0", "producer", 1)
+            await lab.send()
+        await lab.finish()
+
+    yield cluster({"a": 1}, story, seed, patient, sync=True)
+
+
+@scenario
+def a_pair_recovers(seed: str, patient: bool) -> Iterator[History]:
+    """The master is killed and starts again. Its slave reconnects by itself."""
+    for flush in FLUSHES:
+
+        async def story(lab: Cluster) -> None:
+            await lab.create_topic(2)
+            await lab.send_many(2)
+            lab.kill("a0")
+            await lab.start_broker("a0")
+            await lab.clients.send_until_ok()
+            await lab.settle()
+
+        yield cluster({"a": 1}, story, f"{seed}/{flush}", patient, sync=True, flush=flush)
+
+
+@scenario
 def disk_dies_in_flight(seed: str, patient: bool) -> Iterator[History]:
     """Records that are in flight, or find the slave's disk full, are not acknowledged. The master's disk dies; the slave takes over."""
     for full in (False, True):

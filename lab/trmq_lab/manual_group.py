@@ -1,0 +1,98 @@
+"""The operator of a group without elections: starts its brokers in the right roles, and promotes a slave as the manual says."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import count
+
+from trmq_lab.clients import TOPIC
+from trmq_lab.cluster import Cluster
+
+
+class ManualGroup:
+    """One broker group of a `Cluster`."""
+
+    def __init__(self, cluster: Cluster, name: str = "a") -> None:
+        self.cluster, self.name = cluster, name
+        self.nodes = [f"{name}{number}" for number in range(cluster.groups[name] + 1)]
+        self.replaced: set[str] = set()
+        """Former masters. Records that only they hold were not acknowledged by the group, or count as lost."""
+
+    @property
+    def master(self) -> str:
+        return self.cluster.masters[self.name]
+
+    @property
+    def slaves(self) -> list[str]:
+        return [node for node in self.nodes if node != self.master]
+
+    @property
+    def running(self) -> list[str]:
+        return [node for node in self.nodes if self.is_up(node)]
+
+    @property
+    def active(self) -> list[str]:
+        """The running brokers that are not paused."""
+        return [node for node in self.running if not self.cluster.world.hosts[node].paused]
+
+    @property
+    def stopped(self) -> list[str]:
+        return [node for node in self.nodes if not self.is_up(node)]
+
+    def is_up(self, node: str) -> bool:
+        return node not in self.cluster.down
+
+    def longest_slave(self) -> str:
+        """A slave that has lost its disk counts as empty."""
+        logs = self.cluster.logs
+        return max(self.slaves, key=lambda node: logs[node].end if node in logs else -1)
+
+    def is_ahead(self, slave: str) -> bool:
+        """Whether the slave has records that the master lacks."""
+        logs = self.cluster.logs
+        return logs[slave].common(logs[self.master]) < logs[slave].end
+
+    def has_caught_up(self, slave: str) -> bool:
+        logs = self.cluster.logs
+        return logs[slave].common(logs[self.master]) == logs[self.master].end
+
+    def needs_repair(self) -> bool:
+        """Whether a slave needs a new copy, or the master began with an empty disk and lacks the topic. All brokers must be up."""
+        return any(map(self.is_ahead, self.slaves)) or self.cluster.brokers[self.master].topics.get(TOPIC) is None
+
+    def may_promote(self) -> bool:
+        """Whether the master is down, and a slave has its whole log."""
+        return not self.is_up(self.master) and bool(self.slaves) and self.has_caught_up(self.longest_slave())
+
+    async def start(self, node: str) -> None:
+        """Start a broker that is down: the master as the master, any other as a slave with a free id."""
+        await self.cluster.start_broker(node, broker_id=0 if node == self.master else next(self._free_ids(node)))
+
+    def _free_ids(self, node: str) -> Iterator[int]:
+        taken = {self.cluster.roles[other] for other in self.nodes if other != node}
+        return (id for id in count(1) if id not in taken)
+
+    async def promote(self, node: str) -> None:
+        """Restart a slave as the master. The old master must be down."""
+        self.cluster.resume(node)
+        if node in self.replaced and not self.is_up(node):
+            await self.start(node)  # if it started directly as the master, it would count as the replaced one
+        if self.is_up(node):
+            await self.cluster.close(node)
+        self.replaced.add(self.master)
+        await self.cluster.start_broker(node, broker_id=0)
+
+    async def start_all(self) -> None:
+        for node in (self.master, *self.nodes):
+            if not self.is_up(node):
+                await self.start(node)
+
+    async def promote_a_slave_that_is_ahead(self) -> None:
+        """A master that lost power or its disk may lack acknowledged messages. Its slave then has the only copy. All brokers must be up."""
+        for node in self.slaves:
+            if node not in self.replaced and self.is_ahead(node):
+                old = self.master
+                await self.cluster.close(old)
+                await self.promote(node)
+                await self.start(old)
+                return

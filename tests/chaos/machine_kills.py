@@ -1,0 +1,72 @@
+"""Which seeded bugs the state machines of tests/property catch without any other test.
+
+    PYTHONPATH=tests python -m chaos.machine_kills                 # all bugs of clusters, elections and pop; about an hour
+    PYTHONPATH=tests python -m chaos.machine_kills NAME ... --examples 300
+
+A bug counts as caught only if a clause is violated. The same seed must pass without the bug, or the command fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+
+import pytest
+
+from chaos import every
+from failover import healing_bugs
+from failover import mutants as election_bugs
+from features import every as feature_bugs
+from property.machine import SimulatedMachine, Violation, search
+from property.test_consumer_groups import POP, ConsumerGroups
+from property.test_elections import ElectingGroup
+from property.test_sync_master import SyncMaster
+from store_faults.mutants import Mutant
+from trmq_specs.clause import REGISTRY
+
+SEED, EXAMPLES = 0, 20
+BUGS: dict[str, Mutant] = every.MUTANTS | election_bugs.MUTANTS | healing_bugs.MUTANTS
+BUGS |= {name: bug for name, bug in feature_bugs.MUTANTS.items() if set(bug.kills) & set(POP)}
+CONSUMERS_PAGES = {"rebalance", "delivery", "arrival", "order", "retry", "delay", "duplicates", "pop"}
+
+
+def machine_for(bug: Mutant) -> type[SimulatedMachine]:
+    """The machine about the subject of the bug's first clause."""
+    first = REGISTRY[bug.kills[0]]
+    if bug.name in election_bugs.MUTANTS or bug.name in healing_bugs.MUTANTS:
+        return ElectingGroup
+    return ConsumerGroups if first.page in CONSUMERS_PAGES else SyncMaster
+
+
+def broken_by(bug: Mutant, examples: int = EXAMPLES) -> list[str]:
+    """The clauses that the first failing example breaks. An error of a server or a client propagates."""
+    with pytest.MonkeyPatch.context() as patch:
+        bug.seed(patch)
+        try:
+            search(machine_for(bug), SEED, examples, shrink=False)
+        except Violation as violation:
+            return violation.clauses
+    return []
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("names", nargs="*", metavar="NAME", default=list(BUGS))
+    parser.add_argument("--examples", type=int, default=EXAMPLES)
+    given = parser.parse_args()
+    if unknown := [name for name in given.names if name not in BUGS]:
+        parser.error(f"no seeded bug is named {unknown[0]}: docs/spec.md names the bugs of each clause")
+    logging.disable(logging.CRITICAL)
+    for machine in dict.fromkeys(machine_for(BUGS[name]) for name in given.names):
+        search(machine, SEED, given.examples, shrink=False)
+    for name in given.names:
+        try:
+            clauses = broken_by(BUGS[name], given.examples)
+            outcome = f"caught by {', '.join(clauses)}" if clauses else "MISSED"
+        except Exception as error:
+            outcome = f"no clause, but the run fails with {error!r:.100}"
+        print(f"{machine_for(BUGS[name]).__name__} {name}: {outcome}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

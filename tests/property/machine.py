@@ -1,0 +1,122 @@
+"""What the state machines share: a simulated world, an invariant made of clauses, and a teardown that heals the world."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import Any, ClassVar
+
+import hypothesis
+from hypothesis import HealthCheck, Phase, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, run_state_machine_as_test
+
+from property.parked_run import ParkedRun
+from trmq_specs.clause import REGISTRY, Verdict
+from trmq_specs.history import History
+
+SEEDS = st.integers(0, 2**32 - 1)
+"""A seed decides the order of Trio's tasks, the delays of the network, and which writes survive a crash. It must be a drawn value:
+Hypothesis gives Trio's own generator the same state in every example."""
+STEPS_MAX = 25
+Properties = Mapping[str, tuple[str, ...]]
+"""The name of a property -> the clauses of `specs/` that state it."""
+
+
+def among(choices: Callable[[Any], Iterable[Any]]) -> st.SearchStrategy[Any]:
+    """Draws from the live state of the machine. The rule needs a precondition that there is a choice."""
+    return st.runner().flatmap(lambda machine: st.sampled_from(list(choices(machine))))
+
+
+class Violation(AssertionError):
+    """`clauses` has the ids of the broken clauses."""
+
+    def __init__(self, verdict: Verdict) -> None:
+        self.clauses = verdict.broken()
+        witnesses = {id: witness for id, witness, _ in reversed(verdict.violations)}
+        super().__init__("\n".join(f"{id}: {REGISTRY[id].says}\n    broken by {str(witnesses[id])[:600]}" for id in self.clauses))
+
+
+class SimulatedMachine(RuleBasedStateMachine):
+    """Rules are plain functions, and the world stands still while one runs. Time passes only inside `run`."""
+
+    ALWAYS: ClassVar[Properties]
+    """These hold after each step."""
+    IN_THE_END: ClassVar[Properties]
+    """These hold when `recover` has healed all faults."""
+    CLAUSES: ClassVar[tuple[str, ...]]
+    """All clauses about this kind of deployment. They judge the whole run in the end."""
+
+    def __init__(self, witnesses: Counter[str] | None = None) -> None:
+        super().__init__()
+        self._witnesses = Counter[str]() if witnesses is None else witnesses
+        self._trio: ParkedRun | None = None
+
+    def history(self) -> History:
+        """The events so far, with a look at the brokers' disks."""
+        raise NotImplementedError
+
+    async def recover(self) -> None:
+        """Heal all faults, do an operator's work, wait, and read everything."""
+        raise NotImplementedError
+
+    def boot(self, seed: int, world: AbstractAsyncContextManager[Any]) -> Any:
+        """Begin the Trio run, and enter `world` for the rest of it."""
+        self._trio = ParkedRun(seed)
+        return self.enter(world)
+
+    def enter(self, context: AbstractAsyncContextManager[Any]) -> Any:
+        return self.run(lambda: self._trio.stack.enter_async_context(context))
+
+    def run(self, function: Callable[..., Awaitable[Any]], *args: Any, **options: Any) -> Any:
+        """Await this call. Meanwhile all servers and clients run."""
+        assert self._trio is not None, "the first step must be `start`"
+        return self._trio.do(partial(function, *args, **options))
+
+    @invariant()
+    def check_clauses(self) -> None:
+        self._judge([id for clauses in self.ALWAYS.values() for id in clauses])
+
+    def teardown(self) -> None:
+        if self._trio is None:
+            return
+        try:
+            example_was_cut_short = sys.exception() is not None  # Hypothesis also calls this after a failure, or when it drops an example
+            if not example_was_cut_short:
+                self.run(self.recover)
+                self._witnesses.update(self._judge(self.CLAUSES).witnesses)
+        finally:
+            self._trio.close()
+
+    def _judge(self, clauses: Iterable[str]) -> Verdict:
+        verdict = Verdict().judge(self.history(), clauses)
+        if verdict.violations:
+            raise Violation(verdict)
+        return verdict
+
+
+def search(machine: type[SimulatedMachine], seed: int, examples: int, *, shrink: bool = True) -> Counter[str]:
+    """Let Hypothesis play this many examples. Returns the witnesses of each clause. A failure has its steps as notes."""
+    witnesses = Counter[str]()
+    chosen = settings(
+        max_examples=examples,
+        stateful_step_count=STEPS_MAX,
+        phases=(Phase.generate, Phase.shrink) if shrink else (Phase.generate,),
+        report_multiple_bugs=False,
+        derandomize=False,
+        database=None,
+        deadline=None,
+        print_blob=False,
+        suppress_health_check=[HealthCheck.too_slow],
+    )
+    run_state_machine_as_test(hypothesis.seed(seed)(lambda: machine(witnesses)), settings=chosen)
+    return witnesses
+
+
+def printed_steps(failure: BaseException) -> list[str]:
+    """The program that Hypothesis has printed for a failure of `search`."""
+    lines = "\n".join(failure.__notes__).splitlines()
+    return lines[next(at for at, line in enumerate(lines) if line.startswith("state = ")) : lines.index("state.teardown()") + 1]

@@ -1,0 +1,71 @@
+"""Runs that a machine found, pasted as Hypothesis printed them, without the lines `state.check_clauses()`.
+
+`state.teardown()` judges the whole run by all clauses. Each test says whether the product or a clause was wrong.
+"""
+
+from __future__ import annotations
+
+from property.test_consumer_groups import ConsumerGroups
+from property.test_sync_master import SyncMaster
+
+
+def test_a_master_may_lower_its_quorum_to_the_minimum():
+    """The history recorded inSyncReplicas as the promise, in spite of enableAutoInSyncReplicas."""
+    state = SyncMaster()
+    state.start(seed=0, quorum="three, else two", flush="SYNC_FLUSH", window=False, consumer=False)
+    state.partition(link=("a1", "a0"), how="reset")
+    state.send(count=1)
+    state.teardown()
+
+
+def test_a_window_answers_a_retry_with_an_earlier_place():
+    """P-ORD-1 took the retry for a new send."""
+    state = SyncMaster()
+    state.start(seed=0, quorum="a pair", flush="ASYNC_FLUSH", window=True, consumer=False)
+    state.send(count=3)
+    state.lose_an_ack(count=2, master_dies=False)
+    state.lose_an_ack(count=1, master_dies=False)
+    state.send(count=4)
+    state.teardown()
+
+
+def test_a_copy_without_an_ack_is_lost_and_its_retry_gets_send_ok():
+    """P-HIS-5 took the answer of the new master for a promise about the copy at the old one."""
+    state = SyncMaster()
+    state.start(seed=361, quorum="a pair", flush="ASYNC_FLUSH", window=False, consumer=True)
+    state.lose_an_ack(count=1, master_dies=True)
+    state.promote()
+    state.restart(node="a0")
+    state.lose_an_ack(count=1, master_dies=False)
+    state.lose_an_ack(count=2, master_dies=True)
+    state.restart(node="a1")
+    state.lose_an_ack(count=1, master_dies=False)
+    state.lose_an_ack(count=1, master_dies=True)
+    state.restart(node="a1")
+    state.lose_an_ack(count=2, master_dies=True)
+    state.restart(node="a1")
+    state.lose_an_ack(count=1, master_dies=True)
+    state.promote()
+    state.lose_an_ack(count=2, master_dies=True)
+    state.restart(node="a0")
+    state.restart(node="a1")
+    state.teardown()
+
+
+def test_a_dead_letter_is_in_another_broker_group_than_its_origin():
+    """P-RTY-4 looked for the origin only in the logs that it had read before."""
+    state = ConsumerGroups()
+    state.start(seed=0, deployment="two masters", queues=1, orderly=True)
+    state.send(kind="poison", messages=4)
+    state.teardown()
+
+
+def test_two_members_send_one_message_back():
+    """The first dies before its commit. P-RTY-4 did not allow the second copy of that try after the first had become a dead letter."""
+    state = ConsumerGroups()
+    state.start(seed=0, deployment="one master", queues=1, orderly=False)
+    state.send(kind="poison", messages=3)
+    member = state.join(handler_takes_s=0.4, handlers=1)
+    state.let_time_pass(seconds=1)
+    state.leave(member=member, how="killed")
+    state.teardown()

@@ -1,0 +1,81 @@
+"""The two properties of synchronous replication, watched at work. Hypothesis gets only the machine, and no prepared example.
+
+pytest prints the shortest runs that it found. Each is Python, and can be pasted into a test.
+"""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis.stateful import invariant
+
+from chaos.bugs.mutants import ack_before_report
+from property.machine import Violation, printed_steps, search
+from property.test_sync_master import SyncMaster
+from trmq_specs.clause import Verdict, checks
+
+PATIENCE = 300
+"""Examples. A search ends at its first failure, mostly within ten."""
+
+
+class StoredOnce(SyncMaster):
+    """Adds a claim that RocketMQ does not make."""
+
+    WINDOWS = (False,)
+
+    @invariant()
+    def each_message_is_stored_once(self):
+        assert not Verdict().judge(self.history(), ["P-DUP-R6"]).witnesses, "a message is stored twice"
+
+
+class StoredOnceWithWindow(StoredOnce):
+    WINDOWS = (True,)
+
+
+def without_checks(program):
+    """Hypothesis also prints the constructor, each invariant and the teardown."""
+    return [line for line in program[1:-1] if "check_clauses" not in line and "is_stored_once" not in line]
+
+
+def indented(program):
+    return [f"  {step}" for step in without_checks(program)]
+
+
+def paste(program):
+    exec("\n".join(program), {"SyncMaster": SyncMaster, "StoredOnce": StoredOnce})
+
+
+@checks("P-ACK-8")
+def test_no_ack_before_the_slaves_write(seed, report):
+    """The seeded bug: the master does not wait for its slave."""
+    with pytest.MonkeyPatch.context() as patch:
+        ack_before_report(patch)
+        with pytest.raises(Violation) as found:
+            search(SyncMaster, seed, PATIENCE)
+    assert "P-ACK-8" in found.value.clauses
+    program = printed_steps(found.value)
+    assert len(without_checks(program)) <= 5, program
+    paste(program)  # without the bug, the same steps pass
+    with pytest.MonkeyPatch.context() as patch:
+        ack_before_report(patch)
+        with pytest.raises(Violation, match="P-ACK-8"):
+            paste(program)
+    report("No ack before the slave's write. A master that does not wait breaks P-ACK-8:", *indented(program))
+
+
+@checks("P-DUP-R6")
+def test_duplicates_are_possible_after_a_lost_ack(seed, report):
+    with pytest.raises(AssertionError, match="a message is stored twice") as found:
+        search(StoredOnce, seed, PATIENCE)
+    program = printed_steps(found.value)
+    assert len(without_checks(program)) <= 6, program
+    with pytest.raises(AssertionError, match="a message is stored twice"):
+        paste(program)
+    report("Duplicates are possible after a lost ack. This run stores a message twice:", *indented(program))
+
+
+@checks("P-ONCE-1")
+def test_with_the_brokers_window_each_message_is_stored_once(seed, examples, report):
+    witnesses = search(StoredOnceWithWindow, seed, examples)
+    assert witnesses["P-ONCE-1"], "no retry reached a broker"
+    assert not witnesses["P-DUP-R6"], "a message was stored twice during a teardown"
+    report(f"With the broker's window, none of {examples} examples stores a message twice.")
