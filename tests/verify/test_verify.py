@@ -5,8 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from process.server import trmq
+from trmq.testing import cluster
+from trmq.verify import run
+from trmq.verify.faults import Injector
+from trmq.verify.plan import Plan
 from trmq_specs.clause import checks
 from verify.broken import BUGS
 from verify.lab import Judged, ProcessRig, begin, broken, finish, started, verify
@@ -21,32 +27,39 @@ def test_a_master_killed_and_started_again_keeps_every_promise(lab: ProcessRig, 
     broker = lab.add("broker-a")
     started(lab)
     strike, mend = lab.kill(broker), lab.restart(broker)
-    found = verify(
-        lab.name_server,
-        tmp_path,
-        "--duration",
-        "6",
-        "--period",
-        "4",
-        "--down",
-        "1",
-        "--kill",
-        strike,
-        "--restart",
-        mend,
-        "--patience",
-        "20",
-    )
+    options = ("--duration", "12", "--period", "8", "--down", "4", "--kill", strike, "--restart", mend)
+    found = verify(lab.name_server, tmp_path, *options, seconds=SECONDS_MAX)
     print(found.out, found.err)
     assert found.code == 0, found.err
     assert {found.states[id] for id in CLIENT} == {"held"}
     assert [list(fault["struck"].values()) for fault in found.report["faults"]] == [["down"]] * len(found.report["faults"])
     assert len(found.report["faults"]) >= 1
     assert found.report["messages"]["outcomes"]["SEND_OK"] > 100
-    assert found.report["messages"]["longest_time_without_an_answer_s"] >= 0.5, "a second without a broker must show"
+    assert found.report["messages"]["longest_time_without_an_answer_s"] >= 3.5, "four seconds without a broker must show"
     assert found.states["P-ACK-8"] == "not exercised", "nobody promised a copy, so nothing of it may be said to hold"
     topics = trmq("topic", "list", "-n", lab.name_server, "-o", "jsonl").out
     assert found.report["topic"] not in topics, "the run removes its topic"
+
+
+async def test_a_slow_start_uses_up_neither_the_duration_nor_the_patience(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    async def slowly(self: run.Verification) -> None:
+        await prepare(self)
+        await trio.sleep(100)
+
+    async def note(self: Injector, *_: str) -> None:
+        faults.append(self.members.observer.now)
+
+    prepare, faults = run.Verification.prepare, list[float]()
+    monkeypatch.setattr(run.Verification, "prepare", slowly)
+    monkeypatch.setattr(Injector, "_one", note)
+    async with cluster(slaves=0, role="async_master", seed=seed) as running:
+        plan = Plan(namesrv=running.namesrv, duration=6, period=4, down=1, rate=20, patience=5, kill="true", restart="true")
+        result = await run.verify(plan, running.world.host("verify"), trio.Event(), print)
+    assert result.verdict == "held", result.problem
+    assert len(result.observer.acks) == pytest.approx(6 * 20, abs=2)
+    assert faults[0] == pytest.approx(result.observer.acks[0] + 1.5, abs=0.2)
 
 
 def test_each_seeded_bug_is_found_by_the_clause_that_names_it(tmp_path: Path) -> None:

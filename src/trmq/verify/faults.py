@@ -56,9 +56,10 @@ class Injector:
         number, observer = 0, self.members.observer
         while pairs:
             due = (number + 1) * self.plan.period - self.plan.down - min(SPARE_S, (self.plan.period - self.plan.down) / 2)
-            if max(due, observer.now) + self.plan.down > until:
+            now = observer.now - observer.sent_from
+            if max(due, now) + self.plan.down > until:
                 return
-            await trio.sleep(max(0.0, due - observer.now))
+            await trio.sleep(max(0.0, due - now))
             kind, strike, mend = pairs[number % len(pairs)]
             await self._one(kind, strike, mend)
             number += 1

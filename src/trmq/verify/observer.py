@@ -61,6 +61,8 @@ class Observer:
     def __init__(self, topic: str, consumer_group: str) -> None:
         self.topic, self.consumer_group = topic, consumer_group
         self.start = trio.current_time()
+        self.sent_from = 0.0
+        """When the sending began. The plan's duration, its faults and the wait for a first answer count from here."""
         self.events: list[ClusterEvent] = []
         self.traces: dict[str, MessageTrace] = {}
         self.acks: list[float] = []
@@ -129,7 +131,7 @@ class Observer:
         self.events.insert(len(self.events) if index is None else index, event)
 
     def last_ack(self) -> float:
-        return self.acks[-1] if self.acks else 0.0
+        return self.acks[-1] if self.acks else self.sent_from
 
     def longest_gap(self, until: float) -> tuple[float, float]:
         """(duration, start) of the longest time without a "stored" answer, counted from the first such answer."""

@@ -139,7 +139,7 @@ def _messages(result: Result) -> list[str]:
     gap = f"; no answer for {found['longest_time_without_an_answer_s']:.2f} s at most, from {found['it_began_at_s']:.1f} s on"
     said = f"{outcomes or 'none was answered'}{gap if result.observer.acks else ''}"
     return [
-        f"{'messages':<{WIDTH}} {found['sent']:,} sent in {result.sent_until:.0f} s: {said}",
+        f"{'messages':<{WIDTH}} {found['sent']:,} sent in {result.sent_until - result.observer.sent_from:.0f} s: {said}",
         f"{'':<{WIDTH}} {found['read_at_the_end']:,} read at the end; {found['given_to_consumers']:,} delivered to consumers, "
         f"in {found['deliveries']:,} deliveries",
     ]

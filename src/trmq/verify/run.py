@@ -137,6 +137,7 @@ class Verification:
 
     async def play(self, nursery: trio.Nursery) -> Result:
         await self.prepare()
+        self.observer.sent_from = self.observer.now
         nursery.start_soon(self.members.keep_looking)
         workload = Workload(self.plan, self.observer, self.members, self.client, self.host)
         workload.queues = tuple(self.queues)
@@ -211,7 +212,7 @@ class Verification:
 
     async def flow(self, workload: Workload, injector: Injector) -> None:
         """Sends messages and causes faults until the time is over, the user interrupts, or the cluster stops answering."""
-        start = self.observer.start
+        start = self.observer.start + self.observer.sent_from
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._until_over, workload, start)
             nursery.start_soon(self._until_silence, workload)
