@@ -9,27 +9,39 @@ from typing import Any
 import pytest
 
 from process.server import ANY_DISK_ENV, trmq
+from process.stalls import Stalls
 from trmq.cli.local import demo
 
 pytestmark = pytest.mark.slow
 
+RATE = 200
+
 
 def test_failover(tmp_path: Path) -> None:
     """The demo reports that it kept all its promises, and leaves nothing in the temporary folder."""
-    done = trmq("demo", "failover", "--json", "--rate", 200, env=ANY_DISK_ENV | {"TMPDIR": str(tmp_path)}, seconds=120)
+    with Stalls() as stalls:
+        done = trmq("demo", "failover", "--json", "--rate", RATE, env=ANY_DISK_ENV | {"TMPDIR": str(tmp_path)}, seconds=240)
     assert done.code == 0, done.err
     found = json.loads(done.out)
     assert found["lost"] == 0
     assert found["sent"] == found["acked"] + found["refused"] + found["unknown"]
     assert found["received"] >= found["acked"] > 1000
-    assert found["acked"] - found["statuses"]["SEND_OK"] < 0.05 * found["acked"]
+    overdue = RATE * stalls.seconds  # these are sent at once, perhaps while the restarted master waits for its slave
+    assert found["acked"] - found["statuses"]["SEND_OK"] - overdue < 0.05 * found["acked"]
     assert set(found["received_from"]) == {"a-0", "a-1", "b-0"}, "the slave of group a served, the one of b had no reason to"
     timings = {"first_replicated", "producer_went_on", "consumer_on_slave", "longest_send_pause", "producer_returned", "consumer_returned"}
     assert timings <= set(found["timings_s"])
-    assert found["seconds"] < 60
+    assert found["seconds"] - stalls.seconds < 60
     for sentence in ("kill -9", "from its slave: first message", "to group a again", "from its master again", "all processes are stopped"):
         assert sentence in done.err
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_slave_serves_at_the_lowest_rate_too(tmp_path: Path) -> None:
+    """The consumer would hold the few messages of its pause in its cache."""
+    done = trmq("demo", "failover", "--json", "--rate", 1, env=ANY_DISK_ENV | {"TMPDIR": str(tmp_path)}, seconds=240)
+    assert done.code == 0, done.err
+    assert json.loads(done.out)["received_from"]["a-1"] > 0
 
 
 @pytest.mark.long

@@ -28,6 +28,8 @@ START_MAX_S, SWITCH_MAX_S, DRAIN_MAX_S = 30.0, 40.0, 20.0
 AGAIN_S = 0.01
 PREFETCH = 16
 """Messages per queue that the consumer fetches ahead. It is small, so that most unread messages are on the brokers when the master dies."""
+HELD_MAX = 2 * PREFETCH + 1
+"""The most messages of one queue that the paused consumer holds: its cache, one more pull, and the message in its hand."""
 IN_FLIGHT_MAX = 256
 
 
@@ -98,7 +100,7 @@ class FailoverDemo:
         self.begin_traffic(producer, consumer, nursery)
         await trio.sleep(STEADY_S)
         self.count("so far")
-        death = await self.kill(consumer)
+        death = await self.kill(producer)
         await self.outage(death)
         await self.restart_master()
         await trio.sleep(AFTER_S)
@@ -131,11 +133,14 @@ class FailoverDemo:
                 raise DemoFailed(f"the first message to group {queue.broker_name} is not on its slave; --keep keeps the logs")
         self.say(f"the first messages are on master and slave of both groups after {self.note('first_replicated', self.seconds)}")
 
-    async def kill(self, consumer: Consumer) -> float:
+    async def kill(self, producer: Producer) -> float:
         """Pause the consumer, then kill the master. Returns the time of the kill."""
         self.consumer_paused = True
         self.say(f"the consumer pauses for {BREAK_S:g} s, so unread messages collect on the brokers")
         await trio.sleep(BREAK_S)
+        queue = next(queue for queue in await producer.queues(TOPIC) if queue.broker_name == "a")
+        for _ in range(HELD_MAX + 1):  # at a low rate or on a busy machine, the pause alone leaves nothing for the slave to serve
+            await self.send(producer, queue=queue)
         pid = self.supervisor.members["a-0"].pid
         await self.supervisor.kill("a-0")
         death = self.seconds
