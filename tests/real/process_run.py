@@ -36,6 +36,7 @@ from trmq_specs.history import BrokerStarted, Event, History, NodePaused, NodeRe
 
 PATIENCE = 25.0
 """Seconds until something that must happen counts as a hang."""
+STEP_S = 0.05
 DISK = 48 << 20
 QUICK: dict[str, Any] = {
     "mappedFileSizeCommitLog": 1 << 20,
@@ -214,7 +215,7 @@ class ProcessRun:
         self.result.rounds.append(one)
         load, begin, before = self.load, trio.current_time(), len(self.load.acks)
         await self._acked_again(f"before {fault} {node}")
-        await trio.sleep(self.rng.uniform(0.1, 0.4))
+        await let_run(self.rng.uniform(0.1, 0.4))
         strike: Callable[[str], Awaitable[None]] = getattr(self, f"_{fault.replace('-', '_')}")
         with trio.move_on_after(1):
             while not load.in_flight:
@@ -328,7 +329,7 @@ class ProcessRun:
         self._note(NodePaused(name, trio.current_time()))
         await in_thread(self.nodes[name].pause)
         begin = trio.current_time()
-        await trio.sleep(self.rng.choice((0.3, 0.8, 1.5, 1.5, 3.5)))
+        await let_run(self.rng.choice((0.3, 0.8, 1.5, 1.5, 3.5)))
         if name[1] == "1" and self.synchronous:
             self.alone.append((begin, trio.current_time()))
         self.nodes[name].resume()
@@ -434,6 +435,12 @@ class ProcessRun:
 
 def leaves(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
     return [leaf for error in group.exceptions for leaf in (leaves(error) if isinstance(error, BaseExceptionGroup) else [error])]
+
+
+async def let_run(seconds: float) -> None:
+    """Let the load run. A stall of this process stops the load too, so it must not use up the time."""
+    for _ in range(round(seconds / STEP_S)):
+        await trio.sleep(STEP_S)
 
 
 async def in_thread(work: Callable[[], Any]) -> Any:

@@ -39,11 +39,13 @@ def keys(messages: list[dict[str, Any]]) -> list[str]:
 
 
 def test_sync_send_and_consume(java: Driver, topic: str, group: str) -> None:
-    sent = java(do="send", topic=topic, messages=numbered(20, tag="A", properties={"colour": "grün"}))
+    """The first requests load the client's classes. On a busy machine, that takes longer than the client's default timeouts."""
+    messages = numbered(20, tag="A", properties={"colour": "grün"})
+    sent = java(do="send", topic=topic, messages=messages, producer="first", timeout=60_000, api_timeout=60_000)
     assert {r["status"] for r in sent} == {"SEND_OK"}
     assert {r["queue"] for r in sent} == {0, 1, 2, 3}
-    java(do="subscribe", topic=topic, group=group, member="m")
-    got = java(do="received", member="m", count=20, seconds=30)
+    java(do="subscribe", topic=topic, group=group, member="m", api_timeout=60_000)
+    got = java(do="received", member="m", count=20, seconds=120)
     java(do="stop", member="m")
     assert sorted(keys(got)) == sorted(f"key-{i}" for i in range(20))
     assert {(m["id"], m["queue"], m["offset"]) for m in got} == {(r["id"], r["queue"], r["offset"]) for r in sent}

@@ -18,6 +18,8 @@ from interop.cluster import Cluster
 
 DISCARDED = "TRANS_CHECK_MAX_TIME_TOPIC"
 QUICK = {"transactionTimeOut": 1500, "transactionCheckInterval": 1500, "transactionOpBatchInterval": 100}
+PATIENT = {"transactionTimeOut": 5000, "transactionCheckInterval": 5000}
+"""For a test that counts checks: the broker checks again if a producer has not answered within these times."""
 APACHE = pytest.param("apache", marks=pytest.mark.long)
 
 
@@ -50,7 +52,7 @@ def counts(mq: trmq.sync.Client, topic: str = "Paid") -> dict[str, int]:
 def test_java_and_python_commit_roll_back_and_answer_checks(kind: str, tmp_path: Path) -> None:
     options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
     bodies, output = ["C", "R", "UC", "UR", "UUC-long", "UC-immune", "UUUUC"], tmp_path / "java.txt"
-    with started(kind, tmp_path / "cluster", transactionCheckMax=3, transactionTimeOut=4000) as (mq, name_server), output.open("w") as file:
+    with started(kind, tmp_path / "cluster", transactionCheckMax=3, **PATIENT) as (mq, name_server), output.open("w") as file:
         java = subprocess.Popen(["java", *options, "Transactions", name_server, *bodies], stdin=subprocess.PIPE, stdout=file)
         try:
             with mq.producer(group="python_shop", checker=lambda message: message.body == b"checked") as producer:

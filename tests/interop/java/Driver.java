@@ -128,6 +128,7 @@ public class Driver {
             p.setNamesrvAddr(nameServer);
             p.setInstanceName(group + System.nanoTime());
             p.setSendMsgTimeout(c.getIntValue("timeout", 5000));
+            if (c.containsKey("api_timeout")) p.setMqClientApiTimeout(c.getIntValue("api_timeout"));
             if (c.containsKey("poll")) p.setPollNameServerInterval(c.getIntValue("poll"));
             p.start();
             producers.put(group, p);
@@ -345,6 +346,7 @@ public class Driver {
         if (c.containsKey("threads")) { consumer.setConsumeThreadMin(c.getIntValue("threads")); consumer.setConsumeThreadMax(c.getIntValue("threads")); }
         if (c.containsKey("suspend_ms")) consumer.setSuspendCurrentQueueTimeMillis(c.getIntValue("suspend_ms"));
         if (c.containsKey("poll")) consumer.setPollNameServerInterval(c.getIntValue("poll"));
+        if (c.containsKey("api_timeout")) consumer.setMqClientApiTimeout(c.getIntValue("api_timeout"));
         if (c.getBooleanValue("server_rebalance")) consumer.setClientRebalance(false);
         if (c.containsKey("cache")) consumer.setPullThresholdForQueue(c.getIntValue("cache"));
         consumer.subscribe(c.getString("topic"), c.containsKey("tags") ? c.getString("tags") : "*");

@@ -5,24 +5,43 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
+from collections.abc import Iterator
 from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 import trmq
 from interop.cluster import Broker, Group, call, slaves_at
 from interop.jvm import Driver
 from interop.pair import QUEUES, Pair, now_ms, wait_for
+from process.stalls import Stalls
 
 QUERY_OFFSET = 14
+GROUPS = ("gj", "gt")
 SAVE_MS = 1_000
 """flushConsumerOffsetInterval: a master tells its slaves of new offsets when it saves them."""
 OFFSETS_BEHIND_MS = SAVE_MS + 1_000
 """How far a group's committed offsets may go back in time when the master dies: that interval, and the time to copy them."""
-COMMIT_MS = 5_000
-"""Both clients commit at this interval."""
+UNREAD = 3_000
+"""The master dies with about this many messages left for each consumer."""
+
+
+@pytest.fixture
+def stalls() -> Iterator[Stalls]:
+    with Stalls() as watching:
+        yield watching
+
+
+def running_ms(stalls: Stalls, begin: int, end: int) -> float:
+    return (stalls.running(end / 1000) - stalls.running(begin / 1000)) * 1000
+
+
+def safely_before(moment: int, stalls: Stalls) -> int:
+    """The offsets that the master had then are on its slave at `moment`."""
+    return next(at for at in count(moment - OFFSETS_BEHIND_MS, -100) if running_ms(stalls, at, moment) > OFFSETS_BEHIND_MS - 1)
 
 
 class Arrivals:
@@ -32,10 +51,10 @@ class Arrivals:
         self.name = name
         self.all: list[tuple[str, int]] = []
 
-    def gap_after(self, moment: int) -> float:
-        """The longest time (s) without any message from `moment` (ms) on."""
+    def gap_after(self, moment: int, stalls: Stalls) -> float:
+        """The longest time (s) without any message from `moment` (ms) on, without the stalls."""
         times = [moment, *(at for _, at in self.all if at >= moment)]
-        return max(b - a for a, b in pairwise(times)) / 1000
+        return max(running_ms(stalls, a, b) for a, b in pairwise(times)) / 1000
 
 
 class JavaConsumer(Arrivals):
@@ -143,7 +162,7 @@ class Committed:
         self.thread.join(20)
 
 
-def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path, java_home: Path, profile: str) -> None:
+def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path, java_home: Path, profile: str, stalls: Stalls) -> None:
     """With `--profile long` the Java client asks for routes every 30 s as it does by default, else every 2 s; its gap follows that."""
     poll_ms = 30_000 if profile == "long" else 2_000
     group = Group(tmp_path / "g", mappedFileSizeCommitLog=1 << 20, flushConsumerOffsetInterval=SAVE_MS)
@@ -152,42 +171,45 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
     group.start(master)
     java = Driver(group.name_server, tmp_path / "driver")
     pair = Pair(group, master, slave, java)
-    committed = Committed({"master": master, "slave": slave}, ["gj", "gt"])
+    committed = Committed({"master": master, "slave": slave}, list(GROUPS))
     own = OwnConsumer(group.name_server)
     consumers: Members = [own]
     try:
         consumers.append(JavaConsumer(java, poll=poll_ms))
         keys = send(java, "before", 5_000)
         assert keys["SEND_OK"] == 5_000
-        wait_for(lambda: all(committed.at("master", name, now_ms() - OFFSETS_BEHIND_MS) for name in ("gj", "gt")), "both have committed")
+        wait_for(lambda: all(committed.at("master", name, safely_before(now_ms(), stalls)) for name in GROUPS), "both have committed")
+        total = 5_000
+        while (more := UNREAD - total + most_received(consumers)) > 500:
+            assert total < 50_000, "the consumers are too fast for this test"
+            assert send(java, "before", more, first=total) == {"SEND_OK": more}
+            total += more
 
         master.kill()
         died = now_ms()
+        assert most_received(consumers) < total - 1_000, "a consumer is too fast for this test: little is left to read from the slave"
+        wait_all(consumers, "before", total)
         for consumer in consumers:
-            consumer.look()
-            assert len(consumer.all) < 4_000, f"{consumer.name} is too fast for this test: little is left to read from the slave"
-        wait_all(consumers, "before", 5_000)
-        for consumer in consumers:
-            gap = consumer.gap_after(died)
+            gap = consumer.gap_after(died, stalls)
             print(f"{consumer.name}: {gap:.2f} s until it went on from the slave")
             assert gap < (poll_ms / 1000 + 5 if isinstance(consumer, JavaConsumer) else 5)
-        for name in ("gj", "gt"):
-            had, has = committed.at("master", name, died - OFFSETS_BEHIND_MS), committed.first("slave", name, died)
+        for name in GROUPS:
+            had, has = committed.at("master", name, safely_before(died, stalls)), committed.first("slave", name, died)
             print(
                 f"committed by {name}: {committed.at('master', name, died)} at the master's end, {had} {OFFSETS_BEHIND_MS} ms before, "
                 f"{has} on the slave"
             )
             assert has >= had > 0, "a committed offset went back by more than the interval"
-        time.sleep(COMMIT_MS / 1000 + 1)  # the consumers commit their progress at the slave
+        wait_for(lambda: all(committed.at("slave", name, now_ms()) >= total for name in GROUPS), "the slave takes commits without a master")
 
         master.start_and_wait()
         back = now_ms()
         pair.wait_connected()
         assert send(java, "after", 1_000)["SEND_OK"] == 1_000
         wait_all(consumers, "after", 1_000)
-        for name in ("gj", "gt"):
+        for name in GROUPS:
             had = committed.at("slave", name, back)
-            assert had >= 5_000, "the slave takes commits while there is no master"
+            assert had >= total, "the slave keeps its commits when the master returns"
             wait_for(
                 lambda had=had, name=name: committed.at("master", name, now_ms()) >= had,  # type: ignore[misc]
                 f"the master learns what {name} committed to the slave: {had}",
@@ -197,11 +219,10 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
             wait_all([own], f"probe{probe}", QUEUES)
             if set(own.served_by.values()) == {f"127.0.0.1:{master.port}"}:
                 break
-            assert now_ms() - back < 60_000, f"trmq's consumer did not return to the master: {own.served_by}"
+            assert running_ms(stalls, back, now_ms()) < 60_000, f"trmq's consumer did not return to the master: {own.served_by}"
             time.sleep(0.2)
         print(f"trmq's consumer: reads from the master again {(now_ms() - back) / 1000:.1f} s after it was back")
-        # the Java client has refreshed its route by now
-        time.sleep(max(0, back + poll_ms + 1_000 - now_ms()) / 1000)
+        wait_for(lambda: running_ms(stalls, back, now_ms()) > poll_ms + 1_000, "the Java client has refreshed its route", 120)
 
         slave.kill()
         wait_for(lambda: slaves_at(master.port) == 0, "the master knows that it is alone")
@@ -209,7 +230,7 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
         assert send(java, "alone", 500) == {"SLAVE_NOT_AVAILABLE": 500}
         wait_all(consumers, "alone", 500)
         for consumer in consumers:
-            gap = consumer.gap_after(begin)
+            gap = consumer.gap_after(begin, stalls)
             print(f"{consumer.name}: {gap:.2f} s without a message after the slave's death")
             assert gap < 1.5, f"{consumer.name} had not gone back to the master"
             counts = Counter(key for key, _ in consumer.all)
@@ -223,9 +244,15 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
         group.stop()
 
 
-def send(java: Driver, name: str, number: int) -> Counter[str]:
+def most_received(consumers: Members) -> int:
+    for consumer in consumers:
+        consumer.look()
+    return max(len(consumer.all) for consumer in consumers)
+
+
+def send(java: Driver, name: str, number: int, first: int = 0) -> Counter[str]:
     """Send messages with the keys name-0, name-1, ... Returns the statuses."""
-    messages = [{"size": 100, "keys": f"{name}-{i}"} for i in range(number)]
+    messages = [{"size": 100, "keys": f"{name}-{i}"} for i in range(first, first + number)]
     return Counter(r["status"] for r in java(do="async", topic="t", inflight=64, messages=messages))
 
 
