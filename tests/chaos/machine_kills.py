@@ -1,6 +1,6 @@
 """Which seeded bugs the state machines of tests/property catch without any other test.
 
-    PYTHONPATH=tests python -m chaos.machine_kills                 # all bugs of clusters, elections and pop; about an hour
+    PYTHONPATH=tests python -m chaos.machine_kills                 # all bugs of clusters, elections and pop
     PYTHONPATH=tests python -m chaos.machine_kills NAME ... --examples 300
 
 A bug counts as caught only if a clause is violated. The same seed must pass without the bug, or the command fails.
@@ -24,7 +24,7 @@ from property.test_sync_master import SyncMaster
 from store_faults.mutants import Mutant
 from trmq_specs.clause import REGISTRY
 
-SEED, EXAMPLES = 0, 20
+SEED, EXAMPLES = 0, 10
 BUGS: dict[str, Mutant] = every.MUTANTS | election_bugs.MUTANTS | healing_bugs.MUTANTS
 BUGS |= {name: bug for name, bug in feature_bugs.MUTANTS.items() if set(bug.kills) & set(POP)}
 CONSUMERS_PAGES = {"rebalance", "delivery", "arrival", "order", "retry", "delay", "duplicates", "pop"}

@@ -35,15 +35,16 @@ def examples(profile):
 
 
 @pytest.fixture
-def check_machine(seed, examples, report):
+def check_machine(seed, examples, profile, report):
     def check(machine):
         witnesses = search(machine, seed, examples)
-        report(f"{machine.__name__}, {examples} examples:")
+        report(f"{machine.__name__}, {examples} examples; with each clause, the cases in which it applied:")
         for when, properties in (("always", machine.ALWAYS), ("in the end", machine.IN_THE_END)):
             for name, clauses in properties.items():
-                cases = sum(witnesses[id] for id in clauses)
-                assert cases, f"'{name}' held only because it never applied"
-                report(f"  {when}: {name} ({', '.join(clauses)}): {cases:,} cases")
+                unused = [id for id in clauses if not witnesses[id]]
+                may_be_unused = 0 if profile == "long" else len(clauses) - 1  # a short search misses some rare situations
+                assert len(unused) <= may_be_unused, f"'{name}' held, but {unused} never applied"
+                report(f"  {when}: {name} ({', '.join(f'{id}: {witnesses[id]}' for id in clauses)})")
 
     return check
 

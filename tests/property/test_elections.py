@@ -1,6 +1,6 @@
 """A group that elects its master, by a vote or through a controller: a failover loses nothing that was acknowledged.
 
-The client sends to any broker, also to a slave or to a master that is already deposed. A reader follows each broker's queue. The brokers
+A bare client sends to any broker that takes itself for the master, also a deposed one. A reader follows each broker's queue. The brokers
 are "b0" to "b2", and the controller is "c0". `trmq spec show elections` says which faults a group survives.
 """
 
@@ -37,11 +37,11 @@ class ElectingGroup(SimulatedMachine):
     IN_THE_END = {
         "What was acknowledged or read survives the failovers": ("P-EL-4", "P-EL-5"),
         "Topics, offsets and locks survive them too": ("P-EL-12", "P-LCK-4"),
-        "With the broker's window, a retry at the next master is stored once": ("P-ONCE-1",),
+        "With the broker's window, a retry is stored once, also at the next master": ("P-ONCE-1",),
         "The group heals without an operator": ("P-EL-10",),
-        "A consumer like Java's gets every message": ("P-HEAL-1", "P-HEAL-2"),
+        "Consumers get every message": ("P-EL-11", "P-HEAL-1", "P-HEAL-2"),
     }
-    CLAUSES = search.CLAUSES
+    CLAUSES = search.CLAUSES  # all clauses about elections judge the whole run too
 
     unanswered = Bundle("unanswered")
 
@@ -51,17 +51,20 @@ class ElectingGroup(SimulatedMachine):
         brokers=st.sampled_from([3, 2]),
         sync_flush=st.booleans(),
         window=st.booleans(),
+        applications=st.booleans(),
     )
-    def start(self, seed, mode, brokers, sync_flush, window):
-        plan = Plan(seed, brokers, controllers=int(mode == "controller"), sync_flush=sync_flush, window=window)
+    def start(self, seed, mode, brokers, sync_flush, window, applications):
+        plan = Plan(seed, brokers, controllers=int(mode == "controller"), sync_flush=sync_flush, window=window, applications=applications)
         self.group = self.boot(seed, play.running(plan))
         self.servers, self.clients, self.faults = self.group.servers, self.group.clients, self.group.faults
         assert self.run(self.servers.whole, HEALS_S), "the group elects no first master"
         self.run(self.clients.create_topic)
+        self.has_lost_a_disk = False
         self.in_background = self.servers.nursery.start_soon
         for node in self.servers.brokers:
             self.in_background(self.clients.keep_reading, node)
-        self.rebooted_at = 0.0
+        if applications:  # trmq's own producer and consumer, which find the master through the name server
+            self.run(self.servers.nursery.start, self.clients.run_applications)
 
     # --- the application
 
@@ -107,9 +110,19 @@ class ElectingGroup(SimulatedMachine):
     @precondition(lambda self: self.running_nodes())
     @rule(node=among(lambda self: self.running_nodes()))
     def cut_the_power(self, node):
-        self.await_a_send()
-        self.servers.crash(node, "power", REBOOT_S)
-        self.rebooted_at = trio.current_time() + REBOOT_S
+        """Under ASYNC_FLUSH a broker's power cut must be the only fault. So the step waits until the group is whole, before and after."""
+        if node in self.servers.brokers and not self.servers.plan.sync_flush:
+            self.run(self.faults.strike_alone, node, "power", REBOOT_S)
+        else:
+            self.await_a_send()
+            self.servers.crash(node, "power", REBOOT_S)
+
+    @precondition(lambda self: not self.has_lost_a_disk)
+    @rule(node=among(lambda self: self.servers.brokers))
+    def lose_a_disk(self, node):
+        """This too must be the only fault. The broker returns empty."""
+        self.has_lost_a_disk = True
+        self.run(self.faults.strike_alone, node, "disk", 1.0)
 
     @precondition(lambda self: self.running_nodes())
     @rule(node=among(lambda self: self.running_nodes()), seconds=DURATIONS)
@@ -136,7 +149,6 @@ class ElectingGroup(SimulatedMachine):
         self.in_background(self.faults.transfer, node)
 
     async def recover(self):
-        await trio.sleep_until(self.rebooted_at)
         await play.finish(self.group)
 
     # --- helpers

@@ -1,6 +1,6 @@
-"""Runs that a machine found, pasted as Hypothesis printed them, without the lines `state.check_clauses()`.
+"""Runs that a machine found, pasted as Hypothesis printed them. Each test says whether the product or a clause was wrong.
 
-`state.teardown()` judges the whole run by all clauses. Each test says whether the product or a clause was wrong.
+`state.teardown()` judges the whole run by all clauses. `state.check_clauses()` also looks at the disks, so keep the one that failed.
 """
 
 from __future__ import annotations

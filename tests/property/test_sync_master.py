@@ -1,7 +1,10 @@
 """A SYNC_MASTER and its slaves: what SEND_OK promises, whatever fails.
 
 Hypothesis plays the producer, the faults and the operator. The name server, the brokers and the clients are the shipped code, on simulated
-hosts. "a0" is the first master, and "a1" and "a2" are its slaves. `trmq spec show P-ACK-8` prints a clause.
+hosts. "a0" is the first master, and "a1" and "a2" are its slaves.
+
+The two tables of `SyncMaster` are the promises. Each names clauses of `specs/`; `trmq spec show P-ACK-8` prints one. The base class checks
+`ALWAYS` after each step. Its teardown calls `recover`, and then checks `IN_THE_END`.
 """
 
 from __future__ import annotations
@@ -27,9 +30,13 @@ QUORUMS = {
     "all three": {"groups": {"a": 2}, "in_sync_replicas": "all"},
     "three, else two": {"groups": {"a": 2}, "in_sync_replicas": "3", "enable_auto_in_sync_replicas": True, "min_in_sync_replicas": 2},
 }
+"""The copies that SEND_OK needs. "never alone" refuses sends without a slave in sync. "else two" asks for less while one slave is away."""
 WINDOW = {"duplicate_window_keys": 1000, "duplicate_window_ms": 3_600_000}
+"""A broker with a window remembers the keys of its latest messages, and answers a retry with the place of the first copy."""
 PARTITIONS = st.sampled_from(["cut", "one-way", "reset", "slow"])
+"""A cut holds bytes back until it is mended. A reset also breaks the connections."""
 HINDRANCES = st.sampled_from(["pause", "slow-disk", "write-fails", "sync-fails"])
+"""SIGSTOP; each fsync takes 4 s; the disk has no room; the next fsync fails, which stops the broker."""
 
 
 class SyncMaster(SimulatedMachine):
@@ -47,8 +54,8 @@ class SyncMaster(SimulatedMachine):
         "The slaves catch up, and sends succeed again": ("P-HA-5", "P-ACK-12"),
         "The consumer gets every message": ("P-HIS-8",),
     }
-    CLAUSES = CLUSTER
-    WINDOWS = (False, True)
+    CLAUSES = CLUSTER  # the teardown also checks every other clause about clusters
+    WINDOWS = (False, True)  # test_two_properties.py allows only one of them
 
     faults = Bundle("faults")
 
@@ -97,21 +104,21 @@ class SyncMaster(SimulatedMachine):
     @rule(node=among(lambda self: self.group.running), during_a_send=st.booleans())
     def crash(self, node, during_a_send):
         """kill -9: the page cache survives."""
-        self.await_moment(during_a_send)
+        self.choose_moment(during_a_send)
         self.cluster.kill(node)
 
     @precondition(lambda self: self.group.running)
     @rule(node=among(lambda self: self.group.running), during_a_send=st.booleans())
     def cut_the_power(self, node, during_a_send):
         """Any part of the unflushed writes may be gone, and the peers notice nothing."""
-        self.await_moment(during_a_send)
+        self.choose_moment(during_a_send)
         self.cluster.power(node)
 
     @precondition(lambda self: not self.has_lost_a_disk)
     @rule(node=among(lambda self: self.group.nodes), during_a_send=st.booleans())
     def lose_a_disk(self, node, during_a_send):
         self.has_lost_a_disk = True
-        self.await_moment(during_a_send)
+        self.choose_moment(during_a_send)
         self.cluster.disk(node)
 
     @rule(target=faults, link=among(lambda self: permutations([*self.group.nodes, "producer"], 2)), how=PARTITIONS)
@@ -161,8 +168,8 @@ class SyncMaster(SimulatedMachine):
         for size in self.cluster.random.choices([1, 900], k=count):
             self.cluster.nursery.start_soon(partial(self.cluster.send, "x" * size, timeout=6))
 
-    def await_moment(self, during_a_send):
-        """A send takes about half a millisecond from the producer to the slave and back."""
+    def choose_moment(self, during_a_send):
+        """Begin two sends, and stop time while they are on their way. From the producer to the slave and back takes about 0.5 ms."""
         if during_a_send:
             self.begin_sends(2)
             self.run(trio.sleep, self.cluster.random.random() * 0.0008)

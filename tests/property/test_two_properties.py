@@ -1,6 +1,6 @@
 """The two properties of synchronous replication, watched at work. Hypothesis gets only the machine, and no prepared example.
 
-pytest prints the shortest runs that it found. Each is Python, and can be pasted into a test.
+pytest prints the shortest runs that it found. Each is Python, and ends with the check that fails.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def without_checks(program):
 
 
 def indented(program):
-    return [f"  {step}" for step in without_checks(program)]
+    return [f"  {line}" for line in (program[0], *without_checks(program), program[-2])]
 
 
 def paste(program):
@@ -68,6 +68,7 @@ def test_duplicates_are_possible_after_a_lost_ack(seed, report):
         search(StoredOnce, seed, PATIENCE)
     program = printed_steps(found.value)
     assert len(without_checks(program)) <= 6, program
+    assert any("lose_an_ack" in step for step in program), program
     with pytest.raises(AssertionError, match="a message is stored twice"):
         paste(program)
     report("Duplicates are possible after a lost ack. This run stores a message twice:", *indented(program))

@@ -186,7 +186,7 @@ class Faults:
         if how == "disk":
             await self._lose_disk(node, down_s)
         elif how != "kill" and not (plan.sync_flush or plan.reckless) and (node in servers.brokers or kind == "blackout"):
-            await self._alone(node, how, down_s if plan.controllers else REBOOT_S)
+            await self.strike_alone(node, how, down_s if plan.controllers else REBOOT_S)
         elif kind == "blackout":
             for name in rng.choice((servers.nodes, servers.brokers, rng.sample(servers.brokers, 2))):
                 servers.crash(name, how, down_s * rng.random(), rng.choice(("none", None)))
@@ -220,12 +220,12 @@ class Faults:
                 self._wiped.add(node)
                 servers.crash(node, "disk", down_s)
         elif servers.controllers:
-            await self._alone(node, "disk", down_s)
+            await self.strike_alone(node, "disk", down_s)
         elif not self._wiped or await self._whole():
             self._wiped.add(node)
             servers.crash(node, "disk", down_s)
 
-    async def _alone(self, node: str, how: Stop, down_s: float) -> None:
+    async def strike_alone(self, node: str, how: Stop, down_s: float) -> None:
         """Strike a whole group, and wait until it is whole again."""
         if await self._whole():
             self._clients.send_soon()
