@@ -73,7 +73,7 @@ def who(name: str) -> dict[str, str]:
 
 
 @pytest.mark.slow
-async def test_a_reset_of_many_queues_is_short_and_needs_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_reset_of_many_queues_is_short_and_needs_room(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 15_000)
     async with running() as lab:
         client, codes = await lab.client(), []
@@ -89,7 +89,7 @@ async def test_a_reset_of_many_queues_is_short_and_needs_room(monkeypatch: pytes
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["QUERY_CONSUME_QUEUE", "CLONE_GROUP_OFFSET", "QUERY_CORRECTION_OFFSET", "GET_CONSUMER_CONNECTION_LIST"])
-async def test_what_a_tool_asks_of_a_large_group_is_done_in_steps(name: str) -> None:
+async def test_what_a_tool_asks_of_a_large_group_is_done_in_steps(autojump_clock: MockClock, name: str) -> None:
     async with running() as lab:
         broker, client = lab.broker, await lab.client()
         await client.heartbeat("g", {f"T{number}": "*" for number in range(2_000)})
@@ -106,7 +106,7 @@ async def test_what_a_tool_asks_of_a_large_group_is_done_in_steps(name: str) -> 
             assert (await client.ask(RequestCode[name], fields)).code == 0
 
 
-async def test_a_broker_makes_no_list_of_all_the_queues_that_a_route_speaks_of() -> None:
+async def test_a_broker_makes_no_list_of_all_the_queues_that_a_route_speaks_of(autojump_clock: MockClock) -> None:
     world = World(1)
     async with name_server(world) as (server, _), running(world, namesrv_addr=f"{world.host('ns').ip}:9876") as lab:
         client = await lab.client()
@@ -118,7 +118,7 @@ async def test_a_broker_makes_no_list_of_all_the_queues_that_a_route_speaks_of()
         assert answer.code == ResponseCode.INVALID_PARAMETER
 
 
-async def test_queue_ids_with_one_hash_are_not_locked() -> None:
+async def test_queue_ids_with_one_hash_are_not_locked(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()
         queues = [{"topic": "T", "brokerName": "b", "queueId": number * sys.hash_info.modulus} for number in range(1_000)]
@@ -127,7 +127,7 @@ async def test_queue_ids_with_one_hash_are_not_locked() -> None:
             assert (await client.ask(RequestCode.LOCK_BATCH_MQ, None, body)).code == ResponseCode.INVALID_PARAMETER
 
 
-async def test_a_heartbeat_with_many_groups_does_not_wait_for_a_long_request() -> None:
+async def test_a_heartbeat_with_many_groups_does_not_wait_for_a_long_request(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client, admin, began, steps = await lab.client(), await lab.client("admin"), trio.Event(), iter(range(2_000))
 
@@ -145,7 +145,7 @@ async def test_a_heartbeat_with_many_groups_does_not_wait_for_a_long_request() -
         assert list(steps), "the long one is not done yet"
 
 
-async def test_many_groups_that_have_no_members_any_more_are_looked_at_in_steps() -> None:
+async def test_many_groups_that_have_no_members_any_more_are_looked_at_in_steps(autojump_clock: MockClock) -> None:
     async with running() as lab:
         for number in range(10_000):
             lab.broker.notices.changed(f"g{number}")
@@ -171,7 +171,7 @@ async def test_what_waits_for_consumers_that_do_not_answer_has_a_size(autojump_c
         assert codes == [ResponseCode.SYSTEM_BUSY] * 4 + [ResponseCode.CONSUME_MSG_TIMEOUT] * 17
 
 
-async def test_a_slave_that_hears_of_many_deletions_looks_through_its_offsets_once() -> None:
+async def test_a_slave_that_hears_of_many_deletions_looks_through_its_offsets_once(autojump_clock: MockClock) -> None:
     async with running(broker_role="SLAVE", broker_id=1, ha_master_address="10.9.9.9:10912") as lab:
         following, offsets = slave_role_of(lab.broker), lab.broker.offsets
         assert following is not None
@@ -197,7 +197,7 @@ async def test_a_static_topic_has_a_size_in_every_form(version: int, key: bytes)
 
 
 @pytest.mark.slow
-async def test_the_route_of_a_static_topic_of_many_brokers_is_a_short_step() -> None:
+async def test_the_route_of_a_static_topic_of_many_brokers_is_a_short_step(autojump_clock: MockClock) -> None:
     async with name_server(World(1)) as (_, client):
         body = with_mapping(b"{0:[%b]}" % b",".join([b"[]"] * 200))
         codes = [(await client.ask(RequestCode.REGISTER_BROKER, who(f"b{number}"), body)).code for number in (*range(257), 0)]
@@ -207,7 +207,7 @@ async def test_the_route_of_a_static_topic_of_many_brokers_is_a_short_step() -> 
         assert codes[-3:] == [0, ResponseCode.SYSTEM_BUSY, 0]
 
 
-async def test_queues_of_a_known_topic_need_room_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queues_of_a_known_topic_need_room_too(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capacity, "QUEUES_MAX", 5)
     async with name_server(World(1)) as (server, client):
         for name, count in (("a", 3), ("b", 2)):
@@ -232,7 +232,7 @@ async def test_room_is_found_without_a_look_at_the_topics_of_others() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("returns", [False, True])
-async def test_a_group_without_a_master_is_frozen_in_steps(returns: bool) -> None:
+async def test_a_group_without_a_master_is_frozen_in_steps(autojump_clock: MockClock, returns: bool) -> None:
     async with name_server(World(1)) as (server, _):
         registry, master, table = server.registry, BrokerMember("C", "b", 0, "b:1"), topics(10_000)
         for member in (master, BrokerMember("C", "b", 1, "s:1")):
@@ -247,7 +247,7 @@ async def test_a_group_without_a_master_is_frozen_in_steps(returns: bool) -> Non
 
 
 @pytest.mark.slow
-async def test_many_brokers_are_listed_in_steps() -> None:
+async def test_many_brokers_are_listed_in_steps(autojump_clock: MockClock) -> None:
     async with name_server(World(1)) as (server, client):
         for number in range(3_000):
             server.registry.register(BrokerMember("C", f"b{number}", 0, f"b{number}:1"), topics(), trio.current_time())
@@ -270,7 +270,7 @@ async def test_a_large_table_is_not_read_through_twice_in_one_step(monkeypatch: 
     next(decode_table(encode_body(topics(10_000)), TopicConfigSerializeWrapper))
 
 
-async def test_tag_codes_with_one_hash_are_refused() -> None:
+async def test_tag_codes_with_one_hash_are_refused(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()
         wanted = {"topic": "T", "subString": "a", "codeSet": [number * sys.hash_info.modulus for number in range(100)]}
@@ -286,7 +286,7 @@ async def test_a_table_is_cut_only_between_its_entries() -> None:
         assert run(decode_table(text, TopicConfigSerializeWrapper)) == table
 
 
-async def test_a_registration_with_one_huge_topic_is_refused() -> None:
+async def test_a_registration_with_one_huge_topic_is_refused(autojump_clock: MockClock) -> None:
     table = topics()
     table.topic_config_table["T0"].attributes = dict.fromkeys(map(str, range(100_000)), "")
     async with name_server(World(1)) as (_, client):
@@ -294,7 +294,7 @@ async def test_a_registration_with_one_huge_topic_is_refused() -> None:
         assert answer.code == ResponseCode.INVALID_PARAMETER
 
 
-async def test_topics_are_gathered_for_a_registration_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_topics_are_gathered_for_a_registration_in_steps(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trmq.broker.cluster.registration.TOPICS_A_PART", 100)
     world = World(1)
     async with name_server(world) as (server, _), running(world, namesrv_addr=f"{world.host('ns').ip}:9876") as lab:
@@ -307,7 +307,7 @@ async def test_topics_are_gathered_for_a_registration_in_steps(monkeypatch: pyte
         assert [len(call.args[0]) for call in gather.call_args_list] == [100, 100, 50]
 
 
-async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer() -> None:
+async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer(autojump_clock: MockClock) -> None:
     async with running(mapped_file_size_commit_log=32 << 20) as lab:
         for number in range(5):
             lab.broker.put(PutRequest("T", 0, b"%d" % number * 3_500_000, {"KEYS": "k"}))
@@ -334,7 +334,7 @@ async def test_many_counts_are_taken_up_in_steps_after_a_quiet_time(autojump_clo
         nursery.cancel_scope.cancel()
 
 
-async def test_the_time_spans_of_many_queues_are_encoded_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_time_spans_of_many_queues_are_encoded_in_pieces(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     encode, counts = base._encode, []
 
     def counting(value: Any, quoted_keys: bool) -> bytes:

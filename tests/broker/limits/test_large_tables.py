@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from broker.harness import running
 from broker.limits.test_large_requests import name_server, short_steps, topics, who
@@ -25,7 +25,7 @@ from trmq.wire.fastjson import run
 
 
 @pytest.mark.parametrize("zone", [{}, {"__ZONE_MODE": "true", "__ZONE_NAME": "z"}])
-async def test_a_route_costs_few_calls_for_each_broker(zone: dict[str, str]) -> None:
+async def test_a_route_costs_few_calls_for_each_broker(autojump_clock: MockClock, zone: dict[str, str]) -> None:
     async with name_server(World(1)) as (server, client):
         for number in range(2_000):
             server.registry.register(BrokerMember("C", f"b{number}", 0, f"b{number}:1"), topics(), trio.current_time(), zone="z")
@@ -34,7 +34,7 @@ async def test_a_route_costs_few_calls_for_each_broker(zone: dict[str, str]) -> 
         assert answer.body.count(b"brokerAddrs") == 2_000
 
 
-async def test_tags_without_codes_are_hashed_in_steps_and_have_a_length() -> None:
+async def test_tags_without_codes_are_hashed_in_steps_and_have_a_length(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client, many = await lab.client(), list(map(str, range(15_000)))
         for tags, code in ((many, 0), (["x" * 1_000_000], ResponseCode.SUBSCRIPTION_PARSE_FAILED)):
@@ -54,7 +54,7 @@ async def test_keys_and_values_are_written_without_being_sorted() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "left"), [("DELETE_SUBSCRIPTIONGROUP", 59_400), ("DELETE_TOPIC_IN_BROKER", 59_999)])
-async def test_what_is_deleted_is_searched_among_the_offsets_in_steps(name: str, left: int) -> None:
+async def test_what_is_deleted_is_searched_among_the_offsets_in_steps(autojump_clock: MockClock, name: str, left: int) -> None:
     async with running() as lab:
         client = await lab.client()
         lab.broker.offsets.table.update({f"T{number}@g{number % 100}": {0: 0} for number in range(60_000)})
@@ -63,7 +63,7 @@ async def test_what_is_deleted_is_searched_among_the_offsets_in_steps(name: str,
         assert len(lab.broker.offsets.table) == left
 
 
-async def test_many_topics_are_listed_in_steps() -> None:
+async def test_many_topics_are_listed_in_steps(autojump_clock: MockClock) -> None:
     async with name_server(World(1)) as (server, client):
         server.registry.register(BrokerMember("C", "b", 0, "b:1"), topics(25_000), trio.current_time())
         with short_steps():
@@ -73,7 +73,7 @@ async def test_many_topics_are_listed_in_steps() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("says_so", [False, True])
-async def test_large_brokers_that_leave_together_take_turns(says_so: bool) -> None:
+async def test_large_brokers_that_leave_together_take_turns(autojump_clock: MockClock, says_so: bool) -> None:
     async with name_server(World(1)) as (server, _):
         links, table = {f"b{number}": Mock() for number in range(32)}, topics(2_000)
         for name, link in links.items():
@@ -87,7 +87,7 @@ async def test_large_brokers_that_leave_together_take_turns(says_so: bool) -> No
         assert not server.registry.queues.topics
 
 
-async def test_too_many_subscriptions_are_refused_before_they_are_weighed() -> None:
+async def test_too_many_subscriptions_are_refused_before_they_are_weighed(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client, wanted = await lab.client(), [{"topic": str(number)} for number in range(30_000)]
         body = json.dumps({"clientID": "c", "consumerDataSet": [{"groupName": "g", "subscriptionDataSet": wanted}]})
@@ -96,7 +96,7 @@ async def test_too_many_subscriptions_are_refused_before_they_are_weighed() -> N
 
 
 @pytest.mark.slow
-async def test_many_queues_are_unlocked_in_steps() -> None:
+async def test_many_queues_are_unlocked_in_steps(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client, queues = await lab.client(), [{"topic": "T", "brokerName": "b", "queueId": number} for number in range(15_000)]
         body = json.dumps({"consumerGroup": "g", "clientId": "c", "mqSet": queues}).encode()
@@ -107,7 +107,7 @@ async def test_many_queues_are_unlocked_in_steps() -> None:
 
 
 @pytest.mark.slow
-async def test_a_registration_that_drops_no_topics_is_taken_in_parts() -> None:
+async def test_a_registration_that_drops_no_topics_is_taken_in_parts(autojump_clock: MockClock) -> None:
     async with name_server(World(1)) as (server, client):
         assert (await client.ask(RequestCode.UPDATE_NAMESRV_CONFIG, None, b"deleteTopicWithBrokerRegistration=true")).code == 0
         table = topics(10_000)
