@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import shutil
 import signal
 import socket
@@ -294,15 +295,19 @@ def test_a_damaged_queue_says_so_and_is_built_again(copy: Callable[..., Server])
     server.start().check()
 
 
+def garbage(size: int) -> bytes:
+    return random.Random(size).randbytes(size)
+
+
 DISPENSABLE = {
     "queues": lambda store: shutil.rmtree(store / "consumequeue", ignore_errors=True),
-    "index of garbage": lambda store: [path.write_bytes(os.urandom(path.stat().st_size)) for path in (store / "index").iterdir()],
+    "index of garbage": lambda store: [path.write_bytes(garbage(path.stat().st_size)) for path in (store / "index").iterdir()],
     "index cut": lambda store: [os.truncate(path, 100) for path in (store / "index").iterdir()],
-    "checkpoint of garbage": lambda store: (store / "checkpoint").write_bytes(os.urandom(4096)),
+    "checkpoint of garbage": lambda store: (store / "checkpoint").write_bytes(garbage(4096)),
     "checkpoint empty": lambda store: (store / "checkpoint").write_bytes(b""),
-    "own checkpoint of garbage": lambda store: (store / "trmq" / "checkpoint").write_bytes(os.urandom(8192)),
-    "checksums of garbage": lambda store: [path.write_bytes(os.urandom(900)) for path in (store / "trmq" / "checksums").iterdir()],
-    "spare of garbage": lambda store: (store / "trmq" / "spare-segment").write_bytes(os.urandom(100)),
+    "own checkpoint of garbage": lambda store: (store / "trmq" / "checkpoint").write_bytes(garbage(8192)),
+    "checksums of garbage": lambda store: [path.write_bytes(garbage(900)) for path in (store / "trmq" / "checksums").iterdir()],
+    "spare of garbage": lambda store: (store / "trmq" / "spare-segment").write_bytes(garbage(100)),
     "topics.json of garbage, .bak whole": lambda store: (
         shutil.copy(store / "config" / "topics.json", store / "config" / "topics.json.bak"),
         (store / "config" / "topics.json").write_bytes(b'{"topicConfigTable":{'),

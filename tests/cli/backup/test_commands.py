@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import random
 import shutil
 import signal
 import subprocess
@@ -152,7 +153,7 @@ def test_a_target_that_fills_up_is_emptied_again(command, store, tmp_path, monke
 def test_a_backup_does_not_make_its_broker_delete_messages(original, store, tmp_path, monkeypatch):
     old = shutil.copytree(original.store, tmp_path / "old")
     (old / "abort").write_text("4711\n")
-    (old / "trmq/tail-0-9.log").write_bytes(os.urandom(4 << 20))
+    (old / "trmq/tail-0-9.log").write_bytes(random.Random(0).randbytes(4 << 20))
     monkeypatch.setattr(RealDisk, "space", lambda *_: (200 << 20, 32 << 20))
     monkeypatch.setattr(RealDisk, "usage", lambda *_: 0.84)
     assert "deletes messages early" in store("backup", old, tmp_path / "backup").sentence
