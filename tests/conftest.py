@@ -46,7 +46,6 @@ def pytest_configure(config: pytest.Config) -> None:
         name, parent, max_examples=EXAMPLES[name], database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
     )
     settings.load_profile(name)
-    config.addinivalue_line("filterwarnings", "ignore:The --hypothesis-seed=.* has no effect")  # on a test with `derandomize=True`
     # Hypothesis also draws literals of the imported modules, and those depend on the files that this worker has run.
     providers._get_local_constants = Constants
 
