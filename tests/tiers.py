@@ -28,7 +28,7 @@ FIRST = (
     "property/test_consumer_groups.py",
     "property/test_kept_failures.py",
     "chaos/test_kept_scenarios.py",
-    "chaos/test_event_sim.py::test_fresh_seeds",
+    "chaos/test_event_sim.py::test_seeds",
     "failover/test_clauses.py::test_random_faults_break_no_clause",
     "controller/test_service.py",
     "levels/test_l1_model_checker.py",

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import multiprocessing
 
 import pytest
 
@@ -22,9 +23,11 @@ from property.test_consumer_groups import POP, ConsumerGroups
 from property.test_elections import ElectingGroup
 from property.test_sync_master import SyncMaster
 from store_faults.mutants import Mutant
+from trmq_lab.cluster import root
 from trmq_specs.clause import REGISTRY
 
 SEED, EXAMPLES = 0, 10
+EXAMPLE_S_MAX = 6
 BUGS: dict[str, Mutant] = every.MUTANTS | election_bugs.MUTANTS | healing_bugs.MUTANTS
 BUGS |= {name: bug for name, bug in feature_bugs.MUTANTS.items() if set(bug.kills) & set(POP)}
 CONSUMERS_PAGES = {"rebalance", "delivery", "arrival", "order", "retry", "delay", "duplicates", "pop"}
@@ -49,6 +52,14 @@ def broken_by(bug: Mutant, examples: int = EXAMPLES) -> list[str]:
     return []
 
 
+def outcome(name: str, examples: int) -> str:
+    try:
+        clauses = broken_by(BUGS[name], examples)
+    except Exception as error:
+        return f"no clause, but the run fails with {root(error)!r:.100}"
+    return f"caught by {', '.join(clauses)}" if clauses else "MISSED"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", default=list(BUGS))
@@ -60,12 +71,12 @@ def main() -> None:
     for machine in dict.fromkeys(machine_for(BUGS[name]) for name in given.names):
         search(machine, SEED, given.examples, shrink=False)
     for name in given.names:
-        try:
-            clauses = broken_by(BUGS[name], given.examples)
-            outcome = f"caught by {', '.join(clauses)}" if clauses else "MISSED"
-        except Exception as error:
-            outcome = f"no clause, but the run fails with {error!r:.100}"
-        print(f"{machine_for(BUGS[name]).__name__} {name}: {outcome}", flush=True)
+        with multiprocessing.get_context("fork").Pool(1) as child:  # a bug can make a server spin for ever
+            try:
+                said = child.apply_async(outcome, (name, given.examples)).get(EXAMPLE_S_MAX * given.examples)
+            except multiprocessing.TimeoutError:
+                said = "no clause, but the run does not end"
+        print(f"{machine_for(BUGS[name]).__name__} {name}: {said}", flush=True)
 
 
 if __name__ == "__main__":

@@ -51,7 +51,7 @@ def test_every_clause_holds_and_every_rare_thing_happens(profile: str) -> None:
 
 @pytest.mark.slow
 @checks(*CORES)
-def test_fresh_seeds(seed: int) -> None:
+def test_seeds(seed: int) -> None:
     tally = looked(Scenarios("cores"), seed, FRESH)
     print(f"{tally.seeds} seeds from {seed}: {counts(tally.witnesses)}")
 

@@ -16,7 +16,7 @@ from greenlet import getcurrent, greenlet
 
 from trmq.sim.determinism import run_seeded
 
-END_S = 10_000.0
+END_S = 3000.0
 """A run that is not over at this simulated time is stuck."""
 
 

@@ -24,6 +24,8 @@ from trmq_specs.elections import HEALS_S
 from trmq_specs.history import History
 
 DURATIONS = st.sampled_from([0.3, 2.5, 6.0])
+SOLE_FAULTS_MAX = 2
+"""A fault that must be the only one waits for a whole reboot, which costs as much as ten other steps."""
 
 
 class ElectingGroup(SimulatedMachine):
@@ -59,7 +61,7 @@ class ElectingGroup(SimulatedMachine):
         self.servers, self.clients, self.faults = self.group.servers, self.group.clients, self.group.faults
         assert self.run(self.servers.whole, HEALS_S), "the group elects no first master"
         self.run(self.clients.create_topic)
-        self.has_lost_a_disk = False
+        self.sole_faults = 0
         self.in_background = self.servers.nursery.start_soon
         for node in self.servers.brokers:
             self.in_background(self.clients.keep_reading, node)
@@ -99,7 +101,7 @@ class ElectingGroup(SimulatedMachine):
     def let_time_pass(self, seconds):
         self.run(trio.sleep, seconds)
 
-    # --- faults; each strikes during a send, and ends by itself
+    # --- faults: each strikes during a send, and ends by itself
 
     @precondition(lambda self: self.running_nodes())
     @rule(node=among(lambda self: self.running_nodes()), down_s=DURATIONS)
@@ -107,22 +109,21 @@ class ElectingGroup(SimulatedMachine):
         self.await_a_send()
         self.servers.crash(node, "kill", down_s)
 
-    @precondition(lambda self: self.running_nodes())
+    @precondition(lambda self: self.running_nodes() and self.sole_faults < SOLE_FAULTS_MAX)
     @rule(node=among(lambda self: self.running_nodes()))
     def cut_the_power(self, node):
         """Under ASYNC_FLUSH a broker's power cut must be the only fault. So the step waits until the group is whole, before and after."""
         if node in self.servers.brokers and not self.servers.plan.sync_flush:
-            self.run(self.faults.strike_alone, node, "power", REBOOT_S)
+            self.strike_alone(node, "power")
         else:
             self.await_a_send()
             self.servers.crash(node, "power", REBOOT_S)
 
-    @precondition(lambda self: not self.has_lost_a_disk)
+    @precondition(lambda self: self.sole_faults < SOLE_FAULTS_MAX)
     @rule(node=among(lambda self: self.servers.brokers))
     def lose_a_disk(self, node):
         """This too must be the only fault. The broker returns empty."""
-        self.has_lost_a_disk = True
-        self.run(self.faults.strike_alone, node, "disk", 1.0)
+        self.strike_alone(node, "disk")
 
     @precondition(lambda self: self.running_nodes())
     @rule(node=among(lambda self: self.running_nodes()), seconds=DURATIONS)
@@ -156,6 +157,10 @@ class ElectingGroup(SimulatedMachine):
     def await_a_send(self):
         self.clients.send_soon()
         self.run(trio.sleep, self.servers.world.rng(f"moment {trio.current_time()}").random() * 0.004)
+
+    def strike_alone(self, node, how):
+        self.sole_faults += 1
+        self.run(self.faults.strike_alone, node, how, REBOOT_S)
 
     def running_nodes(self):
         return [node for node in self.servers.nodes if self.servers.world.is_up(node)]
