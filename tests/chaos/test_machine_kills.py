@@ -6,7 +6,11 @@ import logging
 
 import pytest
 
-from chaos.machine_kills import BUGS, broken_by
+from chaos.machine_kills import BUGS, EXAMPLES, SEED, broken_by
+from property.machine import search
+from property.test_consumer_groups import ConsumerGroups
+from property.test_elections import ElectingGroup
+from property.test_sync_master import SyncMaster
 
 CAUGHT = (
     # SyncMaster
@@ -30,12 +34,18 @@ CAUGHT = (
     "redelivers_consumed",
 )
 PATIENCE = 200
-"""Examples. Each of these bugs shows within ten, but another release of Hypothesis draws other examples."""
+"""Examples. A search ends at its first failure, mostly within `EXAMPLES`. Another release of Hypothesis draws other examples."""
+
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("machine", [SyncMaster, ElectingGroup, ConsumerGroups])
+def test_the_first_examples_pass_without_a_bug(machine):
+    logging.disable(logging.CRITICAL)
+    assert search(machine, SEED, EXAMPLES, shrink=False)
+
+
 @pytest.mark.parametrize("name", CAUGHT)
 def test_a_machine_catches_a_seeded_bug(name):
-    """The tests of tests/property are the baseline."""
     logging.disable(logging.CRITICAL)
     assert broken_by(BUGS[name], PATIENCE)

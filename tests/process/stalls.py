@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 
@@ -27,6 +28,7 @@ class Stalls:
     def __exit__(self, *_: object) -> None:
         self._ended.set()
         self._thread.join()
+        self._seen = math.inf, self._look()[1]  # no later time counts as a stall
 
     def _tick(self) -> None:
         while not self._ended.wait(TICK_S):

@@ -25,7 +25,7 @@ from trmq_specs.history import History
 
 DURATIONS = st.sampled_from([0.3, 2.5, 6.0])
 SOLE_FAULTS_MAX = 2
-"""A fault that must be the only one waits for a whole reboot, which costs as much as ten other steps."""
+"""A fault that must be the only one waits for a whole failover, which costs as much as ten other steps."""
 
 
 class ElectingGroup(SimulatedMachine):
@@ -101,7 +101,7 @@ class ElectingGroup(SimulatedMachine):
     def let_time_pass(self, seconds):
         self.run(trio.sleep, seconds)
 
-    # --- faults: each strikes during a send, and ends by itself
+    # --- faults: each strikes during a send, and ends by itself. Of two on one link or node, the shorter ends both.
 
     @precondition(lambda self: self.running_nodes())
     @rule(node=among(lambda self: self.running_nodes()), down_s=DURATIONS)
@@ -122,7 +122,7 @@ class ElectingGroup(SimulatedMachine):
     @precondition(lambda self: self.sole_faults < SOLE_FAULTS_MAX)
     @rule(node=among(lambda self: self.servers.brokers))
     def lose_a_disk(self, node):
-        """This too must be the only fault. The broker returns empty."""
+        """The broker returns empty. Under a controller this must be the only fault too, so the step waits in the same way."""
         self.strike_alone(node, "disk")
 
     @precondition(lambda self: self.running_nodes())
@@ -160,7 +160,8 @@ class ElectingGroup(SimulatedMachine):
 
     def strike_alone(self, node, how):
         self.sole_faults += 1
-        self.run(self.faults.strike_alone, node, how, REBOOT_S)
+        down_s = REBOOT_S if how == "power" and self.servers.plan.mode == "vote" else 1.0  # only this case has a minimum
+        assert self.run(self.faults.strike_alone, node, how, down_s), "P-EL-10: the group did not become whole"
 
     def running_nodes(self):
         return [node for node in self.servers.nodes if self.servers.world.is_up(node)]

@@ -42,7 +42,8 @@ async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time
             for peer in peers:
                 peer.sendall(word) if word else peer.close()
             if word:
-                await all_heard.acquire()
+                with trio.fail_after(60):
+                    await all_heard.acquire()
             await trio.testing.wait_all_tasks_blocked()
     trio.lowlevel.remove_instrument(rounds)
     assert sorted(heard) == [b"one"] * 300 + [b"two"] * 300

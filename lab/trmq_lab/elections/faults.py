@@ -225,13 +225,14 @@ class Faults:
             self._wiped.add(node)
             servers.crash(node, "disk", down_s)
 
-    async def strike_alone(self, node: str, how: Stop, down_s: float) -> None:
-        """Strike a whole group, and wait until it is whole again."""
-        if await self._whole():
-            self._clients.send_soon()
-            await trio.sleep(self._rng.random() * 4 * self._plan.network_s)
-            self._servers.crash(node, how, down_s, self._rng.choice(("none", None)))
-            await self._servers.whole(down_s + HEALS_S)
+    async def strike_alone(self, node: str, how: Stop, down_s: float) -> bool:
+        """Strike a whole group, and wait until it is whole again. Returns False if it did not become whole, before or afterwards."""
+        if not await self._whole():
+            return False
+        self._clients.send_soon()
+        await trio.sleep(self._rng.random() * 4 * self._plan.network_s)
+        self._servers.crash(node, how, down_s, self._rng.choice(("none", None)))
+        return await self._servers.whole(down_s + HEALS_S)
 
     async def _whole(self) -> bool:
         self.heal()
