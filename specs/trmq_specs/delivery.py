@@ -18,6 +18,7 @@ ref:client#4, #5.
 
 - Exactly-once delivery (see the page `duplicates`).
 - That a commit survives an immediate crash of the broker, or of a member that keeps its own offsets (broadcasting, readers).
+- That a commit is on disk within 5 s if the disk is slow. Saving it takes several fsyncs.
 - Anything for messages that were filtered out, or that expired before they were read.
 - Offsets after the loss of a disk, or offsets that changed while the broker could write no file.
 """
@@ -198,10 +199,12 @@ class StoredOffsets:
 
 
 class Pauses:
-    """Model: since when each node is paused. A paused node writes nothing, so its stop counts from the beginning of the pause."""
+    """Model: since when each node is paused. A paused node writes nothing, so its stop counts from the beginning of the pause. A slow disk
+    may be any number of writes behind, so a crash counts from the moment at which it became slow."""
 
     def __init__(self) -> None:
         self.since: dict[str, float] = {}
+        self.slow_since: dict[str, float] = {}
 
     def dated(self, event: Event) -> Event:
         match event:
@@ -209,8 +212,11 @@ class Pauses:
                 self.since.setdefault(node, event.at)
             case NodeResumed(node=node):
                 self.since.pop(node, None)
+            case FaultBegan(node=node, why="slow-disk"):
+                self.slow_since.setdefault(node, event.at)
             case NodeStopped(node=node):
-                return replace(event, at=self.since.pop(node, event.at))
+                at = self.since.pop(node, event.at)
+                return replace(event, at=at if event.how == "close" else min(at, self.slow_since.get(node, at)))
         return event
 
 

@@ -89,6 +89,7 @@ PAST: dict[str, tuple[int, list[Step], int]] = {
         224,
     ),
     "a broker is stopped whose log cannot be flushed: it keeps older offsets": (50091, drawn(50091), 3),
+    "a master with a slow disk is killed seven seconds after a commit": (871232403, drawn(871232403), 2403),
     "a slave dies right after its master and is promoted without a topic that was just made": (
         1011,
         [("close", 2), ("die", 5), ("promote", 5)],
