@@ -50,8 +50,9 @@ class SimulatedMachine(RuleBasedStateMachine):
     CLAUSES: ClassVar[tuple[str, ...]]
     """All clauses about this kind of deployment. They judge the whole run in the end."""
 
-    def __init__(self, witnesses: Counter[str] | None = None) -> None:
+    def __init__(self, witnesses: Counter[str] | None = None, *, heal: bool = True) -> None:
         super().__init__()
+        self._heal = heal
         self._witnesses = Counter[str]() if witnesses is None else witnesses
         self._trio: ParkedRun | None = None
 
@@ -85,7 +86,7 @@ class SimulatedMachine(RuleBasedStateMachine):
             return
         try:
             example_was_cut_short = sys.exception() is not None  # Hypothesis also calls this after a failure, or when it drops an example
-            if not example_was_cut_short:
+            if self._heal and not example_was_cut_short:
                 self.run(self.recover)
                 self._witnesses.update(self._judge(self.CLAUSES).witnesses)
         finally:
@@ -98,8 +99,11 @@ class SimulatedMachine(RuleBasedStateMachine):
         return verdict
 
 
-def search(machine: type[SimulatedMachine], seed: int, examples: int, *, shrink: bool = True) -> Counter[str]:
-    """Let Hypothesis play this many examples. Returns the witnesses of each clause. A failure has its steps as notes."""
+def search(machine: type[SimulatedMachine], seed: int, examples: int, *, shrink: bool = True, heal: bool = True) -> Counter[str]:
+    """Let Hypothesis play this many examples. Returns the witnesses of each clause. A failure has its steps as notes.
+
+    Without `heal`, only the invariants judge. That halves the time of a search that is meant to break one of them.
+    """
     witnesses = Counter[str]()
     chosen = settings(
         max_examples=examples,
@@ -112,7 +116,7 @@ def search(machine: type[SimulatedMachine], seed: int, examples: int, *, shrink:
         print_blob=False,
         suppress_health_check=[HealthCheck.too_slow],
     )
-    run_state_machine_as_test(hypothesis.seed(seed)(lambda: machine(witnesses)), settings=chosen)
+    run_state_machine_as_test(hypothesis.seed(seed)(lambda: machine(witnesses, heal=heal)), settings=chosen)
     return witnesses
 
 

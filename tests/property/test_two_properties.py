@@ -50,7 +50,7 @@ def test_no_ack_before_the_slaves_write(seed, report):
     with pytest.MonkeyPatch.context() as patch:
         ack_before_report(patch)
         with pytest.raises(Violation) as found:
-            search(SyncMaster, seed, PATIENCE)
+            search(SyncMaster, seed, PATIENCE, heal=False)
     assert "P-ACK-8" in found.value.clauses
     program = printed_steps(found.value)
     assert len(without_checks(program)) <= 5, program
@@ -65,7 +65,7 @@ def test_no_ack_before_the_slaves_write(seed, report):
 @checks("P-DUP-R6")
 def test_duplicates_are_possible_after_a_lost_ack(seed, report):
     with pytest.raises(AssertionError, match="a message is stored twice") as found:
-        search(StoredOnce, seed, PATIENCE)
+        search(StoredOnce, seed, PATIENCE, heal=False)
     program = printed_steps(found.value)
     assert len(without_checks(program)) <= 6, program
     assert any("lose_an_ack" in step for step in program), program
