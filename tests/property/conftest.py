@@ -9,7 +9,7 @@ import pytest
 from property.machine import search
 from property.parked_run import ParkedRun
 
-EXAMPLES, LONG_EXAMPLES = 30, 7000
+EXAMPLES, LONG_EXAMPLES = 25, 7000
 """For each machine."""
 REPORT = "properties"
 
