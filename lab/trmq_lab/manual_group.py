@@ -89,10 +89,8 @@ class ManualGroup:
 
     async def promote_a_slave_that_is_ahead(self) -> None:
         """A master that lost power or its disk may lack acknowledged messages. Its slave then has the only copy. All brokers must be up."""
-        for node in self.slaves:
-            if node not in self.replaced and self.is_ahead(node):
-                old = self.master
-                await self.cluster.close(old)
-                await self.promote(node)
-                await self.start(old)
-                return
+        if ahead := [node for node in self.slaves if node not in self.replaced and self.is_ahead(node)]:
+            old = self.master
+            await self.cluster.close(old)
+            await self.promote(max(ahead, key=lambda node: self.cluster.logs[node].end))
+            await self.start(old)

@@ -69,3 +69,24 @@ def test_two_members_send_one_message_back():
     state.let_time_pass(seconds=1)
     state.leave(member=member, how="killed")
     state.teardown()
+
+
+def test_two_slaves_are_ahead_of_a_master_that_lost_power():
+    """The lab's operator promoted the first of them, which lacked an acknowledged message. The manual says to take the longest log."""
+    state = SyncMaster()
+    state.start(seed=336440, quorum="three, else two", flush="ASYNC_FLUSH", window=True, consumer=True)
+    state.send(count=4)
+    state.partition(link=("a2", "a1"), how="reset")
+    state.crash(node="a1", during_a_send=True)
+    state.partition(link=("a0", "a1"), how="cut")
+    state.cut_the_power(node="a0", during_a_send=True)
+    state.restart(node="a0")
+    state.restart(node="a1")
+    state.partition(link=("a1", "producer"), how="cut")
+    state.send(count=1)
+    state.partition(link=("producer", "a1"), how="reset")
+    state.send(count=4)
+    state.cut_the_power(node="a0", during_a_send=True)
+    state.restart(node="a0")
+    state.crash(node="a0", during_a_send=False)
+    state.teardown()
