@@ -7,6 +7,7 @@ from itertools import count
 
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import Cluster
+from trmq_specs.history import LogSent, SlaveConnected
 
 
 class ManualGroup:
@@ -15,8 +16,8 @@ class ManualGroup:
     def __init__(self, cluster: Cluster, name: str = "a") -> None:
         self.cluster, self.name = cluster, name
         self.nodes = [f"{name}{number}" for number in range(cluster.groups[name] + 1)]
-        self.replaced: set[str] = set()
-        """Former masters. Records that only they hold were not acknowledged by the group, or count as lost."""
+        self._replaced_at: dict[str, int] = {}
+        """Each former master, with the length of the history when it was replaced."""
 
     @property
     def master(self) -> str:
@@ -41,6 +42,17 @@ class ManualGroup:
 
     def is_up(self, node: str) -> bool:
         return node not in self.cluster.down
+
+    def is_replaced(self, node: str) -> bool:
+        """Whether this is a former master that has not followed a master since. Records that only it holds count as lost.
+
+        When it has followed one, it is a slave like any other, and may hold the only copy of an acknowledged message.
+        """
+        if node not in self._replaced_at:
+            return False
+        since = self.cluster.events[self._replaced_at[node] :]
+        sessions = {event.session for event in since if isinstance(event, SlaveConnected) and event.slave == node}
+        return not any(isinstance(event, LogSent) and event.session in sessions for event in since)
 
     def longest_slave(self) -> str:
         """A slave that has lost its disk counts as empty."""
@@ -75,11 +87,11 @@ class ManualGroup:
     async def promote(self, node: str) -> None:
         """Restart a slave as the master. The old master must be down."""
         self.cluster.resume(node)
-        if node in self.replaced and not self.is_up(node):
+        if self.is_replaced(node) and not self.is_up(node):
             await self.start(node)  # if it started directly as the master, it would count as the replaced one
         if self.is_up(node):
             await self.cluster.close(node)
-        self.replaced.add(self.master)
+        self._replaced_at[self.master] = len(self.cluster.events)
         await self.cluster.start_broker(node, broker_id=0)
 
     async def start_all(self) -> None:
@@ -89,7 +101,7 @@ class ManualGroup:
 
     async def promote_a_slave_that_is_ahead(self) -> None:
         """A master that lost power or its disk may lack acknowledged messages. Its slave then has the only copy. All brokers must be up."""
-        if ahead := [node for node in self.slaves if node not in self.replaced and self.is_ahead(node)]:
+        if ahead := [node for node in self.slaves if not self.is_replaced(node) and self.is_ahead(node)]:
             old = self.master
             await self.cluster.close(old)
             await self.promote(max(ahead, key=lambda node: self.cluster.logs[node].end))

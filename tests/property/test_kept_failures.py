@@ -90,3 +90,22 @@ def test_two_slaves_are_ahead_of_a_master_that_lost_power():
     state.restart(node="a0")
     state.crash(node="a0", during_a_send=False)
     state.teardown()
+
+
+def test_a_former_master_has_the_only_copy_as_a_slave():
+    """The lab's operator never promoted a former master again, even after it had followed the new one."""
+    state = SyncMaster()
+    state.start(seed=10571253, window=True, flush="SYNC_FLUSH", quorum="three, else two", consumer=False)
+    state.lose_an_ack(count=2, master_dies=True)
+    state.restart(node="a0")
+    state.stop(node="a2")
+    state.restart(node="a2")
+    cut = state.partition(how="cut", link=("a1", "a0"))
+    state.stop(node="a0")
+    state.promote()
+    state.mend(fault=cut)
+    state.hinder(how="sync-fails", node="a2")
+    state.restart(node="a0")
+    state.lose_an_ack(count=2, master_dies=False)
+    state.lose_a_disk(during_a_send=True, node="a1")
+    state.teardown()
