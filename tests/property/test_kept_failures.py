@@ -109,3 +109,22 @@ def test_a_former_master_has_the_only_copy_as_a_slave():
     state.lose_an_ack(count=2, master_dies=False)
     state.lose_a_disk(during_a_send=True, node="a1")
     state.teardown()
+
+
+def test_a_consumer_returns_to_the_longer_log():
+    """A master with an empty log sent it back to offset 0. P-HIS-7 did not let it continue at the next master's stored offset."""
+    state = SyncMaster()
+    state.start(quorum="all three", seed=9975920, window=True, flush="SYNC_FLUSH", consumer=True)
+    state.cut_the_power(during_a_send=False, node="a0")
+    state.lose_a_disk(during_a_send=True, node="a2")
+    state.cut_the_power(during_a_send=True, node="a1")
+    state.promote()
+    state.let_time_pass(seconds=25)
+    state.send(count=4)
+    state.stop(node="a1")
+    state.send(count=2)
+    state.promote()
+    state.let_time_pass(seconds=1)
+    state.stop(node="a0")
+    state.promote()
+    state.teardown()

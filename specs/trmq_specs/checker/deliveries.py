@@ -88,7 +88,7 @@ class Deliveries:
         queue = self.cluster.queues[event.group, event.queue]
         queue.told[event.consumer_group, event.client] = event.offset
         if event.consumer_group in queue.lines:
-            queue.lines[event.consumer_group].asked_again(event.client)
+            queue.lines[event.consumer_group].asked_again(event.client, event.offset)
 
     def handled(self, event: MessageHandled) -> None:
         line = self.cluster.queues[event.group, event.queue].lines.get(event.consumer_group)

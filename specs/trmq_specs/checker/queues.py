@@ -30,9 +30,11 @@ class GroupProgress:
         else:
             self.last = self.lasts[consumer] = offset
 
-    def asked_again(self, consumer: str) -> None:
+    def asked_again(self, consumer: str, offset: int) -> None:
         """The member restarts at the broker's offset, with no message in progress."""
         self.failed = {one for one in self.failed if one[0] != consumer}
+        # That offset may be ahead of the member: a master with a shorter log had sent it back, and the longer log is the master's again.
+        self.lasts[consumer] = max(self.lasts.get(consumer, -1), offset - 1)
 
     def latest(self, consumer: str) -> int:
         return max(self.last, self.lasts.get(consumer, -1))  # a member that is losing the queue still delivers its cached messages
