@@ -219,6 +219,7 @@ class Cluster(Faults):
         node = host.name
         if config.broker_id == 0:
             self.masters[self.group_of(node)] = node
+            self.tap.ha.master_began()
         log = self.logs[node] = DiskLog(host.disk, SEGMENT, self.logs[node].corruptions if node in self.logs else None)
         for other in self.logs.values():
             other.same = 0

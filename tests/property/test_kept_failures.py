@@ -128,3 +128,14 @@ def test_a_consumer_returns_to_the_longer_log():
     state.stop(node="a0")
     state.promote()
     state.teardown()
+
+
+def test_a_restarted_master_answers_a_retry_from_its_window():
+    """The slave's log had not changed, so the lab did not record it again after the restart, and P-ACK-8 saw no copy."""
+    state = SyncMaster()
+    state.start(seed=1, consumer=False, quorum="three, else two", window=True, flush="SYNC_FLUSH")
+    state.cut_the_power(during_a_send=True, node="a0")
+    state.restart(node="a0")
+    state.let_time_pass(seconds=4)
+    state.send(count=1)
+    state.teardown()

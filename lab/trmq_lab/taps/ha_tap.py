@@ -91,6 +91,10 @@ class HaTap:
             session.ended = True
             self.cluster.note(SlaveDisconnected(session.number, by, trio.current_time()))
 
+    def master_began(self) -> None:
+        """The clauses now forget what each broker held of the former master's log. So it is recorded again, even if it is the same."""
+        self._seen.clear()
+
     def holdings(self, group: str) -> None:
         """Record how much of the master's log each broker of the group holds, if that has changed."""
         for node in (*self.cluster.slaves_of(group), self.cluster.master_of(group)):
