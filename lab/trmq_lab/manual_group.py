@@ -68,6 +68,11 @@ class ManualGroup:
         logs = self.cluster.logs
         return logs[slave].common(logs[self.master]) == logs[self.master].end
 
+    def has_another_history(self, slave: str) -> bool:
+        """Whether this former master still holds records that its successor lacks. Even if its log is the longest, it may lack messages."""
+        logs = self.cluster.logs
+        return self.is_replaced(slave) and slave in logs and (self.master not in logs or self.is_ahead(slave))
+
     def needs_repair(self) -> bool:
         """Whether a slave needs a new copy, or the master began with an empty disk and lacks the topic. All brokers must be up."""
         return any(map(self.is_ahead, self.slaves)) or self.cluster.brokers[self.master].topics.get(TOPIC) is None

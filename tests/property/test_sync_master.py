@@ -146,7 +146,7 @@ class SyncMaster(SimulatedMachine):
     def restart(self, node):
         self.run(self.group.start, node)
 
-    @precondition(lambda self: self.group.master in self.group.stopped)
+    @precondition(lambda self: self.group.master in self.group.stopped and not self.group.has_another_history(self.group.longest_slave()))
     @rule()
     def promote(self):
         self.run(self.group.promote, self.group.longest_slave())
