@@ -61,15 +61,18 @@ class Registrations:
     def __init__(self) -> None:
         self.live: dict[tuple[str, int], BrokerRegistered] = {}
         self.links: dict[str, float] = {}  # link → when it ended
+        self.displaced: dict[BrokerRegistered, BrokerRegistered] = {}  # a registration → the one that took its address or id
 
     def step(self, event: object) -> None:
         match event:
             case BrokerRegistered(group=group, broker_id=id, address=address) if not event.refused:
+                before = [one for one in self.live.values() if one.link != event.link]
                 self.live = {key: r for key, r in self.live.items() if r.address != address or key == (group, id)}
                 holder = self.live.get((group, id))
                 fenced = holder is not None and holder.address != address and event.state < holder.state and self.held(holder, event.at)
                 if not fenced:
                     self.live[group, id] = event
+                self.displaced |= {one: event for one in before if self.live.get((one.group, one.broker_id)) is not one}
             case BrokerUnregistered(group=group, address=address):
                 self.live = {key: r for key, r in self.live.items() if key[0] != group or r.address != address}
             case BrokerLinkLost(link=link, at=at):
@@ -83,7 +86,9 @@ class Registrations:
     def known(self, group: str, id: int, address: str, now: float, grace: float) -> bool:
         """Whether the address is registered under this id, or acts as id 0 for a missing master."""
         acting = id == 0 and (group, 0) not in self.live
-        holders = [r for (name, one), r in self.live.items() if name == group and (one == id or acting)]
+        # A broker died while the name server read its registration. The name server may have dropped it, and kept the earlier one.
+        perhaps = [one for one, successor in self.displaced.items() if self.links.get(successor.link) == successor.at]
+        holders = [r for r in (*self.live.values(), *perhaps) if r.group == group and (r.broker_id == id or acting)]
         return any(holder.address == address and self.held(holder, now, grace) for holder in holders)
 
 

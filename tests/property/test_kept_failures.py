@@ -139,3 +139,17 @@ def test_a_restarted_master_answers_a_retry_from_its_window():
     state.let_time_pass(seconds=4)
     state.send(count=1)
     state.teardown()
+
+
+def test_a_broker_dies_while_its_registration_is_read():
+    """The name server dropped the request, and kept the broker's earlier id. P-RT-1 took the request for done."""
+    state = SyncMaster()
+    state.start(quorum="a pair, never alone", window=False, consumer=True, flush="SYNC_FLUSH", seed=228309737)
+    state.crash(during_a_send=True, node="a0")
+    state.send(count=1)
+    state.send(count=1)
+    state.cut_the_power(during_a_send=False, node="a1")
+    state.send(count=3)
+    state.promote()
+    state.crash(during_a_send=True, node="a1")
+    state.teardown()

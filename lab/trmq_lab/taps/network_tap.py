@@ -94,11 +94,21 @@ class _Direction:
         return found
 
 
+@attrs.define
+class _Link:
+    """A connection to a name server. Its name has a number, because a restarted machine uses the same ports."""
+
+    name: str
+    server: str
+    is_open: bool = True
+
+
 @attrs.define(eq=False)
 class _Connection:
     """One connection to a remoting port, and the requests that wait for their answers."""
 
     ended: bool = False
+    link: _Link | None = None
     open: dict[int, tuple[str, str]] = attrs.Factory(dict)
     """opaque -> (id, node) of sends that were read and not answered yet."""
     directions: dict[Pipe, _Direction] = attrs.Factory(lambda: defaultdict(_Direction))
@@ -119,8 +129,6 @@ class NetworkTap:
         self.count = 0
         self.registered: dict[tuple[str, int, str], int] = {}
         """Registered broker -> its last state version."""
-        self.links: dict[str, Pipe | None] = {}
-        """Client address -> the name server's pipe to it, while the connection is open. A restarted machine uses the same ports."""
         self.routes: dict[tuple[str, str], TopicRouteData] = {}
         self.earlier: dict[tuple[str, str], list[TopicRouteData]] = {}
 
@@ -129,9 +137,9 @@ class NetworkTap:
             self.count += 1
             self.sessions[there] = self.sessions[back] = HaSession(self.count, there.name[1], there.name[0])
         elif there.ends[1][1] in (PORT, NAMES_PORT) and there.name[0] != ROGUE_HOST:
-            self.connections[there] = self.connections[back] = _Connection()
+            connection = self.connections[there] = self.connections[back] = _Connection()
             if there.ends[1][1] == NAMES_PORT:
-                self.links[f"{there.ends[0]}"] = back
+                connection.link = _Link(f"{there.ends[0]} #{len(self.connections) // 2}", there.name[1])
 
     def sent(self, pipe: Pipe, data: bytes) -> None:
         if pipe in self.sessions:
@@ -154,7 +162,7 @@ class NetworkTap:
             elif pipe.ends[1][1] == HA_PORT:
                 self.ha.master_read(self.sessions[pipe], data)
         elif pipe in self.connections:
-            if not data and pipe.ends[1][1] == NAMES_PORT and self.links.get(f"{pipe.ends[0]}"):
+            if not data and pipe.ends[1][1] == NAMES_PORT and self._is_open_link(pipe):
                 self._link_lost(pipe)
             connection = self.connections[pipe]
             for command in connection.directions[pipe].take(data):
@@ -162,18 +170,23 @@ class NetworkTap:
         if pipe in self.rogue_connections and pipe.name[0] == ROGUE_HOST and data:
             self.rogue_connections[pipe].read(len(data))
 
-    def _link_lost(self, pipe: Pipe, client: int = 0) -> None:
-        """`client`: which end of the pipe is not the name server's."""
-        self.links[f"{pipe.ends[client]}"] = None
-        self.cluster.note(BrokerLinkLost(f"{pipe.ends[client]}", trio.current_time(), pipe.name[1 - client]))
+    def _link_lost(self, pipe: Pipe) -> None:
+        connection = self.connections.get(pipe)
+        if connection is not None and connection.link is not None:
+            connection.link.is_open = False
+            self.cluster.note(BrokerLinkLost(connection.link.name, trio.current_time(), connection.link.server))
+
+    def _is_open_link(self, pipe: Pipe) -> bool:
+        connection = self.connections.get(pipe)
+        return connection is not None and connection.link is not None and connection.link.is_open
 
     def ended(self, pipe: Pipe, by: str) -> None:
         if pipe in self.rogue_connections:
             self.rogue_connections[pipe].ended(by)
-        if pipe.ends[1][1] == NAMES_PORT and (by != pipe.name[0] or not pipe.blocked):  # else the server notices when the link heals
+        name_server_notices = pipe.ends[1][1] == NAMES_PORT and (by != pipe.name[0] or not pipe.blocked)  # else when the link heals
+        its_answer_failed = pipe.ends[0][1] == NAMES_PORT and self._is_open_link(pipe)  # before it had read to the end
+        if name_server_notices or its_answer_failed:
             self._link_lost(pipe)
-        elif self.links.get(f"{pipe.ends[1]}") is pipe:  # a name server's answer failed before it had read to the end
-            self._link_lost(pipe, client=1)
         connection = self.connections.get(pipe)
         if connection is not None and not connection.ended:
             connection.ended = True
@@ -248,7 +261,8 @@ class NetworkTap:
 
     def _registration(self, pipe: Pipe, command: Command, now: float) -> None:
         """Record a broker's request to a name server. A query of the data version counts as a heartbeat."""
-        ext, link = command.ext, f"{pipe.ends[0]}"
+        ext, link = command.ext, self.connections[pipe].link
+        assert link is not None
         who = (ext["brokerName"], int(ext["brokerId"]), ext["brokerAddr"])
         if command.code == RequestCode.UNREGISTER_BROKER:
             self.registered.pop(who, None)
@@ -256,9 +270,9 @@ class NetworkTap:
         elif command.code == RequestCode.REGISTER_BROKER or who in self.registered:
             if command.code == RequestCode.REGISTER_BROKER:
                 self.registered[who] = state_of(command)
-            self.cluster.note(BrokerRegistered(*who, self.registered[who], link, at=now, server=pipe.name[1]))
-            if not self.links[link]:  # the broker sent this before it died
-                self.cluster.note(BrokerLinkLost(link, now, pipe.name[1]))
+            self.cluster.note(BrokerRegistered(*who, self.registered[who], link.name, at=now, server=pipe.name[1]))
+            if not link.is_open:  # the broker sent this before it died
+                self._link_lost(pipe)
 
     def _route(self, pipe: Pipe, topic: str, command: Command, op: str, now: float) -> None:
         if command.code != 0:
