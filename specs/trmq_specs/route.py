@@ -83,12 +83,14 @@ class Registrations:
         lost = ended is not None and ended >= one.at and now > ended + grace
         return not lost and now <= one.at + one.timeout_s + grace
 
+    def perhaps_kept(self) -> list[BrokerRegistered]:
+        """A broker died while the name server read its registration. The name server may have dropped it, and kept the earlier one."""
+        return [one for one, successor in self.displaced.items() if self.links.get(successor.link) == successor.at]
+
     def known(self, group: str, id: int, address: str, now: float, grace: float) -> bool:
         """Whether the address is registered under this id, or acts as id 0 for a missing master."""
         acting = id == 0 and (group, 0) not in self.live
-        # A broker died while the name server read its registration. The name server may have dropped it, and kept the earlier one.
-        perhaps = [one for one, successor in self.displaced.items() if self.links.get(successor.link) == successor.at]
-        holders = [r for r in (*self.live.values(), *perhaps) if r.group == group and (r.broker_id == id or acting)]
+        holders = [r for r in (*self.live.values(), *self.perhaps_kept()) if r.group == group and (r.broker_id == id or acting)]
         return any(holder.address == address and self.held(holder, now, grace) for holder in holders)
 
 
@@ -150,8 +152,9 @@ def routes_name_the_registered(history: History) -> Witnesses:
 )
 def the_gone_leave(history: History) -> Witnesses:
     for event, names in routes(history):
+        kept = {(one.broker_id, one.address) for one in names.perhaps_kept() if names.held(one, event.at, EXPIRED_S)}
         for (group, id), one in list(names.live.items()):
-            if not names.held(one, event.at, EXPIRED_S):
+            if not names.held(one, event.at, EXPIRED_S) and (id, one.address) not in kept:
                 yield (event, one), event.brokers.get(group, {}).get(id) != one.address
 
 

@@ -153,3 +153,24 @@ def test_a_broker_dies_while_its_registration_is_read():
     state.promote()
     state.crash(during_a_send=True, node="a1")
     state.teardown()
+
+
+def test_a_master_dies_while_it_registers_again():
+    """The name server dropped the request, and kept the registration from before the power cut. P-RT-2 wanted the master gone."""
+    state = SyncMaster()
+    state.start(quorum="all three", window=False, seed=131072, consumer=False, flush="SYNC_FLUSH")
+    state.cut_the_power(during_a_send=True, node="a0")
+    state.lose_a_disk(during_a_send=True, node="a0")
+    state.restart(node="a0")
+    state.cut_the_power(during_a_send=True, node="a0")
+    state.stop(node="a1")
+    state.restart(node="a1")
+    state.crash(during_a_send=False, node="a1")
+    state.cut_the_power(during_a_send=True, node="a2")
+    state.send(count=3)
+    state.restart(node="a0")
+    state.restart(node="a1")
+    state.crash(during_a_send=False, node="a0")
+    state.restart(node="a0")
+    state.cut_the_power(during_a_send=False, node="a0")
+    state.teardown()
