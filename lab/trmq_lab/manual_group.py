@@ -7,7 +7,7 @@ from itertools import count
 
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import Cluster
-from trmq_specs.history import LogSent, SlaveConnected
+from trmq_specs.history import LogSent, SendAnswered, SlaveConnected
 
 
 class ManualGroup:
@@ -64,6 +64,13 @@ class ManualGroup:
         logs = self.cluster.logs
         return logs[slave].common(logs[self.master]) < logs[slave].end
 
+    def lacks_an_acknowledged_message(self, slave: str) -> bool:
+        """Whether the master has a message that got SEND_OK, and that the slave does not have."""
+        logs = self.cluster.logs
+        acknowledged = {event.id for event in self.cluster.events if isinstance(event, SendAnswered) and event.status == "OK"}
+        shared = logs[slave].common(logs[self.master])
+        return any(record.id in acknowledged for record in logs[self.master].records() if record.phy_offset >= shared)
+
     def has_caught_up(self, slave: str) -> bool:
         logs = self.cluster.logs
         return logs[slave].common(logs[self.master]) == logs[self.master].end
@@ -106,8 +113,11 @@ class ManualGroup:
 
     async def promote_a_slave_that_is_ahead(self) -> None:
         """A master that lost power or its disk may lack acknowledged messages. Its slave then has the only copy. All brokers must be up."""
-        if ahead := [node for node in self.slaves if not self.is_replaced(node) and self.is_ahead(node)]:
+        ahead = [node for node in self.slaves if self.is_ahead(node)]
+        followers = [node for node in ahead if not self.is_replaced(node)]
+        # A former master keeps its tail if its successor has lost the log, and may then have the only copy too.
+        if candidates := followers or [node for node in ahead if not self.lacks_an_acknowledged_message(node)]:
             old = self.master
             await self.cluster.close(old)
-            await self.promote(max(ahead, key=lambda node: self.cluster.logs[node].end))
+            await self.promote(max(candidates, key=lambda node: self.cluster.logs[node].end))
             await self.start(old)

@@ -174,3 +174,15 @@ def test_a_master_dies_while_it_registers_again():
     state.restart(node="a0")
     state.cut_the_power(during_a_send=False, node="a0")
     state.teardown()
+
+
+def test_a_replaced_master_has_the_only_copy():
+    """Its successor lost the disk. The broker's log said to make it the master, and the lab's operator did not."""
+    state = SyncMaster()
+    state.start(seed=1559, window=False, flush="SYNC_FLUSH", quorum="a pair, never alone", consumer=False)
+    state.lose_an_ack(count=2, master_dies=True)
+    state.promote()
+    state.stop(node="a1")
+    state.promote()
+    state.lose_a_disk(during_a_send=False, node="a0")
+    state.teardown()
