@@ -64,12 +64,10 @@ class ManualGroup:
         logs = self.cluster.logs
         return logs[slave].common(logs[self.master]) < logs[slave].end
 
-    def lacks_an_acknowledged_message(self, slave: str) -> bool:
-        """Whether the master has a message that got SEND_OK, and that the slave does not have."""
-        logs = self.cluster.logs
-        acknowledged = {event.id for event in self.cluster.events if isinstance(event, SendAnswered) and event.status == "OK"}
-        shared = logs[slave].common(logs[self.master])
-        return any(record.id in acknowledged for record in logs[self.master].records() if record.phy_offset >= shared)
+    def acknowledged_in(self, node: str) -> set[tuple[str, int]]:
+        """The id and the end of each record in this broker's log that got SEND_OK."""
+        answers = {(event.id, event.end) for event in self.cluster.events if isinstance(event, SendAnswered) and event.status == "OK"}
+        return answers & {(record.id, record.phy_offset + record.size) for record in self.cluster.logs[node].records()}
 
     def has_caught_up(self, slave: str) -> bool:
         logs = self.cluster.logs
@@ -112,12 +110,20 @@ class ManualGroup:
                 await self.start(node)
 
     async def promote_a_slave_that_is_ahead(self) -> None:
-        """A master that lost power or its disk may lack acknowledged messages. Its slave then has the only copy. All brokers must be up."""
-        ahead = [node for node in self.slaves if self.is_ahead(node)]
-        followers = [node for node in ahead if not self.is_replaced(node)]
-        # A former master keeps its tail if its successor has lost the log, and may then have the only copy too.
-        if candidates := followers or [node for node in ahead if not self.lacks_an_acknowledged_message(node)]:
-            old = self.master
+        """A master that lost power or its disk may lack acknowledged messages. Its slave then has the only copy. All brokers must be up.
+
+        If that master has gone on with another slave, both logs have acknowledged messages, and the specification promises neither. The
+        operator then keeps the master's, and copies the other slave again.
+        """
+        old = self.master
+        held = {node: self.acknowledged_in(node) for node in self.nodes}
+        ahead = [node for node in self.slaves if self.is_ahead(node) and held[node] >= held[old]]
+        best = max(ahead, key=lambda node: (len(held[node]), self.cluster.logs[node].end), default=old)
+        for node in self.slaves:
+            if held[node] - held[best]:
+                self.cluster.disk(node)
+                await self.start(node)
+        if best != old:
             await self.cluster.close(old)
-            await self.promote(max(candidates, key=lambda node: self.cluster.logs[node].end))
+            await self.promote(best)
             await self.start(old)

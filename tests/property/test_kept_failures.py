@@ -186,3 +186,17 @@ def test_a_replaced_master_has_the_only_copy():
     state.promote()
     state.lose_a_disk(during_a_send=False, node="a0")
     state.teardown()
+
+
+def test_a_master_goes_on_with_the_slave_that_lacks_the_messages():
+    """Both logs then have acknowledged messages, which P-LOSS-1 does not cover. The lab's operator must give one up, and did not."""
+    state = SyncMaster()
+    state.start(quorum="two of three", consumer=False, seed=1_166_080_016, window=False, flush="SYNC_FLUSH")
+    state.crash(during_a_send=False, node="a2")
+    state.lose_an_ack(count=2, master_dies=False)
+    state.lose_a_disk(during_a_send=False, node="a0")
+    state.restart(node="a0")
+    state.send(count=4)
+    state.restart(node="a2")
+    state.lose_an_ack(count=2, master_dies=False)
+    state.teardown()
