@@ -259,7 +259,10 @@ def nothing_is_left_behind(history: History) -> Witnesses:
                     taken = {line: who for line, who in taken.items() if line[1] != event.group}
                 masters[event.group] = event.node
             case ConsumerLeft(how="close", consumer=consumer) if not health.troubled:
-                owed |= {line: progress.reached(consumer, line) for line, who in taken.items() if who == consumer}
+                with_master = health.groups(led=True)
+                owed |= {
+                    line: progress.reached(consumer, line) for line, who in taken.items() if who == consumer and line[1] in with_master
+                }
             case ConsumerLeft() | NodeStopped():
                 owed.clear()
             case QueuesAssigned(consumer=consumer, topic=topic):  # messages in progress come again when it gives up their queue

@@ -200,3 +200,25 @@ def test_a_master_goes_on_with_the_slave_that_lacks_the_messages():
     state.restart(node="a2")
     state.lose_an_ack(count=2, master_dies=False)
     state.teardown()
+
+
+def test_a_member_leaves_while_the_master_is_down():
+    """P-DUP-5 says that the master must be up, and did not check it."""
+    state = ConsumerGroups()
+    state.start(queues=1, orderly=False, deployment="a synchronous pair", seed=427)
+    joined_0 = state.join(handler_takes_s=0.0, handlers=1)
+    state.leave(how="killed", member=joined_0)
+    state.send(kind="flaky", messages=4)
+    state.crash(how="cleanly", node="a0")
+    state.pop()
+    state.send(kind="fine", messages=1)
+    state.restart()
+    _, popped_1, _, _ = state.pop()
+    joined_1 = state.join(handler_takes_s=0.0, handlers=1)
+    state.crash(how="power cut", node="a1")
+    state.ack(message=popped_1)
+    state.send(kind="fine", messages=3)
+    state.let_time_pass(seconds=1)
+    state.crash(how="killed", node="a0")
+    state.leave(how="cleanly", member=joined_1)
+    state.teardown()
