@@ -115,6 +115,7 @@ def sends_get_through(history: History) -> Witnesses:
     stays = {attempt.id for attempt in history.all(SendAttempted) if attempt.producer in staying}  # P-ONCE-3
     masters: dict[str, str] = {}
     down: set[str] = set()
+    fell_silent: set[str] = set()  # a producer may keep a connection from before that, which the next stop does not close
     without = 0.0  # until then there was no master at all
     troubles: set[str] = set()
     calm = 0.0  # since then the running nodes have had no other fault
@@ -130,9 +131,10 @@ def sends_get_through(history: History) -> Witnesses:
             down.discard(event.group)
         elif isinstance(event, NodeStopped) and event.node in masters:
             group = masters.pop(event.node)
-            if event.how in ("close", "kill"):
+            if event.how in ("close", "kill") and event.node not in fell_silent:
                 down.add(group)
             else:
+                fell_silent.add(event.node)
                 without = float("inf")  # a send to a silent machine uses up its whole timeout
         elif (
             isinstance(event, SendFinished) and not event.chosen and down and masters and not troubles and event.began > max(without, calm)

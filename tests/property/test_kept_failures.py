@@ -222,3 +222,17 @@ def test_a_member_leaves_while_the_master_is_down():
     state.crash(how="killed", node="a0")
     state.leave(how="cleanly", member=joined_1)
     state.teardown()
+
+
+def test_a_master_is_killed_soon_after_a_power_cut():
+    """The producer still had its connection from before the power cut, so the master seemed silent. P-Q-3 expected a closed connection."""
+    state = ConsumerGroups()
+    state.start(queues=1, orderly=True, seed=59951, deployment="two masters")
+    state.crash(how="killed", node="b0")
+    state.crash(how="power cut", node="a0")
+    state.restart()
+    state.crash(how="killed", node="b0")
+    state.restart()
+    state.crash(how="killed", node="a0")
+    state.send(kind="flaky", messages=2)
+    state.teardown()
