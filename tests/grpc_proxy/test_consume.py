@@ -12,6 +12,7 @@ from trmq.errors import RequestTimeout, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import Call
 from trmq.record import HEAD_V4, encode_record
+from trmq.wire.codes import RequestCode
 
 
 def attempts(messages):
@@ -320,3 +321,15 @@ async def test_mistakes_that_a_client_may_hide_are_logged_once(autojump_clock, s
             await client.receive("F", "g", wait=0)
             await client.receive("T", "h", wait=0)
         assert [caplog.text.count(text) for text in ("topic create typo", "group create g --orderly", "group create h")] == [1, 1, 0]
+
+
+async def test_a_broker_takes_a_whole_receipt_as_the_handle_of_an_ack(autojump_clock, seed):
+    """Apache's proxy sends it so: with the log offset as a ninth part."""
+    async with running(seed) as rig:
+        client = rig.client()
+        await client.receive("T", "g")
+        await client.send("T", b"job")
+        (message,) = await client.receive("T", "g")
+        fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", "offset": "0", "extraInfo": message.system_properties.receipt_handle}
+        await rig.mq._instance.ask(rig.cluster.address("a-0"), RequestCode.ACK_MESSAGE, fields)
+        assert await client.receive("T", "g", wait=20) == []

@@ -63,9 +63,10 @@ class Handle(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Handle:
-        """Raises `RemoteProtocolError`. Old clients leave out the last parts, which their requests have in other fields."""
+        """Raises `RemoteProtocolError`. Old clients leave out the last parts, which their requests have in other fields. Apache's
+        proxy sends its whole receipt, which has further parts."""
         try:
-            parts = text.split(" ", 7)
+            parts = text.split(" ", 8)[:8]
             if 6 <= len(parts) < 8:
                 parts += ["-1"] * (8 - len(parts))
             start, pop_ms, invisible_ms, revive_qid, flag, broker_name, queue_id, offset = parts
