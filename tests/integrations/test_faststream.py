@@ -9,6 +9,7 @@ import runpy
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from faststream import AckPolicy, BaseMiddleware, Depends, FastStream, TestApp
@@ -20,6 +21,7 @@ import trmq
 import trmq.aio
 import trmq.testing
 from faststream_trmq import TestTrmqBroker, TrmqBroker, TrmqMessage, TrmqResponse, TrmqRouter
+from faststream_trmq.message import parse
 
 from .programs import PATIENCE, readme_code
 
@@ -104,6 +106,18 @@ async def test_bodies_batches_and_tag_filters(broker: TrmqBroker) -> None:
             await broker.publish(body, "one", tag="red")
         await broker.publish_batch(1, 2, 3, topic="two", tag="blue")
     assert bodies == [b"", b"\0", "12", [1], 1, 2, 3]
+
+
+@in_asyncio
+async def test_the_headers_of_a_transactional_or_delayed_message_are_only_the_applications(trmq_broker: trmq.testing.RunningBroker) -> None:
+    """Else a handler that passes them on would send a half message."""
+    async with trmq.aio.connect(trmq_broker.namesrv) as mq, mq.producer(group="shop", checker=AsyncMock(return_value=True)) as producer:
+        async with producer.transaction("orders", "o-17", properties={"tenant": "a"}):
+            pass
+        await producer.send("orders", "o-18", properties={"tenant": "b"}, delay=0.01)
+        async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+            headers = [(await parse(await anext(consumer))).headers for _ in range(2)]
+    assert sorted(headers, key=str) == [{"tenant": "a"}, {"tenant": "b"}]
 
 
 @in_asyncio

@@ -17,10 +17,8 @@ EMPTY_BODY = "empty_body"
 REQUESTER = "REPLY_TO_CLIENT"
 """The property of a RocketMQ request."""
 NOT_HEADERS = {CONTENT_TYPE, CORRELATION_ID, REPLY_TO, EMPTY_BODY, REQUESTER}
-NOT_HEADERS |= {"UNIQ_KEY", "WAIT", "TAGS", "KEYS", "__SHARDINGKEY", "CLUSTER", "MSG_REGION", "TRACE_ON", "MIN_OFFSET", "MAX_OFFSET"}
-NOT_HEADERS |= {"DELAY", "REAL_TOPIC", "REAL_QID", "RETRY_TOPIC", "ORIGIN_MESSAGE_ID", "RECONSUME_TIME", "MAX_RECONSUME_TIMES"}
-NOT_HEADERS |= {"CORRELATION_ID", "TTL", "MSG_TYPE", "ARRIVE_TIME", "PUSH_REPLY_TIME", "CONSUME_START_TIME"}
-"""RocketMQ's own properties are left out, so that a handler can pass its headers on to another message."""
+NOT_HEADERS |= {"CORRELATION_ID", "TTL", "MSG_TYPE", "ARRIVE_TIME", "PUSH_REPLY_TIME"}
+"""FastStream's fields, and those of RocketMQ's requests and replies. Without them, a handler can pass its headers on to another message."""
 
 
 class SendOptions(TypedDict, total=False):
@@ -59,7 +57,7 @@ async def parse(raw: trmq.Received) -> Message:
     return Message(
         raw,
         b"" if EMPTY_BODY in properties else raw.body,
-        headers={name: value for name, value in properties.items() if name not in NOT_HEADERS},
+        headers={name: value for name, value in raw.user_properties.items() if name not in NOT_HEADERS},
         reply_to=properties.get(REQUESTER) or properties.get(REPLY_TO, ""),
         content_type=properties.get(CONTENT_TYPE),
         correlation_id=properties.get(CORRELATION_ID) or raw.message_id,

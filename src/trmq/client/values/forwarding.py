@@ -20,6 +20,14 @@ CONTROL = frozenset(
     | {names.POP_CK, "1ST_POP_TIME", names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
     | {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
 )
+RESERVED = frozenset({names.KEYS, names.TAGS, names.WAIT, names.DELAY, names.UNIQ_KEY, names.SHARDING_KEY})
+"""Properties that have an argument of their own; a user property may not shadow them."""
+BORN_HOST, TRACE_CONTEXT = "__BORNHOST", "TRACE_CONTEXT"
+SYSTEM = frozenset(
+    {*RESERVED, *CONTROL, *OF_A_RETRY, *names.TIMER_PROPERTIES, names.TIMER_DEL_UNIQKEY, names.LITE_TOPIC, names.PRIORITY}
+    | {BORN_HOST, TRACE_CONTEXT, "BORN_TIMESTAMP", "DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID", "ORIGIN_GROUP"}
+) - {names.DEAD_LETTER_REASON}
+"""All properties that are not the application's own. A gRPC client can neither set nor see these."""
 
 
 def without_control(properties: Mapping[str, str], topic: str) -> Mapping[str, str]:

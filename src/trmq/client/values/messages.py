@@ -53,7 +53,7 @@ from trmq.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
 from trmq.wire.lite import check_lite_topic
 from trmq.wire.names import check_topic
 
-from .forwarding import without_control
+from .forwarding import RESERVED, SYSTEM, without_control
 from .namespace import short_name
 from .packing import decompress
 
@@ -62,8 +62,6 @@ BODY_BYTES_MAX = 4 << 20
 LARGER = "raise max_message_size of `connect`, and maxMessageSize of the brokers"
 SENT_PROPERTIES_BYTES_MAX = 30_000
 """Brokers store 32767 bytes, but they add properties: cluster and region, and many more for a delay or a retry."""
-RESERVED = frozenset({KEYS, TAGS, WAIT, DELAY, UNIQ_KEY, SHARDING_KEY})
-"""Properties that have an argument of their own; a user property may not shadow them."""
 Body = bytes | bytearray | memoryview | str
 
 
@@ -303,6 +301,11 @@ class Received:
         if self._properties is None:
             self._properties = decode_properties(self._raw_properties)
         return self._properties
+
+    @property
+    def user_properties(self) -> dict[str, str]:
+        """The producer's own properties. A message that is sent with them is an ordinary one, whatever this one was."""
+        return {name: value for name, value in self.properties.items() if name not in SYSTEM}
 
     @property
     def topic(self) -> str:
