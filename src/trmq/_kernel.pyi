@@ -105,7 +105,7 @@ def sift_records(program: Program, units: bytes, records: bytes, room: tuple[int
     of units after which the pull is full, if it is. None if `Program.accepts` would leave a record to Python."""
 
 class HeaderReader:
-    def __init__(self, names: tuple[bytes, bytes, bytes, bytes, bytes]) -> None: ...
+    def __init__(self, names: tuple[bytes, bytes, bytes, bytes, bytes, bytes]) -> None: ...
     def read(self, fields: tuple[tuple[bytes, bytes], ...]) -> tuple[bytes, bytes | None, tuple[bytes, ...], int]:
         """`trmq.grpc.http2.read_headers`, with `names` as its `METADATA`."""
 

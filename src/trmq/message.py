@@ -56,6 +56,8 @@ DEAD_LETTER_ID = "DEAD_LETTER_ID"  # trmq's own: the dead letter of which this m
 DEAD_LETTER_AGAIN = "DEAD_LETTER_AGAIN"  # trmq's own: tells a wanted further copy from a duplicate
 CHECKER = "TRMQ_CHECKER"  # trmq's own: a hash of the name of the checker of a producer without a group
 KEY_SEPARATOR = " "
+KEYS_MAX = 1_000
+"""Of one message, at a broker of trmq."""
 
 # --- sysFlag bits (MessageSysFlag)
 COMPRESSED = 0x1

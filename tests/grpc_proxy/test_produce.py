@@ -126,3 +126,33 @@ async def test_a_producer_that_has_sent_nothing_is_asked_and_a_new_proxy_takes_i
         for _ in range(2):
             await client.end("T", sent.message_id, check.transaction_id, commit=True, source=2)
         assert bodies(await client.receive("T", "g")) == [b"half"]
+
+
+@pytest.mark.parametrize(
+    ("language", "version", "knows_priority"),
+    [
+        ("JAVA", "5.0.4", False),
+        ("JAVA", "5.1.0", False),
+        ("JAVA", "5.2.0", True),
+        ("JAVA", "5.10.1-SNAPSHOT", True),
+        ("JAVA", "", False),
+        ("DOTNET", "5.1.0+8903b2fd", False),
+        ("DOTNET", "5.2.1", True),
+        ("HTTP", "1.0.8", True),
+    ],
+)
+async def test_a_route_names_only_the_types_that_the_client_knows(autojump_clock, seed, language, version, knows_priority):
+    async with running(seed) as rig:
+        client = rig.client()
+        client.headers |= {"x-mq-language": language, "x-mq-client-version": version}
+        (queue,) = (await client.call("QueryRoute", topic="T")).message_queues
+        assert list(queue.accept_message_types) == [1, 2, 3, 4] + [pb.MessageType.PRIORITY] * knows_priority
+
+
+async def test_the_broker_takes_as_many_keys_as_the_port(autojump_clock, seed):
+    async with running(seed) as rig:
+        client, keys = rig.client(), [f"k{number}" for number in range(1001)]
+        with refused("MESSAGE_PROPERTIES_TOO_LARGE", "1000 keys"):
+            await client.send("T", b"x", keys=keys)
+        await client.send("T", b"x", keys=keys[:1000])
+        assert [len(message.keys) for message in await rig.stored("T")] == [1000]

@@ -13,6 +13,7 @@ from interop.cluster import free_ports
 from metrics.scraping import Scrape, get
 from process.server import SMALL_STORE_ENV, trmq, wait_until
 from programs import need
+from trmq.metrics.collector import STARTING
 
 pytestmark = pytest.mark.slow
 SERVERS = {
@@ -34,7 +35,8 @@ def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path
         with subprocess.Popen(command, cwd=tmp_path, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
             assert systemd.recv(100) == b"READY=1"
             port = next(int(found[1]) for line in server.stdout if (found := re.search(r"127\.0\.0\.1:(\d+)/metrics", line)))
-            wait_until(lambda: get(port, "/readyz")[0] == 200, "ready")
+            status = 503 if words.startswith("proxy") else 200  # its name server is not there
+            wait_until(lambda: (answer := get(port, "/readyz"))[0] == status and STARTING not in answer[1], "started")
             text = get(port)[1]
     assert server.returncode == 0
     assert Scrape(text)(SERVERS[words][0]) == SERVERS[words][1]

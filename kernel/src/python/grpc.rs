@@ -15,12 +15,12 @@ type Ack<'py> = (String, String, Bound<'py, PyString>, Bound<'py, PyString>, i64
 type Headers<'py> = (Bytes<'py>, Option<Bytes<'py>>, Bound<'py, PyTuple>, usize);
 
 #[pyclass(frozen)]
-pub struct HeaderReader([Vec<u8>; 5]);
+pub struct HeaderReader([Vec<u8>; 6]);
 
 #[pymethods]
 impl HeaderReader {
     #[new]
-    fn new(names: [Vec<u8>; 5]) -> Self {
+    fn new(names: [Vec<u8>; 6]) -> Self {
         Self(names)
     }
 

@@ -43,7 +43,7 @@ CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
 """A client cancels all its calls when they time out together."""
-METADATA = (b"x-mq-client-id", b"authorization", b"x-mq-date-time", b"x-mq-language", b":authority")
+METADATA = (b"x-mq-client-id", b"authorization", b"x-mq-date-time", b"x-mq-language", b"x-mq-client-version", b":authority")
 """The headers that a call keeps."""
 _PREFIX = struct.Struct(">BI")
 _HEAD = [(b":status", b"200"), (b"content-type", b"application/grpc")]
@@ -67,6 +67,7 @@ def framed(message: Proto) -> bytes:
 
 class GrpcStatus(IntEnum):
     INVALID_ARGUMENT = 3
+    NOT_FOUND = 5
     RESOURCE_EXHAUSTED = 8
     UNIMPLEMENTED = 12
     INTERNAL = 13
@@ -178,8 +179,15 @@ class Channel:
             del self._h2  # with its buffers: a session may refer to this object for a while
 
     async def _close_when_idle(self, idle_s: float) -> None:
-        while trio.current_time() < self.now + idle_s:  # noqa: ASYNC110
-            await trio.sleep_until(self.now + idle_s)
+        """A peer with an open call is not idle: nginx gives a silent Telemetry stream a connection of its own. A ping tells whether such a
+        peer is alive, and its answer counts as a read."""
+        while trio.current_time() < self.now + idle_s:
+            heard = self.now
+            await trio.sleep_until(heard + idle_s / 2)
+            if self.now == heard:
+                if any(call.taken for call in self._calls.values()):
+                    self._after_ping(lambda: None)
+                await trio.sleep_until(heard + idle_s)
         self.close_soon(f"idle for {idle_s:g} s", logging.INFO)
 
     def close_soon(self, reason: str, level: int = logging.WARNING) -> None:
@@ -187,6 +195,27 @@ class Channel:
         self._scope.cancel()
 
     give_up = close_soon
+
+    # --- an orderly stop (RFC 9113, 6.8)
+
+    @property
+    def calls(self) -> list[Call]:
+        """Those without their last response."""
+        return list(self._calls.values())
+
+    def announce_stop(self, heard: Callable[[], None]) -> None:
+        """The first GOAWAY: the peer takes new calls elsewhere. Those on their way are still served; all have arrived at `heard`."""
+        if not self.closed:
+            with suppress(ngh2.NGH2Error):  # the peer has ended HTTP/2
+                self._h2.send_shutdown_notice()
+            self._after_ping(heard)
+
+    def refuse_new_calls(self) -> None:
+        """The second GOAWAY names the last call that is served. The connection ends with the last response."""
+        if not self.closed:
+            with suppress(ngh2.NGH2Error):
+                self._h2.send_goaway()
+            self._flush()
 
     # --- reading
 
@@ -336,6 +365,12 @@ class Channel:
                 self._drop(call)
         self.finished(size, len(calls))
         self._flush()
+
+    def _after_ping(self, then: Callable[[], None]) -> None:
+        """Call `then` when the peer has answered a ping that leaves from now on."""
+        self._unpinged.append((math.inf, then))
+        if not self._pinged:
+            self._ping()
 
     def _ping(self) -> None:
         self._pinged += self._unpinged

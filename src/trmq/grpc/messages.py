@@ -14,24 +14,19 @@ from typing import TYPE_CHECKING
 
 from trmq import kernel
 from trmq import message as names
-from trmq.client.values.forwarding import CONTROL, OF_A_RETRY
-from trmq.client.values.messages import RESERVED, Received, host_text
+from trmq.client.values.forwarding import BORN_HOST, SYSTEM, TRACE_CONTEXT
+from trmq.client.values.messages import Received, host_text
+from trmq.message import KEYS_MAX
 from trmq.wire.lite import check_lite_topic
 from trmq.wire.transaction import CHECK_IMMUNITY
 
 from . import schema as pb
 from .schema import Code, MessageType, ms_of
-from .status import ITEMS_MAX, Refused
+from .status import Refused
 
 if TYPE_CHECKING:
     from trmq._kernel import GrpcTranslator
 
-BORN_HOST, TRACE_CONTEXT = "__BORNHOST", "TRACE_CONTEXT"
-SYSTEM = frozenset(
-    {*RESERVED, *CONTROL, *OF_A_RETRY, *names.TIMER_PROPERTIES, names.TIMER_DEL_UNIQKEY, names.LITE_TOPIC, names.PRIORITY}
-    | {BORN_HOST, TRACE_CONTEXT, "BORN_TIMESTAMP", "DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID", "ORIGIN_GROUP"}
-) - {names.DEAD_LETTER_REASON}
-"""A user can neither set nor see these."""
 PROPERTIES_MAX, PROPERTY_BYTES_MAX, GROUP_BYTES_MAX = 128, 16 << 10, 63
 """Apache's limits."""
 ID_BYTES_MAX = 255
@@ -48,7 +43,7 @@ _host_text = lru_cache(1024)(host_text)
 def translator() -> GrpcTranslator:
     """The kernel's form of `properties_of` and `fill`, for normal messages and those with a message group."""
     rare = _TYPED - {names.SHARDING_KEY} | {names.TIMER_OUT_MS}
-    limits = PROPERTIES_MAX, ITEMS_MAX, PROPERTY_BYTES_MAX, GROUP_BYTES_MAX, ID_BYTES_MAX
+    limits = PROPERTIES_MAX, KEYS_MAX, PROPERTY_BYTES_MAX, GROUP_BYTES_MAX, ID_BYTES_MAX
     return kernel.native.GrpcTranslator([name.encode() for name in SYSTEM], [name.encode() for name in rare], limits)
 
 
@@ -78,8 +73,8 @@ def checked_id(message_id: str) -> str:
 
 
 def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) -> dict[str, str]:
-    if len(given) > PROPERTIES_MAX or len(keys) > ITEMS_MAX:
-        raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have {PROPERTIES_MAX} properties and {ITEMS_MAX} keys: give fewer")
+    if len(given) > PROPERTIES_MAX or len(keys) > KEYS_MAX:
+        raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have {PROPERTIES_MAX} properties and {KEYS_MAX} keys: give fewer")
     found, keys = {name: given[name] for name in sorted(given)}, keys[:]
     text = "".join((*found, *found.values(), tag, *keys))
     if (size := len(text.encode())) > PROPERTY_BYTES_MAX:

@@ -16,20 +16,27 @@ from trmq.pacing import step_clock
 from trmq.remoting import Budget, parse_address, server_budget
 from trmq.remoting.local import LocalPort
 from trmq.remoting.server import Admission
+from trmq.signals import Broadcast
 from trmq.tls import grpc_host
 
 from .access import Access
 from .flow import Tasks
+from .health import Health
 from .http2 import Channel
+from .meter import Meter
 from .service import Service
 from .session import Shared
 from .topics import Topics
+
+NOTICE_S, DRAIN_S = 1.0, 8.0
+"""At a stop: how long a peer may take to confirm the first GOAWAY, and how long all begun calls may take."""
 
 
 class Proxy:
     """`host` dials the other servers. The broker of the same process is at `local`, and shares its `budget`. Raises `ConfigError`."""
 
     service: Service
+    health: Health
 
     def __init__(self, host: Host, config: BrokerConfig, local: LocalPort | None = None, budget: Budget[Any] | None = None) -> None:
         if not config.namesrv_addr:
@@ -39,6 +46,10 @@ class Proxy:
         self._host, self._config, self._local = host, config, local
         self._port_host = grpc_host(host, config)
         self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+        self.meter = Meter()
+        self._accepting, self._stop = trio.CancelScope(), trio.Event()
+        self._channels: set[Channel] = set()
+        self._channel_ended = Broadcast()
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Raises `ConfigError` for a busy port."""
@@ -52,19 +63,51 @@ class Proxy:
             instance.remoting.credentials = config.inner_credentials
             topics = Topics(instance, tasks, create=config.grpc_auto_create_topic)
             access = Access(config, instance, tasks, None if local is None else local.address)
-            self.service = Service(
-                Shared(config, instance, tasks, topics, access, self._host_for), max(1, self._budget.connections_max // 2)
-            )
+            shared = Shared(config, instance, tasks, topics, access, self._host_for, self.meter)
+            self.service, self.health = Service(shared, max(1, self._budget.connections_max // 2)), Health(instance, self._stop)
             nursery.start_soon(instance.run)
-            nursery.start_soon(trio.serve_listeners, partial(self._serve, Admission(self._port_host, self._budget, address[1])), listeners)
+            nursery.start_soon(self.health.watch_name_servers)
+            nursery.start_soon(self._accept, listeners, Admission(self._port_host, self._budget, address[1]), nursery)
             task_status.started(address)
             while True:
                 await trio.sleep(POLL_NAME_SERVER)
                 topics.forget_unused()
 
+    async def drain(self) -> None:
+        """Call this before `run` is cancelled. New calls go elsewhere, held ones end, and begun ones get their responses."""
+        self._accepting.cancel()
+        self._stop.set()
+        with trio.move_on_after(DRAIN_S):
+            while self._channels:
+                await self._channel_ended.wait()
+
     def _host_for(self, client: Address) -> Host:
         return self._host if self._local is None else self._local.host(self._host, client)
 
+    async def _accept(self, listeners: list[trio.abc.Listener[Any]], admission: Admission, nursery: trio.Nursery) -> None:
+        with self._accepting:
+            await trio.serve_listeners(partial(self._serve, admission), listeners, handler_nursery=nursery)
+
     async def _serve(self, admission: Admission, stream: trio.abc.Stream) -> None:
-        if (channel := admission.admit(stream, partial(Channel, self._port_host, self.service.methods, self._budget))) is not None:
-            await channel.run(self._config.server_channel_max_idle_time_seconds)
+        methods = self.service.methods | self.health.methods
+        if (channel := admission.admit(stream, partial(Channel, self._port_host, methods, self._budget))) is None:
+            return
+        self._channels.add(channel)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._drain_at_stop, channel)
+                await channel.run(self._config.server_channel_max_idle_time_seconds)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._channels.remove(channel)
+            self._channel_ended.notify_all()
+
+    async def _drain_at_stop(self, channel: Channel) -> None:
+        await self._stop.wait()
+        confirmed = trio.Event()
+        channel.announce_stop(confirmed.set)
+        with trio.move_on_after(NOTICE_S):
+            await confirmed.wait()
+        channel.refuse_new_calls()
+        for call in channel.calls:
+            self.service.end_if_held(call)

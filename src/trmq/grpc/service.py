@@ -82,6 +82,10 @@ TABLE = (
 )
 
 
+def _path(rpc: Rpc) -> bytes:
+    return (pb.SERVICE + rpc.name).encode()
+
+
 @lru_cache(maxsize=1024)
 def _check_group(group: str) -> None:
     if (complaint := check_group(group)) or is_system_group(group):
@@ -95,14 +99,22 @@ class Service:
         """By user and client id."""
         self._quiet_until: dict[Code, float] = {}
         self.methods = {
-            (pb.SERVICE + rpc.name).encode(): Method(
+            _path(rpc): Method(
                 partial(self._take, rpc), config.request_body_bytes_max + config.max_message_size * (rpc is SEND), rpc is TELEMETRY
             )
             for rpc in TABLE
         }
 
+    def end_if_held(self, call: Call) -> None:
+        """For a stop: end a call that only waits. Messages that a broker still lends to such a receive are given back."""
+        if call.method is self.methods[_path(TELEMETRY)]:
+            call.fail(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
+        elif call.method is self.methods[_path(RECEIVE)] and call.taken and not call.answered:
+            call.put(receive.NOTHING, last=True)
+
     def _take(self, rpc: Rpc, requests: Requests) -> None:
         serve = partial(self._begin, rpc)
+        self._shared.meter.requests[rpc.name] += len(requests)
         for metadata, alike in groupby(requests, lambda request: request[0].metadata):
             some = list(alike)
             call = some[0][0]
@@ -135,7 +147,10 @@ class Service:
             if rpc.handler is not None:
                 self._permit(rpc, session, call, user, name := rpc.topic(request), request.group.name if rpc.actions is SUB else "")
                 topic = shared.topics.known.get(name) or (yield from shared.topics.get(name))
-                call.put((yield from rpc.handler(session, call, topic, request)), last=True)
+                response: Any = yield from rpc.handler(session, call, topic, request)
+                if response.HasField("status"):  # a receive with messages has sent it before them
+                    shared.meter.answered(rpc.name, response.status.code)
+                call.put(response, last=True)
             elif rpc is TELEMETRY:
                 yield from telemetry.take_command(session, call, user, request)
             else:
@@ -148,6 +163,7 @@ class Service:
             if not isinstance(error, TrmqError):
                 log.exception("%s failed", rpc.name)
             self._log_mistake(rpc, call, error)
+            shared.meter.answered(rpc.name, code_of(error))
             if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
                 yield from shared.tasks.wait(partial(trio.sleep, AGAIN_S), "pause")
             _refuse(rpc, call, request, error)

@@ -43,6 +43,7 @@ from .http2 import Call, GrpcStatus
 from .leases import Leases
 from .links import BROKER, Caller, Links
 from .messages import fill
+from .meter import Meter
 from .receipts import TransactionId
 from .status import OK, check_count
 from .topics import Topics
@@ -52,7 +53,7 @@ RECONNECT_S = 15.0
 """A client whose connection has ended has this time for its next call."""
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
-    same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP")
+    same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP", "DOTNET")
 }
 
 
@@ -66,6 +67,7 @@ class Shared:
     topics: Topics
     access: Access
     host_for: Callable[[Address], Host]
+    meter: Meter = attrs.Factory(Meter)
 
 
 class Session:

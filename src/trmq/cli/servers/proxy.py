@@ -36,16 +36,18 @@ def proxy(options: Namespace) -> int:
         raise_file_limit()
         host = RealHost(".")
         config = proxy_settings(loaded).resolved(host.name, host.local_ip())
+        server = Proxy(configured_host(host, config), config)
         async with trio.open_nursery() as nursery:
             if (monitoring := Monitoring(config)).wanted:
                 from trmq.metrics.proxy import ProxySource
 
-                source = ProxySource(config.broker_cluster_name, host.name)
+                source = ProxySource(config.broker_cluster_name, host.name, server)
                 await monitoring.start(nursery, (config.bind_address, config.grpc_server_port), source)
-            say_proxy(await nursery.start(Proxy(configured_host(host, config), config).run))
+            say_proxy(await nursery.start(server.run))
             monitoring.started()
             settle_memory()
             await stop.wait()
+            await server.drain()
             nursery.cancel_scope.cancel()
 
     return run_until_signal(run, options)

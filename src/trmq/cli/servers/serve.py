@@ -55,9 +55,11 @@ def serve(options: Namespace) -> int:
     return run_until_signal(partial(_serve, loaded, namesrv_port, None, None, drains=drains, console=console), options)
 
 
-async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, drains: bool) -> None:
+async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, proxy: Proxy | None, drains: bool) -> None:
     await stop.wait()
     if drains:
+        if proxy is not None:  # its calls need the broker
+            await proxy.drain()
         await drain(broker)
     scope.cancel()
 
@@ -91,10 +93,10 @@ async def _serve(
 
             await monitoring.start(outer, broker.address, BrokerSource(broker))
         async with trio.open_nursery() as inner:
-            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, drains)
+            proxy = _proxy_of(broker)
+            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, proxy, drains)
             if beside is not None:
                 inner.start_soon(beside, broker)
-            proxy = _proxy_of(broker)
             _, port = await inner.start(broker.run)
             with trio.move_on_after(REGISTERED_S):  # a first send needs the route
                 await broker.registration.answered.wait()

@@ -72,7 +72,7 @@ def take_sends(run: Run) -> None:
         for broker in topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues):
             numbers = [number for number, queue in enumerate(queues) if queue.broker_name == broker]
             if (conn := run.session.links.connected(topic.name, broker)) is not None:
-                Sends(run.serve, some, sends, numbers).post(conn, [queues[number].queue_id for number in numbers])
+                Sends(run, some, sends, numbers).post(conn, [queues[number].queue_id for number in numbers])
             else:
                 for number in numbers:
                     run.serve(*some[number])
@@ -81,8 +81,9 @@ def take_sends(run: Run) -> None:
 class Sends:
     """Those of a run that go to one broker. Its connection calls this object with the answers that `_take_answers` leaves."""
 
-    def __init__(self, serve: Serve, requests: Requests, sends: GrpcSends, numbers: list[int]) -> None:
-        self._serve, self._requests, self._sends, self._numbers = serve, requests, sends, numbers
+    def __init__(self, run: Run, requests: Requests, sends: GrpcSends, numbers: list[int]) -> None:
+        self._serve, self._requests, self._sends, self._numbers = run.serve, requests, sends, numbers
+        self._meter = run.session.shared.meter
         self._channel = requests[0][0].channel
         self._waiting: dict[int, int] = {}  # by opaque
 
@@ -110,6 +111,7 @@ class Sends:
                 self._serve(*self._requests[number])
             else:
                 entry = pb.SendResultEntry(status=status_of(error), message_id=self._sends.message_id(number))
+                self._meter.answered("SendMessage", entry.status.code)
                 self._channel.complete([self._requests[number]], [framed(response_of([entry]))])
 
 

@@ -6,12 +6,13 @@ Source: ref:grpc#4.
 from __future__ import annotations
 
 import ipaddress
+import re
 
 from trmq.errors import ConfigError
 from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call
-from trmq.grpc.schema import AddressScheme, Code, Permission
+from trmq.grpc.schema import AddressScheme, Code, MessageType, Permission
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused, check_count
 from trmq.grpc.topics import Topic
@@ -21,18 +22,25 @@ from trmq.wire.lite import BIND_TOPIC
 ANY_QUEUE = -1
 ECHO_BYTES_MAX = 4096
 """Each queue of a response repeats the request's topic and endpoints."""
+TYPES_SINCE = {
+    "JAVA": {MessageType.LITE: (5, 1), MessageType.PRIORITY: (5, 2)},
+    "DOTNET": {MessageType.LITE: (5, 2), MessageType.PRIORITY: (5, 2)},
+}
+"""The clients of these languages reject a route with a message type that they do not know. The others ignore it."""
+_VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})")
 
 
 def query_route(session: Session, call: Call, topic: Topic, request: pb.QueryRouteRequest) -> Flow[pb.QueryRouteResponse]:
     topic = yield from session.shared.topics.get(topic.name, fresh=True)
     endpoints, readable, writable = _endpoints(call, request), set(topic.readable), set(topic.writable)
+    types = _known_types(session, call, topic)
     queues = [
         pb.MessageQueue(
             topic=request.topic,
             id=queue.queue_id,
             permission=Permission.WRITE if queue not in readable else Permission.READ_WRITE if queue in writable else Permission.READ,
             broker=pb.Broker(name=queue.broker_name, id=0, endpoints=endpoints),
-            accept_message_types=topic.types,
+            accept_message_types=types,
         )
         for queue in dict.fromkeys((*topic.readable, *topic.writable))
     ]
@@ -54,6 +62,14 @@ def query_assignment(session: Session, call: Call, topic: Topic, request: pb.Que
         for name, id in dict.fromkeys((queue.broker_name, queue.queue_id if each else ANY_QUEUE) for queue in topic.readable)
     ]
     return pb.QueryAssignmentResponse(status=OK, assignments=[pb.Assignment(message_queue=queue) for queue in queues])
+
+
+def _known_types(session: Session, call: Call, topic: Topic) -> list[MessageType]:
+    """A client that names no version counts as an old one: it then cannot send the newer types, but it starts."""
+    since = TYPES_SINCE.get(session.language, {})
+    named = _VERSION.match(call.text(b"x-mq-client-version"))
+    version = (int(named[1]), int(named[2])) if named else (0, 0)
+    return [kind for kind in topic.types if version >= since.get(kind, version)]
 
 
 def _endpoints(call: Call, request: pb.QueryRouteRequest | pb.QueryAssignmentRequest) -> pb.Endpoints:

@@ -43,6 +43,7 @@ from trmq.message import (
     INNER_NUM,
     KEY_SEPARATOR,
     KEYS,
+    KEYS_MAX,
     LITE_QUEUE,
     LITE_SINCE,
     LITE_TOPIC,
@@ -78,9 +79,9 @@ NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
 PARTS_A_STEP, PROPERTY_BYTES_A_STEP = 1_000, 64 << 10
 """The number of messages of a batch, and of bytes of their properties, that one step prepares."""
-KEYS_MAX, BATCH_KEYS_MAX = 1_000, 40_000
-"""Keys of a message, and of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a
-batch of 4 MB could have two million."""
+BATCH_KEYS_MAX = 40_000
+"""Keys of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a batch of 4 MB could have
+two million."""
 
 FEW_KEYS, FEW_KEY_CHARS = 8, 512
 """The key index keeps up with messages that have at most this many keys and key characters."""
