@@ -121,10 +121,21 @@ def is_listed(record: SendAcknowledged | RecordRead, queue: QueueListed) -> bool
     return queue.records[record.queue_offset : record.queue_offset + 1] == ((record.id, record.log_offset),)
 
 
-def holds(log: bytes, ack: SendAcknowledged) -> bool:
+def record_at(log: bytes, at: int) -> bytes:
     """A record begins with its size."""
-    at = ack.log_offset
-    return ack.id.encode() in log[at : at + int.from_bytes(log[at : at + 4], "big")]
+    return log[at : at + int.from_bytes(log[at : at + 4], "big")]
+
+
+def holds(log: bytes, ack: SendAcknowledged) -> bool:
+    return ack.id.encode() in record_at(log, ack.log_offset)
+
+
+def holds_an_earlier_try(log: bytes, ack: SendAcknowledged, of_its_master: EpochsSeen | None) -> bool:
+    """A former master stored the message and lost the ack, and its successor stored the retry at the same offset. Both records have the
+    id, but they name different store hosts. The first stays until its log is truncated."""
+    if of_its_master is None or not holds(of_its_master.data, ack):
+        return False
+    return record_at(log, ack.log_offset) != record_at(of_its_master.data, ack.log_offset)
 
 
 def last_seen(history: History) -> dict[str, EpochsSeen]:
@@ -166,9 +177,10 @@ def records_carry_their_epoch(history: History) -> Witnesses:
     masters = {began.epoch: began.node for began in history.all(MasterBegan)}
     for began in history.all(MasterBegan):
         yield began, began.saved == began.epoch
-    for seen in last_seen(history).values():
+    logs = last_seen(history)
+    for seen in logs.values():
         for ack in promised(history):
-            if ack.node and not ack.repeats and holds(seen.data, ack):
+            if ack.node and not ack.repeats and holds(seen.data, ack) and not holds_an_earlier_try(seen.data, ack, logs.get(ack.node)):
                 epoch = max((number for number, start in seen.epochs if start <= ack.log_offset), default=0)
                 yield (ack, seen), masters.get(epoch) == ack.node
 

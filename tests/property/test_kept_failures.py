@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from property.test_consumer_groups import ConsumerGroups
+from property.test_elections import ElectingGroup
 from property.test_sync_master import SyncMaster
 
 
@@ -235,4 +236,18 @@ def test_a_master_is_killed_soon_after_a_power_cut():
     state.restart()
     state.crash(how="killed", node="a0")
     state.send(kind="flaky", messages=2)
+    state.teardown()
+
+
+def test_a_retry_gets_the_offset_of_its_first_try_at_another_master():
+    """P-EL-2 took the record in the former master's diverged tail for the acknowledged one."""
+    state = ElectingGroup()
+    state.start(seed=3_127_793_564, applications=True, window=False, sync_flush=False, brokers=2, mode="controller")
+    state.lose_an_ack()
+    state.promote(node="b0")
+    state.isolate(node="b1", seconds=2.5)
+    state.lose_an_ack()
+    unanswered_2 = state.lose_an_ack()
+    state.send_again(body=unanswered_2)
+    state.check_clauses()
     state.teardown()
