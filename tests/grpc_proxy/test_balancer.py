@@ -66,7 +66,7 @@ async def test_a_stop_ends_held_calls_and_finishes_begun_ones(autojump_clock, se
         nursery.start_soon(note, "drain", rig.proxy.drain())
         await trio.sleep(NOTICE_S / 2)
         assert outcomes == {"receive": []}
-        assert "stopping" in rig.proxy.health.problem()
+        assert "stopping" in rig.proxy.problem()
         with pytest.raises(ConnectionLost):
             await rig.client("late", alive=False).call("Heartbeat")
         for port, conn, deferred in held:
@@ -116,7 +116,8 @@ async def test_requests_and_refusals_are_counted(autojump_clock, seed):
             await client.send("missing", b"c")
         with refused("MESSAGE_BODY_EMPTY"):
             await client.send("T", b"")
-        points = list(ProxySource("", "", rig.proxy).points())
+        meter = rig.proxy.meter
+        points = list(ProxySource("", "", rig.proxy.problem, meter.requests, meter.refusals).points())
         assert {labels: count for family, labels, count in points if family is REQUESTS} == {("SendMessage",): 4, ("ReceiveMessage",): 1}
         assert {labels: count for family, labels, count in points if family is REFUSALS} == {
             ("SendMessage", "TOPIC_NOT_FOUND"): 1,

@@ -11,8 +11,9 @@ class Meter:
     def __init__(self) -> None:
         self.requests = Counter[str]()
         """By method."""
-        self.refusals = Counter[tuple[str, Code]]()
+        self.refusals = Counter[tuple[str, str]]()
+        """By method, and the name of the code."""
 
     def answered(self, method: str, code: int) -> None:
         if code not in (Code.OK, Code.MESSAGE_NOT_FOUND):
-            self.refusals[method, Code(code)] += 1
+            self.refusals[method, Code(code).name] += 1

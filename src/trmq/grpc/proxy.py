@@ -73,6 +73,10 @@ class Proxy:
                 await trio.sleep(POLL_NAME_SERVER)
                 topics.forget_unused()
 
+    def problem(self) -> str:
+        """Why a proxy that has started is not ready, or ""."""
+        return self.health.problem()
+
     async def drain(self) -> None:
         """Call this before `run` is cancelled. New calls go elsewhere, held ones end, and begun ones get their responses."""
         self._accepting.cancel()

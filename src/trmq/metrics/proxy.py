@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
 
 from .family import Family, Points
-
-if TYPE_CHECKING:
-    from trmq.grpc.proxy import Proxy
 
 UP = Family("gauge", "rocketmq_proxy_up", "1 while the proxy serves", "proxy_mode")
 REQUESTS = Family("counter", "trmq_grpc_requests_total", "Requests of gRPC clients", "method")
@@ -15,19 +12,20 @@ REFUSALS = Family("counter", "trmq_grpc_refusals_total", "Requests of gRPC clien
 
 
 class ProxySource:
-    """`problem` and `points` need a proxy that has started."""
+    """`requests` and `refusals` are the proxy's running counts, by the labels of their metrics."""
 
-    def __init__(self, cluster: str, host_name: str, proxy: Proxy) -> None:
+    def __init__(
+        self, cluster: str, host_name: str, problem: Callable[[], str], requests: Mapping[str, int], refusals: Mapping[tuple[str, str], int]
+    ) -> None:
         self.labels = {"cluster": cluster, "node_type": "proxy", "node_id": host_name}
-        self._proxy = proxy
+        self._problem, self._requests, self._refusals = problem, requests, refusals
 
     def problem(self) -> str:
-        return self._proxy.health.problem()
+        return self._problem()
 
     def points(self) -> Points:
         yield UP, ("cluster",), 1
-        meter = self._proxy.meter
-        for method, count in list(meter.requests.items()):
+        for method, count in list(self._requests.items()):
             yield REQUESTS, (method,), count
-        for (method, code), count in list(meter.refusals.items()):
-            yield REFUSALS, (method, code.name), count
+        for labels, count in list(self._refusals.items()):
+            yield REFUSALS, labels, count

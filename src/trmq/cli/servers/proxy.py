@@ -41,7 +41,7 @@ def proxy(options: Namespace) -> int:
             if (monitoring := Monitoring(config)).wanted:
                 from trmq.metrics.proxy import ProxySource
 
-                source = ProxySource(config.broker_cluster_name, host.name, server)
+                source = ProxySource(config.broker_cluster_name, host.name, server.problem, server.meter.requests, server.meter.refusals)
                 await monitoring.start(nursery, (config.bind_address, config.grpc_server_port), source)
             say_proxy(await nursery.start(server.run))
             monitoring.started()
