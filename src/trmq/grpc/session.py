@@ -8,7 +8,6 @@ Source: ref:grpc#3.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 import attrs
 import trio
@@ -17,35 +16,29 @@ from trmq.broker.access.policy import on_group, on_topic
 from trmq.client.core.calls import API_TIMEOUT
 from trmq.client.core.instance import Instance
 from trmq.client.core.new_masters import LAST_ANSWERS_S
-from trmq.client.values.messages import Received, decode_received
 from trmq.config import BrokerConfig
 from trmq.host import Address, Host
-from trmq.message import PRODUCER_GROUP, REAL_TOPIC, tags_code
+from trmq.message import tags_code
 from trmq.message_filter import ALL_TAGS, SQL92, TAG, split_tags
-from trmq.remoting import Answer, Connection, Limits, RemotingClient
+from trmq.remoting import Limits, RemotingClient
 from trmq.signals import Signal, paced
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, ProducerData, SubscriptionData
 from trmq.wire.bodies.group import SubscriptionGroupConfig
-from trmq.wire.bodies.report import ConsumerRunningInfo
-from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.codes import RequestCode
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX, FRAME_BYTES_MAX
 from trmq.wire.headers.admin import GetSubscriptionGroupConfig
-from trmq.wire.headers.send import CheckTransactionState
-from trmq.wire.lite import NotifyUnsubscribeLite
 from trmq.wire.pop import LIMITS_ATTEMPTS
 
 from . import schema as pb
 from .access import Access, User
+from .broker_requests import BrokerRequests
 from .flow import Flow, Tasks, quietly, run
 from .http2 import Call, GrpcStatus
 from .leases import Leases
-from .links import BROKER, Caller, Links
-from .messages import fill
+from .links import Caller, Links
 from .meter import Meter
-from .receipts import TransactionId
-from .status import OK, check_count
+from .status import check_count
 from .topics import Topics
 
 TICK_S = 5.0
@@ -92,7 +85,8 @@ class Session:
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
         host, user = shared.host_for(call.channel.peer), config.inner_credentials
-        remoting = RemotingClient(host, instance.nursery, on_request=self._on_request, limits=limits, credentials=user)
+        self.requests = BrokerRequests(self)
+        remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=user)
         self.links = Links(instance, shared.tasks, remoting, self._changed.set)
         self.leases = Leases(self.links)
 
@@ -181,36 +175,3 @@ class Session:
         elif self.telemetry is not None:
             self.telemetry.fail(GrpcStatus.UNAVAILABLE, "the client has sent no heartbeat for a long time: connect again")
         await self.links.aclose()
-
-    # --- requests of a broker
-
-    def _on_request(self, conn: Connection, command: Command) -> Answer:
-        if command.code == RequestCode.CHECK_TRANSACTION_STATE and self.telemetry is not None:
-            run(quietly(self._check(self.telemetry, conn.state[BROKER], command)))
-        elif command.code == RequestCode.NOTIFY_UNSUBSCRIBE_LITE:
-            name = command.header(NotifyUnsubscribeLite).lite_topic
-            (self.lite_topics or {}).pop(name, None)
-            if self.telemetry is not None:
-                notice = pb.NotifyUnsubscribeLiteCommand(lite_topic=name)
-                self.telemetry.put(pb.TelemetryCommand(status=OK, notify_unsubscribe_lite_command=notice))
-        elif command.code == RequestCode.GET_CONSUMER_RUNNING_INFO:
-            facts = {"PROP_CONSUME_TYPE": "CONSUME_POP", "protocol": "gRPC", "address": "{}:{}".format(*self.channel.peer)}
-            body = encode_body(ConsumerRunningInfo(facts, list(self.subscriptions.values())))
-            return encode_response(command, ResponseCode.SUCCESS, body=body)
-        elif not command.is_oneway:
-            return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark="this client uses gRPC, and cannot be asked so")
-        return None
-
-    def _check(self, telemetry: Call, broker: str, command: Command) -> Flow[None]:
-        """The producer group of a gRPC client is its topic. A remoting producer of another topic may have chosen the same name."""
-        header, access = command.header(CheckTransactionState), self.shared.access
-        for half in decode_received(command.body, broker, Received):
-            topic = half.properties.get(REAL_TOPIC, half.queue.topic)
-            if topic == half.properties.get(PRODUCER_GROUP):
-                access.require(telemetry, (yield from access.user_of(telemetry)), on_topic(("Pub",), topic))
-                told = pb.TelemetryCommand(status=OK)
-                check = told.recover_orphaned_transaction_command
-                check.transaction_id = str(TransactionId(header.tran_state_table_offset, header.commit_log_offset, broker))
-                work = partial(fill, check.message, half, pb.Resource(name=topic))
-                yield from self.shared.tasks.wait(partial(self.shared.instance.host.calculate, work))
-                telemetry.put(told)
