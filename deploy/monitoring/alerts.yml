@@ -1,4 +1,6 @@
 # Prometheus rules for trmq. The name of the scrape job must contain "trmq".
+# Installations with equal names of clusters and groups must differ in the label `namespace` or `trmq_release`.
+# The Helm chart has a copy of this file.
 groups:
   - name: trmq
     rules:
@@ -17,42 +19,55 @@ groups:
           summary: "The server at {{ $labels.instance }} cannot serve its role."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqNoMaster
-        expr: >-  # a pod that is gone has no target, so TrmqDown misses it
-          max by (cluster, node_id) (max_over_time(trmq_master[1h])) unless max by (cluster, node_id) (trmq_master) == 1
+        # A pod that is gone has no target, so TrmqDown misses it. The last two lines let a running group gain or lose `trmq_release`.
+        expr: >-
+          max by (namespace, trmq_release, cluster, node_id) (max_over_time(trmq_master[1h]))
+          unless max by (namespace, trmq_release, cluster, node_id) (trmq_master) == 1
+          unless max by (namespace, cluster, node_id) (trmq_master) == 1
+          unless on (namespace, cluster, node_id) trmq_master{trmq_release=""} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Broker group {{ $labels.node_id }} has no master."
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Broker group {{ $labels.node_id }} has no master."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqReplicasMissing
         expr: >-
-          max by (cluster, node_id) (trmq_replicas_in_sync) < max by (cluster, node_id) (max_over_time(trmq_replicas_expected[1d]))
+          max by (namespace, trmq_release, cluster, node_id) (trmq_replicas_in_sync)
+          < max by (namespace, trmq_release, cluster, node_id) (max_over_time(trmq_replicas_expected[1d]))
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Broker group {{ $labels.node_id }} has only {{ $value }} copies."
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Broker group {{ $labels.node_id }} has only {{ $value }} copies."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqReplicationLag
         expr: trmq_replication_lag_seconds > 1 * 60
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Slave {{ $labels.slave }} of {{ $labels.node_id }} is {{ $value | humanizeDuration }} behind."
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Slave {{ $labels.slave }} of {{ $labels.node_id }} is {{ $value | humanizeDuration }} behind.
           runbook: docs/monitoring.md#alerts
       - alert: TrmqFrequentElections
-        expr: max by (cluster, node_id) (increase(trmq_elections_total[15m])) >= 4
+        expr: max by (namespace, trmq_release, cluster, node_id) (increase(trmq_elections_total[15m])) >= 4
         labels: {severity: warning}
         annotations:
-          summary: "Broker group {{ $labels.node_id }} changes its master again and again."
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Broker group {{ $labels.node_id }} changes its master again and again.
           runbook: docs/monitoring.md#alerts
       - alert: TrmqSendsFailing
         expr: >-
-          sum by (cluster, node_id) (rate(rocketmq_rpc_latency_milliseconds_count{request_code=~"send_.*", response_code!~"success|"}[5m]))
-          / sum by (cluster, node_id) (rate(rocketmq_rpc_latency_milliseconds_count{request_code=~"send_.*"}[5m])) > 0.05
+          sum by (namespace, trmq_release, cluster, node_id)
+          (rate(rocketmq_rpc_latency_milliseconds_count{request_code=~"send_.*", response_code!~"success|"}[5m]))
+          / sum by (namespace, trmq_release, cluster, node_id)
+          (rate(rocketmq_rpc_latency_milliseconds_count{request_code=~"send_.*"}[5m])) > 0.05
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the sends to {{ $labels.node_id }} get no SEND_OK."
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            {{ $value | humanizePercentage }} of the sends to {{ $labels.node_id }} get no SEND_OK.
           runbook: docs/monitoring.md#alerts
       - alert: TrmqDiskFilling
         expr: trmq_disk_full_seconds < 240 * 60
@@ -69,23 +84,27 @@ groups:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqUnreadDeleted
-        expr: max by (cluster, node_id) (increase(trmq_unread_deleted_messages_total[10m])) > 0
+        expr: max by (namespace, trmq_release, cluster, node_id) (increase(trmq_unread_deleted_messages_total[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Retention on {{ $labels.node_id }} has deleted unread messages."
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Retention on {{ $labels.node_id }} has deleted unread messages."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqConsumerLag
-        expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds{is_system="false"}) / 1000 > 5 * 60
+        expr: >-
+          max by (namespace, trmq_release, cluster, consumer_group, topic)
+          (rocketmq_consumer_lag_latency_milliseconds{is_system="false"}) / 1000 > 5 * 60
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}.
           runbook: docs/monitoring.md#alerts
       - alert: TrmqDeadLetters
-        expr: sum by (cluster, node_id) (increase(trmq_dead_letters_total[10m])) > 0
+        expr: sum by (namespace, trmq_release, cluster, node_id) (increase(trmq_dead_letters_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Broker group {{ $labels.node_id }} has new dead letters."
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Broker group {{ $labels.node_id }} has new dead letters."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqEventLoopBlocked
         expr: >-

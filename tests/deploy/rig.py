@@ -21,14 +21,17 @@ from crate import missing
 from interop import network
 from process.server import SMALL_STORE_ENV, trmq, wait_until
 from source_tree import ROOT
+from trmq.config import BrokerConfig
 
 DEPLOY = ROOT / "deploy"
+CHART = DEPLOY / "helm" / "trmq"
 DOCKERFILE = (DEPLOY / "container" / "Dockerfile").read_text().replace("\\\n", "")
 IMAGE = dict(re.findall(r"(?m)^([A-Z]+) (.*)", DOCKERFILE))
 """The last instruction of each kind."""
 IMAGE_ENV = dict(pair.split("=", 1) for pair in shlex.split(IMAGE["ENV"]) if not pair.startswith("PATH="))
 OWN_FOLDER = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /var/lib && exec "$@"']
 PATIENCE_S = 180
+STOP_S = BrokerConfig().hand_over_drain_ms / 1000 + 15
 
 
 @dataclass

@@ -26,6 +26,7 @@ from trmq.wire.codes import RequestCode
 FOLDER = ROOT / "deploy" / "monitoring"
 RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
+DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
 
 
@@ -96,15 +97,38 @@ def test_promtool_accepts_the_rules():
     assert (done.returncode, f"{len(ALERTS)} rules found" in done.stdout) == (0, True), done
 
 
+STAYS, VANISHES, APPEARS = "1x30", "1x5 stale", "_x6 1x24"
+OLD, NEW, OTHER = 'namespace="a"', 'namespace="a",trmq_release="a/mq"', 'namespace="a",trmq_release="a/other"'
+
+
 @pytest.mark.slow
-def test_a_group_whose_targets_vanish_has_no_master(tmp_path):
-    series = [{"series": f'trmq_master{{node_id="{name}"}}', "values": values} for name, values in (("a", "1x5 stale"), ("b", "1x30"))]
-    alert = {"labels": '{alertname="TrmqNoMaster",node_id="a"}', "value": 1}
-    check = {"expr": 'sum by (alertname, node_id) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": [alert]}
+@pytest.mark.parametrize(
+    ("masters", "without_master"),
+    [
+        pytest.param({'node_id="a"': VANISHES, 'node_id="b"': STAYS}, ['node_id="a"'], id="beside another group"),
+        pytest.param({OLD: VANISHES, 'namespace="b"': STAYS}, [OLD], id="beside another namespace"),
+        pytest.param({NEW: VANISHES, OTHER: STAYS}, [NEW], id="beside another release"),
+        pytest.param({OLD: VANISHES, NEW: APPEARS}, [], id="after an upgrade"),
+        pytest.param({OLD: STAYS, NEW: "0x30"}, [], id="during an upgrade"),
+        pytest.param({NEW: VANISHES, OLD: APPEARS}, [], id="after a rollback"),
+    ],
+)
+def test_a_group_whose_targets_vanish_has_no_master_unless_only_its_labels_changed(masters, without_master, tmp_path):
+    series = [{"series": f"trmq_master{{{labels}}}", "values": values} for labels, values in masters.items()]
+    alerts = [{"labels": f'{{alertname="TrmqNoMaster",{labels}}}', "value": 1} for labels in without_master]
+    check = {"expr": 'sum without (alertstate, severity) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": alerts}
     tests = [{"interval": "1m", "input_series": series, "promql_expr_test": [check]}]
     (tmp_path / "test.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
     done = subprocess.run([need("promtool"), "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True)
     assert done.returncode == 0, done
+
+
+def test_no_rule_and_no_panel_mixes_two_releases():
+    assert all(labels.startswith("namespace, trmq_release, ") for labels in re.findall(r"(?<!unless max) by \((.*?)\)", RULES))
+    for panel in DASHBOARD["panels"]:
+        expression = panel["targets"][0]["expr"]
+        assert 'trmq_release=~"$release"' in expression, panel["title"]
+        assert all("trmq_release" in labels for labels in re.findall(r" by \((.*?)\)", expression)), panel["title"]
 
 
 @pytest.mark.slow
@@ -130,8 +154,9 @@ def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
         slave.resume()
         commit(master, "orders", 1)
         prometheus.clears(*names)
-        for panel in json.loads((FOLDER / "dashboard.json").read_text())["panels"]:
-            expression = re.sub(r"\$\w+", ".+", re.sub(r"\$__\w+", "5m", panel["targets"][0]["expr"]))
+        everything = {f"${variable['name']}": variable.get("allValue") for variable in DASHBOARD["templating"]["list"]}
+        for panel in DASHBOARD["panels"]:
+            expression = re.sub(r"\$\w+", lambda name: everything[name[0]], re.sub(r"\$__\w+", "5m", panel["targets"][0]["expr"]))
             prometheus.wait_until(lambda asked=expression: prometheus.query(asked), panel["title"], pause=0.2)
 
         slave.kill()

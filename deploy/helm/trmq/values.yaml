@@ -9,19 +9,29 @@ clusterDomain: cluster.local
 # `required` gives each voter of a group, and each name server, a node of its own. `preferred` also fits a cluster with fewer nodes.
 antiAffinity: required
 
+# Spreads the voters of a group, and the name servers, over zones: `preferred`, `required` or `none`. With `required`, a pod waits if its
+# zone is full or the nodes have no zone. A disk stays in its zone, so choose `required` only at the installation.
+zoneSpread: preferred
+
 broker:
   groups: [a]  # one StatefulSet for each brokerName
   voters: 3  # 3 or 5 in each group. Run `trmq ha voters` once for each voter: after you raise this, or before you lower it.
-  config: {}  # keys of broker.conf, such as {flushDiskType: SYNC_FLUSH}
+  config: {}  # keys of broker.conf, such as {flushDiskType: SYNC_FLUSH}. Set metricsLabel here, not in a variable.
   envSecret: ""  # a Secret with variables, such as TRMQ_INIT_AUTHENTICATION_USER
   filesSecret: ""  # a Secret whose files appear in /etc/trmq, such as certificates
   storage: {size: 50Gi, className: ""}  # fixed at the installation; to grow a disk, patch its PersistentVolumeClaim
   resources:
     requests: {cpu: "1", memory: 1Gi}  # a low CPU limit causes elections
-  terminationGracePeriodSeconds: 60  # an elected master needs 50 s
+  terminationGracePeriodSeconds: 60  # after SIGTERM: gRPC needs 8 s, and then an elected master 50 s
   podAnnotations: {}
+  podLabels: {}
+  # These have the form that they have in a pod. They add to what the chart sets.
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  env: []
+  volumes: []
+  volumeMounts: []
 
 namesrv:
   replicas: 2
@@ -33,14 +43,58 @@ namesrv:
     requests: {cpu: 100m, memory: 128Mi}
   terminationGracePeriodSeconds: 60
   podAnnotations: {}
+  podLabels: {}
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  env: []
+  volumes: []
+  volumeMounts: []
 
 grpc:  # a Service in front of the gRPC ports of all ready brokers
   enabled: true
-  serviceType: ClusterIP
+  serviceType: ClusterIP  # LoadBalancer for clients outside Kubernetes
+  annotations: {}  # such as those that make a cloud's balancer internal
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []  # such as [10.0.0.0/8]
+  externalTrafficPolicy: ""
+  sessionAffinity: None  # or ClientIP; no client needs it
+  preStopSeconds: 10  # a stopping broker serves on for so long, until the balancer has dropped it
+
+console:  # without access control, everybody who reaches it can read and send messages
+  enabled: false
+  hosts: []  # the names by which browsers reach it, such as that of your Ingress
+  envSecret: ""  # with access control: TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY
+  filesSecret: ""
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  env: []
+  volumes: []
+  volumeMounts: []
+
+backup:  # one volume at /var/backups/trmq of all brokers. It must be ReadWriteMany, and writable for user 10001.
+  enabled: false
+  existingClaim: ""  # empty: the chart makes a claim with the next two values, and `helm uninstall` keeps it
+  className: ""
+  size: 100Gi
+
+serviceAccount:  # of all pods. trmq itself needs no right in Kubernetes.
+  create: false
+  name: ""  # empty: the release's name with `create`, else the namespace's default
+  annotations: {}
+  mountToken: false
 
 podMonitor:  # needs the Prometheus Operator
   enabled: false
   interval: 15s
   labels: {}
+
+prometheusRule:  # the rules of alerts.yml, for this release; needs podMonitor
+  enabled: false
+  labels: {}
+  without: []  # alerts to leave out, such as [TrmqConsumerLag]

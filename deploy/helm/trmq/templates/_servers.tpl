@@ -1,4 +1,5 @@
-{{/* A StatefulSet with its Service and its disruption budget. `own` is the server's part of the values. */}}
+{{/* A StatefulSet with its Service and its disruption budget. `own` is the server's part of the values.
+Kubernetes refuses an upgrade that changes the set's selector, serviceName, podManagementPolicy or volumeClaimTemplates. */}}
 {{- define "trmq.servers" }}
 {{- $values := .root.Values }}
 {{- $labels := merge .labels (include "trmq.selector" .root | fromYaml) | toJson }}
@@ -43,42 +44,32 @@ spec:
   selector:
     matchLabels: {{ $labels }}
   template:
+    {{- $pod := dict "root" .root "own" .own "labels" (fromJson $labels) }}
     metadata:
-      labels: {{ $labels }}
-      annotations: {{ toJson .own.podAnnotations }}
+      {{- include "trmq.podMetadata" $pod | nindent 6 }}
     spec:
-      terminationGracePeriodSeconds: {{ .own.terminationGracePeriodSeconds }}
-      enableServiceLinks: false  # a Service named trmq-... would add variables that look like configuration keys
-      automountServiceAccountToken: false
-      imagePullSecrets: {{ toJson $values.image.pullSecrets }}
-      nodeSelector: {{ toJson .own.nodeSelector }}
-      tolerations: {{ toJson .own.tolerations }}
-      affinity:
-        podAntiAffinity:
-          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromJson $labels)) | toJson }}
-          {{- if eq $values.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - {{ $term }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm: {{ $term }}
-          {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "trmq.podSpec" $pod | nindent 6 }}
+      {{- /* Kubernetes counts the time of preStop too. */}}
+      terminationGracePeriodSeconds: {{ add (dig "terminationGracePeriodSeconds" 60 .own) .preStopSeconds }}
+      affinity: {{ include "trmq.affinity" $pod }}
+      {{- if ne (toString $values.zoneSpread) "none" }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq (toString $values.zoneSpread) "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {{ $labels }}
+      {{- end }}
       containers:
-        - name: trmq
-          image: "{{ $values.image.repository }}:{{ $values.image.tag | default .root.Chart.AppVersion }}"
-          imagePullPolicy: {{ $values.image.pullPolicy }}
+        - {{- include "trmq.container" $pod | nindent 10 }}
           args:
             {{- range .args }}
             - {{ quote . }}
             {{- end }}
             - --metrics-port=5557
-            {{- range $key, $value := .own.config }}
+            {{- $config := deepCopy (.own.config | default dict) }}
+            {{- $release := printf "trmq_release:%s" (include "trmq.release" .root) }}
+            {{- range $key, $value := set $config "metricsLabel" (list $config.metricsLabel $release | compact | join ",") }}
             {{- /* Without toJson, Helm writes a large number as 1e+06. */}}
             - {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | replace "$" "$$" | quote }}
             {{- end }}
@@ -86,12 +77,7 @@ spec:
             - name: POD_INDEX
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
-            - name: NAMESRV_ADDR
-              value: {{ include "trmq.nameServers" .root | quote }}
-          {{- with .own.envSecret }}
-          envFrom:
-            - secretRef: {name: {{ quote . }}}
-          {{- end }}
+            {{- include "trmq.env" $pod | nindent 12 }}
           ports:
             - {name: metrics, containerPort: 5557}
             {{- range $name, $port := .ports }}
@@ -106,23 +92,23 @@ spec:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
-          resources: {{ toJson .own.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          {{- with .preStopSeconds }}
+          lifecycle:
+            preStop:  # the action `sleep` needs Kubernetes 1.30
+              exec: {command: [sleep, {{ quote . }}]}
+          {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trmq}
-            - {name: tmp, mountPath: /tmp}
-            {{- if .own.filesSecret }}
-            - {name: files, mountPath: /etc/trmq, readOnly: true}
+            {{- if .backupClaim }}
+            - {name: backups, mountPath: /var/backups/trmq}
             {{- end }}
+            {{- include "trmq.volumeMounts" $pod | nindent 12 }}
       volumes:
-        - {name: tmp, emptyDir: {}}
-        {{- with .own.filesSecret }}
-        - name: files
-          secret: {secretName: {{ quote . }}}
+        {{- with .backupClaim }}
+        - name: backups
+          persistentVolumeClaim: {claimName: {{ quote . }}}
         {{- end }}
+        {{- include "trmq.volumes" $pod | nindent 8 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

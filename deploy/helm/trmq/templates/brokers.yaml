@@ -28,5 +28,7 @@
   "replicas" $.Values.broker.voters
   "args" $args
   "ports" $ports
+  "preStopSeconds" (and $.Values.grpc.enabled (dig "preStopSeconds" 10 $.Values.grpc) | int)
+  "backupClaim" (include "trmq.backupClaim" $)
 ) }}
 {{- end }}

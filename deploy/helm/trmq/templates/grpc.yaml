@@ -5,9 +5,17 @@ metadata:
   name: {{ .Release.Name }}-grpc
   labels:
     {{- include "trmq.selector" . | nindent 4 }}
+  {{- with .Values.grpc.annotations }}
+  annotations: {{ include "trmq.strings" . }}
+  {{- end }}
 spec:
   type: {{ .Values.grpc.serviceType }}
-  sessionAffinity: ClientIP  # an endpoint keeps the settings of its clients
+  sessionAffinity: {{ .Values.grpc.sessionAffinity | default "None" }}
+  {{- range $key := list "loadBalancerClass" "loadBalancerSourceRanges" "externalTrafficPolicy" }}
+  {{- with get $.Values.grpc $key }}
+  {{ $key }}: {{ toJson . }}
+  {{- end }}
+  {{- end }}
   selector:
     {{- include "trmq.selector" . | nindent 4 }}
     app.kubernetes.io/component: broker

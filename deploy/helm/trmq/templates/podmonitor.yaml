@@ -14,4 +14,7 @@ spec:
       interval: {{ .Values.podMonitor.interval }}
       relabelings:  # a pod keeps its name, but not its address
         - {sourceLabels: [namespace, pod], separator: /, targetLabel: instance}
+        - {targetLabel: trmq_release, replacement: {{ include "trmq.release" . | quote }}}  # for `up`, which no server reports
+      metricRelabelings:
+        - {action: labeldrop, regex: exported_trmq_release}
 {{- end }}
