@@ -46,7 +46,7 @@ class Wire:
                         nursery.start_soon(self._write)
                         await self._read()
                         self.scope.cancel()
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* (trio.BrokenResourceError, trio.ClosedResourceError, ngh2.NGH2Error):  # the last: a frame follows the final GOAWAY
             self.scope.cancel()
         for stream in self.streams.values():
             stream.news.notify_all()

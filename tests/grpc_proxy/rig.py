@@ -2,6 +2,7 @@
 
 from contextlib import asynccontextmanager, contextmanager
 
+import attrs
 import pytest
 import trio
 
@@ -9,6 +10,7 @@ import trmq
 from trmq.grpc import schema as pb
 from trmq.grpc.status import Refused
 from trmq.remoting import parse_address
+from trmq.testing.nodes import Node
 from trmq_lab.grpc_client import GrpcClient
 
 
@@ -16,8 +18,8 @@ class Rig:
     def __init__(self, cluster, mq, nursery):
         self.cluster, self.mq, self.nursery, self.admin = cluster, mq, nursery, mq.admin
 
-    def client(self, name="one", *, alive=True):
-        client = GrpcClient(self.cluster.world.hosts["client"], parse_address(self.cluster.address("proxy")), self.nursery, name)
+    def client(self, name="one", *, alive=True, at="proxy"):
+        client = GrpcClient(self.cluster.world.hosts["client"], parse_address(self.cluster.address(at)), self.nursery, name)
         if alive:
             self.nursery.start_soon(client.keep_alive)
         return client
@@ -25,6 +27,13 @@ class Rig:
     @property
     def proxy(self):
         return self.cluster._nodes["proxy"].server
+
+    async def add_proxy(self, name):
+        """A further endpoint of the same cluster."""
+        cluster, new_server = self.cluster, self.cluster._new_server
+        cluster._new_server = lambda node, host: new_server(attrs.evolve(node, name="proxy") if node.name == name else node, host)
+        cluster._nodes[name] = Node(name, cluster._network.address(name), keys=cluster._nodes["proxy"].keys)
+        await cluster._start(cluster._nodes[name])
 
     async def restart(self, name):
         await self.cluster.kill(name)

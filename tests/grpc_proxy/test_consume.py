@@ -92,18 +92,6 @@ async def test_a_push_consumer_keeps_its_messages_and_its_first_receipts(autojum
         assert await other.receive("T", "g") == []
 
 
-async def test_an_ack_waits_for_the_renewal_that_is_under_way(autojump_clock, seed):
-    async with running(seed) as rig:
-        client = rig.client()
-        await client.send("T", b"x")
-        (message,) = await client.receive("T", "g", invisible=None)
-        (session,) = rig.proxy.service.sessions.values()
-        (key,) = session.leases.renewed
-        session.leases.renew(key, trio.current_time() + 20)
-        await client.ack("g", message)
-        assert session.leases.renewed == {}
-
-
 async def test_a_push_consumers_failure_waits_for_the_groups_delay(autojump_clock, seed):
     async with running(seed) as rig:
         await rig.admin.create_group("g", retry_delays=[7])
@@ -182,20 +170,6 @@ async def test_a_restarted_broker_gets_the_lite_subscriptions_again(autojump_clo
         assert message.system_properties.lite_topic == "mine"
         await client.ack("g", message)
         assert await client.receive("Chat", "g", wait=15) == []
-
-
-@pytest.mark.parametrize("sign", ["the connection ends", "the attempt is repeated"])
-async def test_a_response_that_may_be_lost_is_not_renewed(autojump_clock, seed, sign):
-    async with running(seed) as rig:
-        client = rig.client()
-        await client.send("T", b"x")
-        await client.receive("T", "g", invisible=None, attempt_id="first")
-        if sign == "the connection ends":
-            client.wire.scope.cancel()
-        else:
-            await client.receive("T", "g", invisible=None, attempt_id="first")
-        await trio.sleep(31)
-        assert attempts(await client.receive("T", "g")) == [2]
 
 
 @pytest.mark.parametrize(("pause", "again"), [(1, []), (5, [2])])

@@ -108,14 +108,15 @@ async def test_acks_finish_exactly_their_messages_also_after_a_restart(autojump_
             await client.send("Wide", b"%d" % number)
         messages = [one for _ in range(2) for one in await client.receive("Wide", "g", invisible=invisible)]
         left, acked = messages[::7], [one for number, one in enumerate(messages) if number % 7]
-        await trio.sleep(5 if invisible else 25)  # a push consumer's leases are renewed meanwhile
+        await trio.sleep(5 if invisible else 25)  # a push consumer's leases go to the broker meanwhile
         assert await at_once(*(partial(client.ack, "g", one) for one in acked)) == [None] * 34
         assert not kernel.compiled or {"AckMessage", "deliver"}.isdisjoint(handled)
         (session,) = rig.proxy.service.sessions.values()
-        assert (len(session.leases.renewed), in_work(rig)) == (0 if invisible else len(left), [])
+        assert (len(session.leases.renewed), in_work(rig)) == (0, [])
         await trio.sleep(1)
         for name in "proxy", "a-0":
             await rig.restart(name)
+        await client.call("NotifyClientTermination", group="g")
         await trio.sleep(31)
         assert sorted(bodies(await client.receive("Wide", "g"))) == sorted(bodies(left))
 

@@ -22,6 +22,7 @@ from .access.guard import Guard
 from .base.master_work import with_room
 from .clients.holds import HoldDriver
 from .clients.registry import Clients
+from .pop.holders import Holders
 from .stats import BrokerStats
 from .tables.deletion import DeletedTopics
 from .tables.groups import GroupTable
@@ -49,6 +50,7 @@ class BrokerServices(Protocol):
     deleted: DeletedTopics
     clients: Clients[Connection]
     holds: HoldDriver[Connection]
+    holders: Holders
     guard: Guard
     stats: BrokerStats
     commits: WriteBatcher

@@ -71,6 +71,7 @@ from .delay.service import DelayService
 from .feature import Features
 from .lite.service import LiteTopics
 from .pop import modes
+from .pop.holders import Holders
 from .pop.service import Pops
 from .stats import BrokerStats
 from .table_log.change_writer import ChangeWriter
@@ -167,6 +168,7 @@ class BrokerState:
         self.clients: Clients[Connection] = Clients(config.channel_expired_timeout / 1000)
         self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
         self.holds: HoldDriver[Connection] = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
+        self.holders = Holders()
         self.housekeeping = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
         self.long_work = trio.Lock()  # held by jobs that read or write large data in steps

@@ -114,7 +114,8 @@ class Call(msgspec.Struct, eq=False):
             self.channel.answer(self, data, None)
 
     def when_in_time(self, then: Callable[[], None]) -> None:
-        """Call `then` if the client has read the response before its deadline. Its answer to a ping behind the response shows that."""
+        """Call `then` if the client has read the response before its deadline. Its answer to a ping behind the response shows that.
+        Behind a balancer, that answer is the balancer's."""
         self.channel.watched[self.number] = self.deadline, then
 
     def fail(self, status: GrpcStatus, text: str) -> None:
@@ -133,7 +134,7 @@ class Channel:
         self, host: Host, methods: Mapping[bytes, Method], budget: Budget[Any], stream: trio.abc.Stream, local: Address, peer: Address
     ) -> None:
         self.local, self.peer = local, peer
-        self.closed = self._spoke = False
+        self.closed = self._spoke = self._multiplexed = self._stopping = False
         self.now = trio.current_time()
         """The time of the last read."""
         self.requests = self.request_bytes = 0
@@ -171,12 +172,22 @@ class Channel:
             log.exception("the connection from %s:%d has failed", *self.peer)
         finally:
             self.closed = True
+            self._take_end_for_answer()
             for call in list(self._calls.values()):
                 self._drop(call)
             for watches in self.watched, self._unpinged, self._pinged:  # they point back
                 watches.clear()
             self._budget.leave(self)
             del self._h2  # with its buffers: a session may refer to this object for a while
+
+    def _take_end_for_answer(self) -> None:
+        """Some peers end the connection as soon as they have read a response, and so answer no ping behind it. nginx does that: it has one
+        call at a time on a connection. Any peer does it after a GOAWAY."""
+        if not self._calls and (self._stopping or not self._multiplexed):
+            now = trio.current_time()
+            for deadline, then in (*self._pinged, *self._unpinged):
+                if now < deadline:
+                    then()
 
     async def _close_when_idle(self, idle_s: float) -> None:
         """A peer with an open call is not idle: nginx gives a silent Telemetry stream a connection of its own. A ping tells whether such a
@@ -205,6 +216,7 @@ class Channel:
 
     def announce_stop(self, heard: Callable[[], None]) -> None:
         """The first GOAWAY: the peer takes new calls elsewhere. Those on their way are still served; all have arrived at `heard`."""
+        self._stopping = True
         if not self.closed:
             with suppress(ngh2.NGH2Error):  # the peer has ended HTTP/2
                 self._h2.send_shutdown_notice()
@@ -265,6 +277,8 @@ class Channel:
 
     def _begin(self, number: int, fields: Fields) -> Call:
         path, timeout, metadata, size = self._read_headers(fields)
+        if self._calls:
+            self._multiplexed = True
         call = self._calls[number] = Call(self, number, self._methods.get(path, _UNKNOWN), metadata, CALL_BYTES + size)
         self._call_bytes += call.size
         if call.method is _UNKNOWN:

@@ -1,7 +1,8 @@
 """`Leases`: what one client does with the messages that it has received.
 
-A push consumer names no invisible time. So the proxy renews its leases while the client lives, and the client keeps its first receipt.
-Nothing is renewed if the response with the messages may have been lost or late. Else they would stay invisible for hours.
+A push consumer names no invisible time, and keeps its first receipt. Its leases go on while it lives: trmq's broker keeps them (`keeper`),
+and at any other broker this endpoint renews them. Neither happens if the response with the messages may have been lost or late. Else they
+would stay invisible for hours.
 
 Source: ref:grpc#6.
 """
@@ -26,17 +27,23 @@ from trmq.wire.headers.admin import QueryConsumeQueue
 from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse
 from trmq.wire.headers.pull import ViewMessage
 from trmq.wire.headers.send import ConsumerSendMsgBack
+from trmq.wire.keeping import ALIVE_MS_MAX, KEPT_MS_MAX, Lent
 from trmq.wire.pop import real_topic
 
 from .flow import Flow, Resume, quietly, run
-from .http2 import STREAMS_MAX, Channel
+from .http2 import STREAMS_MAX
 from .links import Caller, Links, Own
 from .receipts import Receipt
 from .schema import Code
 from .status import Refused, code_of
 
 T = TypeVar("T")
-LEASE_MS, RENEW_AFTER_S, RENEW_FOR_S = 30_000, 10.0, 3 * 3600.0
+LEASE_MS = ALIVE_MS_MAX
+"""The invisible time of a push consumer's pop."""
+ALIVE_S = ALIVE_MS_MAX / 1000 - 1
+"""After its last call. The second that is left is for the way of its messages to the next consumer."""
+RENEW_BEFORE_S = 15.0
+"""Before a lease ends."""
 RENEWED_MAX = 50_000
 """Of one client. The official push consumers hold about 1,000 messages."""
 _GONE = (ResponseCode.NO_MESSAGE, ResponseCode.TOPIC_NOT_EXIST, ResponseCode.MESSAGE_ILLEGAL, ResponseCode.INVALID_PARAMETER)
@@ -46,20 +53,28 @@ _GONE = (ResponseCode.NO_MESSAGE, ResponseCode.TOPIC_NOT_EXIST, ResponseCode.MES
 class Loan:
     """One receive of a push consumer."""
 
-    channel: Channel
+    group: str
+    topic: str
+    broker: str
     attempt_id: str
     began: float
     repeated: bool = False
     """The client has asked with this attempt id again, so it got no response."""
     arrived: bool = False
     """The client has read the response before its deadline."""
+    keys: list[tuple[str, str, str]] = attrs.Factory(list)
+    """Of its messages in `Leases.renewed`."""
+    confirmed: list[Lent] = attrs.Factory(list)
+    """The messages of which the broker was told that they have arrived."""
+    renewed_here: bool = False
+    """Its broker cannot keep leases."""
 
     def arrive(self) -> None:
         self.arrived = True
 
     def is_held(self, now: float) -> bool:
         """Whether the client is known to have the messages, and may still keep them."""
-        return self.arrived and not (self.repeated or self.channel.closed or now > self.began + RENEW_FOR_S)
+        return self.arrived and not self.repeated and now <= self.began + KEPT_MS_MAX / 1000
 
 
 @attrs.define(eq=False)
@@ -68,9 +83,10 @@ class Lease:
     topic: str
     receipt: Receipt
     loan: Loan | None = None
-    renewed: float = 0.0
+    until: float = 0.0
+    """When its invisible time ends."""
     retry_ms: int = 0
-    """A push consumer's failure waits at least this long. Node's client asks for a thousandth of the group's delay."""
+    """A push consumer's failure waits at least this long, also at a broker that does not know `trmq_retry`."""
     line: deque[Resume] | None = None
     """While a request about it is under way: the flows that wait for its next receipt."""
 
@@ -79,18 +95,24 @@ class Leases:
     def __init__(self, links: Links) -> None:
         self._links = links
         self.renewed: dict[tuple[str, str, str], Lease] = {}
-        """By group, topic and first receipt."""
+        """A push consumer's leases that no broker keeps yet. By group, topic and first receipt."""
+        self.alive_until = 0.0
         self.denied: set[str] = set()
         """The topics for which the client has lost its right."""
         self._loans: dict[tuple[str, str, int], Loan] = {}  # the last of each queue
 
-    def new_loan(self, queue: tuple[str, str, int], channel: Channel, attempt_id: str) -> Loan:
-        if (last := self._loans.pop(queue, None)) is not None and attempt_id:
-            last.repeated = last.attempt_id == attempt_id
+    def alive_ms(self) -> int:
+        return max(0, int((self.alive_until - trio.current_time()) * 1000))
+
+    def begin(self, loan: Loan, queue_id: int) -> Loan | None:
+        """Returns the queue's last loan if the new one repeats it."""
+        queue = loan.topic, loan.broker, queue_id
+        if (last := self._loans.pop(queue, None)) is not None and loan.attempt_id:
+            last.repeated = last.attempt_id == loan.attempt_id
         if len(self._loans) >= STREAMS_MAX:
             del self._loans[next(iter(self._loans))]
-        self._loans[queue] = Loan(channel, attempt_id, channel.now)
-        return self._loans[queue]
+        self._loans[queue] = loan
+        return last if last is not None and last.repeated else None
 
     def settle(self, group: str, topic: str, receipt: str, act: Callable[[Lease], Flow[T]]) -> Flow[T]:
         """Let the client `act` on a message. That ends its renewals, unless the client will try again."""
@@ -121,11 +143,12 @@ class Leases:
             resume(None)
 
     def renew(self, key: tuple[str, str, str], now: float) -> None:
-        if (lease := self.renewed.get(key)) is None or lease.line is not None or now < lease.renewed + RENEW_AFTER_S:
+        if (lease := self.renewed.get(key)) is None or lease.line is not None or now < lease.until - RENEW_BEFORE_S:
             return
-        if lease.loan is not None and lease.loan.is_held(now) and lease.topic not in self.denied:
-            run(quietly(self._alone(key, partial(self.change, Own(), LEASE_MS, False), ends=False)))
-        elif now > lease.renewed + LEASE_MS / 1000:
+        is_ours = lease.loan is not None and lease.loan.renewed_here and lease.loan.is_held(now) and lease.topic not in self.denied
+        if is_ours and self.alive_until > max(now, lease.until):
+            run(quietly(self._alone(key, partial(self.change, Own(), self.alive_ms(), False), ends=False)))
+        elif now > lease.until + LEASE_MS / 1000:  # until then a late ack needs its newest handle
             del self.renewed[key]
 
     # --- requests
@@ -145,14 +168,14 @@ class Leases:
         fields.trmq_strict = (strict and lease.loan is None) or None
         return self._ask(caller, lease, RequestCode.ACK_MESSAGE, fields)
 
-    def change(self, caller: Caller, invisible_ms: int, suspend: bool, lease: Lease) -> Flow[Receipt]:
-        """With `suspend`, this delivery does not count as an attempt."""
+    def change(self, caller: Caller, invisible_ms: int, suspend: bool, lease: Lease, *, retry: bool = False) -> Flow[Receipt]:
+        """With `suspend`, this delivery does not count as an attempt. With `retry`, the client may report a failure so."""
         group, (old, _, lite_topic) = lease.group, lease.receipt
         place = group, real_topic(lease.topic, group, old.flag), old.queue_id, str(old), old.offset
-        fields = ChangeInvisibleTime(*place, invisible_ms, suspend or None, lite_topic)
+        fields = ChangeInvisibleTime(*place, invisible_ms, suspend or None, lite_topic, trmq_retry=retry or None)
         new = (yield from self._ask(caller, lease, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)).header(ChangeInvisibleTimeResponse)
         handle = old._replace(start_offset=old.offset, pop_ms=new.pop_time, invisible_ms=new.invisible_time, revive_qid=new.revive_qid)
-        lease.receipt, lease.renewed = lease.receipt._replace(handle=handle), trio.current_time()
+        lease.receipt, lease.until = lease.receipt._replace(handle=handle), trio.current_time() + invisible_ms / 1000
         return lease.receipt
 
     def give_back(self, lease: Lease) -> Flow[None]:

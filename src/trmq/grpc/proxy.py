@@ -16,7 +16,7 @@ from trmq.pacing import step_clock
 from trmq.remoting import Budget, parse_address, server_budget
 from trmq.remoting.local import LocalPort
 from trmq.remoting.server import Admission
-from trmq.signals import Broadcast
+from trmq.signals import Broadcast, paced
 from trmq.tls import grpc_host
 
 from .access import Access
@@ -28,8 +28,8 @@ from .service import Service
 from .session import Shared
 from .topics import Topics
 
-NOTICE_S, DRAIN_S = 1.0, 8.0
-"""At a stop: how long a peer may take to confirm the first GOAWAY, and how long all begun calls may take."""
+NOTICE_S, DRAIN_S, HAND_OVER_S = 1.0, 8.0, 1.0
+"""At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the brokers to take the last leases."""
 
 
 class Proxy:
@@ -84,6 +84,10 @@ class Proxy:
         with trio.move_on_after(DRAIN_S):
             while self._channels:
                 await self._channel_ended.wait()
+        with trio.move_on_after(HAND_OVER_S):
+            async with trio.open_nursery() as nursery:
+                async for session in paced(list(self.service.sessions.values())):
+                    nursery.start_soon(session.hand_over)
 
     def _host_for(self, client: Address) -> Host:
         return self._host if self._local is None else self._local.host(self._host, client)

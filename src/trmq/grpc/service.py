@@ -154,6 +154,8 @@ class Service:
             elif rpc is TELEMETRY:
                 yield from telemetry.take_command(session, call, user, request)
             else:
+                if check_group(request.group.name) is None:  # a producer names none
+                    session.keeper.names(request.group.name)
                 if rpc is TERMINATION:
                     session.leave()
                 call.put(pb.Response(status=OK), last=True)
@@ -184,7 +186,7 @@ class Service:
                 raise Refused(Code.CLIENT_ID_REQUIRED, f"the header x-mq-client-id must have 1 to {CLIENT_ID_BYTES_MAX} bytes")
             if len(self.sessions) >= self._sessions_max:
                 raise Refused(Code.TOO_MANY_REQUESTS, f"there are {self._sessions_max} gRPC clients: raise connectionsMax and ulimit -n")
-            session = self.sessions[key] = Session(self._shared, call)
+            session = self.sessions[key] = Session(self._shared, call, user.name)
             self._shared.instance.nursery.start_soon(self._keep, key)
         session.channel, session.heard = call.channel, call.channel.now
         return session

@@ -1,6 +1,7 @@
 """`Session`: one gRPC client, as the brokers see it. It sends the client's heartbeats, and passes the brokers' requests on.
 
-A lost connection does not end a session: the client is usually back within a second, and its receipts must still be valid.
+A lost connection does not end a session: the client is usually back within a second, and nginx uses a new connection for each call.
+Behind a balancer, a client has a session at each endpoint, and each sees only some of its calls.
 
 Source: ref:grpc#3.
 """
@@ -17,6 +18,7 @@ from trmq.client.core.calls import API_TIMEOUT
 from trmq.client.core.instance import Instance
 from trmq.client.core.new_masters import LAST_ANSWERS_S
 from trmq.config import BrokerConfig
+from trmq.errors import TrmqError
 from trmq.host import Address, Host
 from trmq.message import tags_code
 from trmq.message_filter import ALL_TAGS, SQL92, TAG, split_tags
@@ -34,16 +36,15 @@ from . import schema as pb
 from .access import Access, User
 from .broker_requests import BrokerRequests
 from .flow import Flow, Tasks, quietly, run
-from .http2 import Call, GrpcStatus
-from .leases import Leases
+from .http2 import Call
+from .keeper import Keeper, holder_of
+from .leases import ALIVE_S, Leases
 from .links import Caller, Links
 from .meter import Meter
 from .status import check_count
 from .topics import Topics
 
 TICK_S = 5.0
-RECONNECT_S = 15.0
-"""A client whose connection has ended has this time for its next call."""
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
     same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP", "DOTNET")
@@ -66,7 +67,7 @@ class Shared:
 class Session:
     """`call` is its first. A client has one group at most."""
 
-    def __init__(self, shared: Shared, call: Call) -> None:
+    def __init__(self, shared: Shared, call: Call, user: str) -> None:
         self.shared, self.client_id = shared, call.text(b"x-mq-client-id")
         self.channel, self.heard = call.channel, call.channel.now
         self.telemetry: Call | None = None
@@ -89,6 +90,8 @@ class Session:
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=user)
         self.links = Links(instance, shared.tasks, remoting, self._changed.set)
         self.leases = Leases(self.links)
+        self.leases.alive_until = self.heard + ALIVE_S
+        self.keeper = Keeper(holder_of(user, self.client_id), shared.topics, self.links, self.leases)
 
     # --- what the calls show
 
@@ -107,11 +110,16 @@ class Session:
 
     def require_sub(self, call: Call, user: User, topic: str, group: str) -> None:
         if user.policy is not None:
-            if topic in self.subscriptions:
-                self.leases.denied.add(topic)
-            self.shared.access.require(call, user, on_topic(("Sub",), topic))
-            self.shared.access.require(call, user, on_group(("Sub",), group))
+            try:
+                self.shared.access.require(call, user, on_topic(("Sub",), topic))
+                self.shared.access.require(call, user, on_group(("Sub",), group))
+            except TrmqError:
+                self.keeper.denied(topic)
+                if topic in self.subscriptions:
+                    self.leases.denied.add(topic)
+                raise
         self.leases.denied.discard(topic)
+        self.keeper.names(group, topic)
 
     def answers_checks(self, topic: str) -> None:
         if topic not in self.transactional:
@@ -135,34 +143,55 @@ class Session:
 
     async def run(self) -> None:
         """Returns when the client has gone. Then call `aclose`."""
-        idle_s, tick, was_connected = self.shared.config.server_channel_max_idle_time_seconds, self.heard + TICK_S, self.heard
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.keeper.run)
+            await self._follow_client()
+            nursery.cancel_scope.cancel()
+
+    @property
+    def _listens(self) -> bool:
+        return self.telemetry is not None and self.telemetry.open
+
+    def _is_gone(self, now: float) -> bool:
+        """An open Telemetry stream is enough to stay: a balancer may give all other calls of the client to other endpoints."""
+        silence_max = ALIVE_S if self.channel.closed else self.shared.config.server_channel_max_idle_time_seconds
+        return self.leaving or (not self._listens and now > self.heard + silence_max)
+
+    async def _follow_client(self) -> None:
+        tick = self.heard + TICK_S
         while True:
             with trio.move_on_at(tick):
                 await self._changed.wait()
                 await trio.sleep(LAST_ANSWERS_S)  # this also joins changes
             now = trio.current_time()
-            was_connected = max(was_connected, self.heard) if self.channel.closed else now
-            if self.leaving or now > self.heard + idle_s or now > was_connected + RECONNECT_S:
+            self.leases.alive_until = self.heard + ALIVE_S
+            if self._is_gone(now):
                 return
             self.links.drop_replaced()
             if now >= tick:
                 tick = now + TICK_S
                 self._groups.clear()
                 self.links.drop_silent()
+                self.keeper.tick()
             await self._heartbeat()
             async for key in paced(list(self.leases.renewed)):
                 self.leases.renew(key, now)
 
     async def _heartbeat(self) -> None:
-        listens = self.telemetry is not None and self.telemetry.open
         consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []
-        body = encode_body(HeartbeatData(self.client_id, [ProducerData(topic) for topic in self.transactional if listens], consumers))
+        producers = [ProducerData(topic) for topic in self.transactional] if self._listens else []
+        body = encode_body(HeartbeatData(self.client_id, producers, consumers))
         for conn in self.links.connections():
             conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, self.language)
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:
                     run(quietly(self.links.connect(topic.name, broker)))
+
+    async def hand_over(self) -> None:
+        """For a stop of this endpoint: the brokers learn all that they need to keep the client's leases."""
+        self.leases.alive_until = self.heard + ALIVE_S
+        await self.keeper.finish(leaves=False)
 
     async def aclose(self) -> None:
         """A client that has vanished may still work on its messages, so only one that has left gives them back."""
@@ -172,6 +201,5 @@ class Session:
                     run(self.leases.settle(*key, self.leases.give_back))
                 while self.leases.renewed:  # noqa: ASYNC110
                     await trio.sleep(LAST_ANSWERS_S)
-        elif self.telemetry is not None:
-            self.telemetry.fail(GrpcStatus.UNAVAILABLE, "the client has sent no heartbeat for a long time: connect again")
+                await self.keeper.finish(leaves=True)
         await self.links.aclose()

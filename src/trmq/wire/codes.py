@@ -208,6 +208,7 @@ class RequestCode(IntEnum):
     TRMQ_NONCE = 31030  # trmq only: a client asks for the nonce of its connection
     TRMQ_GET_USERS = 31031  # trmq only: a slave copies the sealed users of its master
     TRMQ_GET_TABLE = 31032  # trmq only: a slave copies another table that Apache lacks
+    TRMQ_KEEP_LEASES = 31040  # trmq only: a gRPC endpoint says that a push consumer lives, and which messages it has
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055

@@ -57,6 +57,8 @@ class PopLiteMessage(Header):
     invisible_time: Int64
     poll_time: Int64
     born_time: Int64 = 0
+    trmq_holder: Int64 | None = None
+    """As in `PopMessage`."""
 
 
 class NotifyUnsubscribeLite(Header):

@@ -25,6 +25,7 @@ FAILURE = "trmqFailure"
 REASON_MAX = 500
 UNUSED = FIRST_RETRY_LEVEL - 1
 EXPONENT_MAX = 32
+GRPC_DELAY_MS_MAX = 12 * 3_600_000
 Long = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
@@ -68,6 +69,12 @@ def policy_delay_ms(policy: Mapping[str, Any], reconsume_times: int) -> int | No
         return None
     chosen = {"CUSTOMIZED": found.customized_retry_policy, "EXPONENTIAL": found.exponential_retry_policy, None: None}[found.type]
     return None if chosen is None else chosen.delay_ms(reconsume_times)
+
+
+def grpc_delay_ms(policy: Mapping[str, Any], reconsume_times: int) -> int:
+    """For gRPC's push consumers, a group without a policy of its own has the delay levels from the first."""
+    own = policy_delay_ms(policy, reconsume_times)
+    return DELAY_LEVELS_MS[min(max(0, reconsume_times), len(DELAY_LEVELS_MS) - 1)] if own is None else min(own, GRPC_DELAY_MS_MAX)
 
 
 def listed_policy(delays_ms: Sequence[int]) -> dict[str, Any]:

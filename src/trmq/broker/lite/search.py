@@ -58,6 +58,7 @@ class LiteSearch:
     size_max: int
     invisible_ms: int
     pop_ms: int
+    holder: int = 0
     records: list[memoryview] = attrs.Factory(list)
     before: list[int] = attrs.Factory(list)
     """The earlier deliveries of each record."""
@@ -118,7 +119,8 @@ class LiteSearch:
             wanted = loan.first_due(room, orderly=True)
         for offset, record in self._read(topic, name, head, wanted):
             before = loan.leases[offset].counted if offset in loan.leases else 0
-            lite.lend(loan, (offset,), Lease(self.pop_ms, trio.current_time() + self.invisible_ms / 1000, before + 1, ""))
+            until = trio.current_time() + self.invisible_ms / 1000
+            lite.lend(loan, (offset,), Lease(self.pop_ms, until, before + 1, "", holder=self.holder))
             loan.next = max(loan.next, offset + 1)
             self.records.append(record)
             self.before.append(before)

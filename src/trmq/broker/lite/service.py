@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Iterable
+from functools import partial
 
 import msgspec
 import trio
@@ -36,6 +37,12 @@ A_STEP = 256
 
 def loan_place(group: str, topic: str, name: str) -> Place:
     return Place(group, f"{topic}${name}", 0)
+
+
+def lite_topic_of(place: Place) -> tuple[str, str]:
+    """The parent topic and the name in a `loan_place`."""
+    topic, _, name = place.topic.partition("$")
+    return topic, name
 
 
 class LiteTopics(Feature):
@@ -184,13 +191,12 @@ class LiteTopics(Feature):
             loan = await self.loans.next_due()
             place, now = loan.place, trio.current_time()
             if loan.locked:
-                loan.expire(now, 1 << 62, 4 * MESSAGES_MAX)
+                loan.expire(now, 1 << 62, 4 * MESSAGES_MAX, partial(self.broker.holders.kept_until, place.group, self.broker.now_ms()))
                 self.loans.wake_at(loan, loan.deadline if loan.locked else now + self._silence_s)
             else:
                 self.loans.drop(place)
             if not loan.locked:
-                topic, _, name = place.topic.partition("$")
-                self.wake(place.group, topic, name)
+                self.wake(place.group, *lite_topic_of(place))
 
     async def _end_subscriptions(self) -> None:
         while True:

@@ -57,6 +57,16 @@ class InFlight(msgspec.Struct, array_like=True, gc=False):
     times: int
     attempt: str | None
     free: bool
+    holder: int = 0
+    kept: bool = False
+
+    @classmethod
+    def of(cls, offsets: list[int], lease: Lease, now: float) -> InFlight:
+        left_ms = int((lease.until - now) * 1000) + 1
+        return cls(offsets, lease.pop_ms, left_ms, lease.times, lease.attempt, lease.free, lease.holder, lease.kept)
+
+    def lease(self, until: float) -> Lease:
+        return Lease(self.pop_ms, until, self.times, self.attempt, self.free, holder=self.holder, kept=self.kept)
 
 
 class Span(msgspec.Struct, array_like=True, gc=False):
@@ -81,10 +91,7 @@ def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | N
 
 
 def span(place: Place, start: int, end: int, leases: Iterable[tuple[int, Lease]], now: float) -> Span:
-    lent = [
-        InFlight([offset for offset, _ in same], lease.pop_ms, int((lease.until - now) * 1000) + 1, lease.times, lease.attempt, lease.free)
-        for lease, same in groupby(leases, itemgetter(1))
-    ]
+    lent = [InFlight.of([offset for offset, _ in same], lease, now) for lease, same in groupby(leases, itemgetter(1))]
     return Span(place, start, end, lent)
 
 
@@ -194,8 +201,7 @@ class Replay:
             leases.pop(offset, None)
         passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
         for lent in one.lent:
-            lease = Lease(lent.pop_ms, self._now + (lent.left_ms - passed_ms) / 1000, lent.times, lent.attempt, lent.free)
-            leases.update(dict.fromkeys(lent.offsets, lease))
+            leases.update(dict.fromkeys(lent.offsets, lent.lease(self._now + (lent.left_ms - passed_ms) / 1000)))
         progress.next = max(progress.next, one.end)
 
     def _complete(self, progress: Progress) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice, takewhile
 from typing import NamedTuple
 
@@ -44,10 +44,18 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     """The handler's error in the last attempt. The journal lacks it, because the dead letter follows at once."""
     acked: bool = False
     """Its strict ack waits for those of the earlier messages. The journal lacks it, so a new master delivers the message again."""
+    holder: int = 0
+    """The push consumer of gRPC for which it was popped, or 0. See `holders`."""
+    kept: bool = False
+    """The holder is known to have the message. So the lease goes on beyond `until` while the holder lives."""
 
     @property
     def counted(self) -> int:
         return self.times - self.free
+
+    def changed(self, until: float, *, free: bool) -> Lease:
+        """The lease with an end that its consumer has chosen. No sign of life extends it any more."""
+        return msgspec.structs.replace(self, until=until, free=free, holder=0, kept=False)
 
 
 class Progress:
@@ -121,8 +129,9 @@ class Progress:
         if not self.leases:
             self._deadlines.clear()
 
-    def expire(self, now: float, times_max: int, count_max: int) -> list[int]:
-        """End up to `count_max` invisible times. Returns the offsets that had `times_max` deliveries. The others become due.
+    def expire(self, now: float, times_max: int, count_max: int, kept_until: Callable[[Lease], float]) -> list[int]:
+        """End up to `count_max` invisible times. Returns the offsets that had `times_max` deliveries. The others become due, except for
+        those that are kept until later.
 
         In an orderly queue only the first message can be spent. Its consumer may never have tried those behind it."""
         spent = []
@@ -133,7 +142,9 @@ class Progress:
             lease = self.leases.get(offset)
             if lease is None or lease.until != until:
                 continue
-            if lease.counted >= times_max and (lease.attempt is None or offset == self.floor):
+            if lease.kept and (until := kept_until(lease)) > now:
+                self.lend((offset,), msgspec.structs.replace(lease, until=until))
+            elif lease.counted >= times_max and (lease.attempt is None or offset == self.floor):
                 spent.append(offset)
             else:
                 self.due[offset] = None

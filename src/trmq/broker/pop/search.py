@@ -50,6 +50,7 @@ class Terms(msgspec.Struct, frozen=True, gc=False):
     from_first: bool = False
     orderly: bool = False
     attempt: str = ""
+    holder: int = 0
 
 
 class Taken(msgspec.Struct, gc=False):
@@ -184,7 +185,8 @@ class Search:
 
     def _lend(self, invisible_ms: int) -> None:
         pops, now, spans = self._pops, trio.current_time(), list[Span]()
-        first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, self._terms.attempt if self._terms.orderly else None)
+        attempt = self._terms.attempt if self._terms.orderly else None
+        first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, attempt, holder=self._terms.holder)
         for found in self.taken:
             progress, new = found.progress, []
             for offset, before in zip(found.offsets, found.before, strict=True):

@@ -201,6 +201,7 @@ class Pops(Feature):
         self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
         try:
             await self._load()
+            self.broker.holders.inherit(trio.current_time())
             self._serving, self._lowered = True, None
             self._loaded.set()
             async with trio.open_nursery() as nursery:
@@ -234,7 +235,9 @@ class Pops(Feature):
     async def _expire(self) -> None:
         while True:
             progress = await self.table.next_due()
-            spent = progress.expire(trio.current_time(), self.times_max(progress.place.group), EXPIRED_A_STEP)
+            group = progress.place.group
+            kept_until = partial(self.broker.holders.kept_until, group, self.now_ms())
+            spent = progress.expire(trio.current_time(), self.times_max(group), EXPIRED_A_STEP, kept_until)
             self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
             self.table.wake_at(progress, progress.deadline)
             if spent:

@@ -25,7 +25,7 @@ from trmq.broker.handlers.admin import (
     topic,
 )
 from trmq.broker.handlers.admin import server as admin
-from trmq.broker.handlers.consume import ack, assignment, client, lite, offset, pop, pull
+from trmq.broker.handlers.consume import ack, assignment, client, keeping, lite, offset, pop, pull
 from trmq.broker.handlers.produce import reply, send, sendback, timer, transaction
 from trmq.broker.state import BrokerState, Handler
 from trmq.errors import RemoteProtocolError
@@ -78,6 +78,7 @@ from trmq.wire.headers.pull import (
 )
 from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, TransferMaster
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
+from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
 
 SMALL_TABLE_MAX = 1_000
@@ -122,6 +123,7 @@ TABLE = (
     Request(Code.ACK_MESSAGE, AckMessage, ack.ack_message, "master", "Sub", "both", "now"),
     Request(Code.BATCH_ACK_MESSAGE, None, ack.batch_ack, "master", "Sub", "both"),
     Request(Code.CHANGE_MESSAGE_INVISIBLETIME, ChangeInvisibleTime, ack.change_invisible_time, "master", "Sub", "both", "now"),
+    Request(Code.TRMQ_KEEP_LEASES, KeepLeases, keeping.keep_leases, "master", "Sub", "group"),
     Request(Code.LITE_SUBSCRIPTION_CTL, None, lite.control, "master", "Sub", "both"),
     Request(Code.POP_LITE_MESSAGE, PopLiteMessage, lite.pop_lite, "master", "Sub", "both", "now"),
     Request(Code.GET_BROKER_LITE_INFO, None, lite_admin.broker_info, "any", "Get", "cluster", "table"),

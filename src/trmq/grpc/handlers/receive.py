@@ -22,7 +22,7 @@ from trmq.errors import MessageIllegal, RemoteRefused, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow, quietly, run
 from trmq.grpc.http2 import Call, framed
-from trmq.grpc.leases import LEASE_MS, RENEWED_MAX, Lease
+from trmq.grpc.leases import LEASE_MS, RENEWED_MAX, Lease, Loan
 from trmq.grpc.links import PATIENCE_S, WAY_S, Caller, Own, is_passing
 from trmq.grpc.messages import fill, translator
 from trmq.grpc.receipts import CHARS_MAX, Receipt
@@ -152,9 +152,14 @@ class Receive:
             exp=wanted.sub_string,
             order=orderly,
             attempt_id=request.attempt_id[:CHARS_MAX] or self._instance.new_key() if orderly else None,
+            trmq_holder=session.keeper.holder if request.auto_renew else None,
         )
-        queue = self._topic, broker, self._asked.queue_id
-        self._loan = session.leases.new_loan(queue, call.channel, request.attempt_id[:CHARS_MAX]) if request.auto_renew else None
+        session.keeper.pushes = session.keeper.pushes or request.auto_renew
+        self._loan: Loan | None = None
+        if request.auto_renew:
+            self._loan = Loan(group.group_name, self._topic, broker, request.attempt_id[:CHARS_MAX], call.channel.now)
+            if (lost := session.leases.begin(self._loan, self._asked.queue_id)) is not None:
+                session.keeper.report(lost)
 
     def pop(self, caller: Caller, until: float) -> Flow[Command | None]:
         try:
@@ -181,7 +186,7 @@ class Receive:
             return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
         yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)
         times = asked.invisible_time, asked.poll_time
-        fields = PopLiteMessage(session.client_id, asked.consumer_group, self._topic, asked.max_msg_nums, *times)
+        fields = PopLiteMessage(session.client_id, asked.consumer_group, self._topic, asked.max_msg_nums, *times, 0, asked.trmq_holder)
         return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_LITE_MESSAGE, fields))
 
     def lease(self, message: Delivery) -> Lease:
@@ -255,5 +260,7 @@ class Receive:
     def _renew(self, receipt: str, lease: Lease, retries: int) -> None:
         if self._call.open and self._loan is not None:
             self._call.when_in_time(self._loan.arrive)
-            lease.renewed, lease.retry_ms = trio.current_time(), retry_delay_ms(self._group, retries)
-            self._session.leases.renewed[lease.group, lease.topic, receipt] = lease
+            lease.until, lease.retry_ms = trio.current_time() + LEASE_MS / 1000, retry_delay_ms(self._group, retries)
+            self._session.leases.renewed[key := (lease.group, lease.topic, receipt)] = lease
+            self._loan.keys.append(key)
+            self._session.keeper.report(self._loan)

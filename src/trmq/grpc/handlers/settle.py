@@ -17,9 +17,8 @@ from trmq.grpc.schema import Code
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
-from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.bodies.group import SubscriptionGroupConfig
-from trmq.wire.retry_policy import policy_delay_ms
+from trmq.wire.retry_policy import grpc_delay_ms
 
 INVISIBLE_MS_MAX = 12 * 3_600_000
 
@@ -35,9 +34,7 @@ def invisible_ms_of(time: pb.Time, least_ms: int) -> int:
 
 
 def retry_delay_ms(group: SubscriptionGroupConfig, retries: int) -> int:
-    """Without a policy of its own, a group has the delay levels from the first."""
-    own = policy_delay_ms(group.group_retry_policy, retries)
-    return DELAY_LEVELS_MS[min(max(0, retries), len(DELAY_LEVELS_MS) - 1)] if own is None else min(own, INVISIBLE_MS_MAX)
+    return grpc_delay_ms(group.group_retry_policy, retries)
 
 
 def ack_message(session: Session, call: Call, topic: Topic, request: pb.AckMessageRequest) -> Flow[pb.AckMessageResponse]:
@@ -63,7 +60,9 @@ def change_invisible_duration(
     ms = invisible_ms_of(request.invisible_duration, 0)
 
     def change(lease: Lease) -> Flow[Receipt]:
-        return session.leases.change(call, ms if request.suspend else max(ms, lease.retry_ms), request.suspend, lease)
+        if request.suspend:
+            return session.leases.change(call, ms, True, lease)
+        return session.leases.change(call, max(ms, lease.retry_ms), False, lease, retry=True)
 
     receipt = yield from session.leases.settle(request.group.name, topic.name, request.receipt_handle, change)
     return pb.ChangeInvisibleDurationResponse(status=OK, receipt_handle=str(receipt))

@@ -26,6 +26,8 @@ class PopMessage(Header):
     exp: str | None = None
     order: bool | None = None
     attempt_id: str | None = None
+    trmq_holder: Int64 | None = None
+    """Stands for the push consumer of gRPC that gets the messages. See `wire.keeping`."""
 
 
 class PopMessageResponse(Header):
@@ -95,7 +97,8 @@ class AckMessage(PoppedMessage):
 
     lite_topic: str | None = None
     trmq_strict: bool | None = None
-    """As at Apache's gRPC proxy: a late ack is refused, and in an orderly queue an ack counts only with those of the earlier messages."""
+    """As at Apache's gRPC proxy: a late ack is refused, and in an orderly queue an ack counts only with those of the earlier messages.
+    Neither applies if the pop had a `trmq_holder`."""
 
 
 class ChangeInvisibleTime(PoppedMessage):
@@ -106,6 +109,8 @@ class ChangeInvisibleTime(PoppedMessage):
     lite_topic: str | None = None
     trmq_failure: str | None = None
     """See `retry_policy.FAILURE`."""
+    trmq_retry: bool | None = None
+    """The client reports a failure. If the pop had a `trmq_holder`, the message waits at least for the group's delay."""
 
 
 class ChangeInvisibleTimeResponse(Header):

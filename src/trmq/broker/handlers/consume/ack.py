@@ -35,7 +35,7 @@ from trmq.wire.pop import MESSAGES_MAX, ORDERLY, BatchAck, BatchAckBody, Handle,
 from trmq.wire.retry_policy import as_reason
 
 from .lite import ack_lite, change_lite
-from .pop import check_invisible_time, leases_max
+from .pop import changed_invisible_ms, check_invisible_time, leases_max
 
 _NOT_ZERO = re.compile(rb"[^\0]")
 
@@ -48,11 +48,12 @@ def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answ
     offset = header.offset
     if (lease := progress.leases.get(offset)) is not None:  # else it is finished
         _check_handle(progress, offset, handle)
-        if header.trmq_strict and offset in progress.due and not lease.acked:
+        strict = header.trmq_strict and not lease.holder
+        if strict and offset in progress.due and not lease.acked:
             raise RemoteProtocolError(
                 "the invisible time has passed, so the message comes again: use a longer one", ResponseCode.NO_MESSAGE
             )
-        if header.trmq_strict and lease.attempt is not None and offset != progress.floor:
+        if strict and lease.attempt is not None and offset != progress.floor:
             broker.pops.table.lend(progress, (offset,), replace(lease, until=trio.current_time(), acked=True))  # it locks the queue no more
             return plain_ok(command)
     offsets = progress.with_acked(offset) if handle.revive_qid == ORDERLY else [offset]
@@ -71,13 +72,14 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
     offset, now, now_ms = header.offset, trio.current_time(), broker.now_ms()
     _check_handle(progress, offset, handle)
     pop_ms = handle.pop_ms if handle.revive_qid == ORDERLY else max(now_ms, handle.pop_ms + 1)
-    lease = replace(progress.leases[offset], pop_ms=pop_ms, until=now + header.invisible_time / 1000, free=bool(header.suspend))
+    invisible_ms = changed_invisible_ms(broker, header, progress.leases[offset])
+    lease = replace(progress.leases[offset].changed(now + invisible_ms / 1000, free=bool(header.suspend)), pop_ms=pop_ms)
     if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
         lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
     end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
     broker.pops.table.lend(progress, (offset,), lease)
     broker.pops.moved(progress)
-    fields = ChangeInvisibleTimeResponse(pop_ms, header.invisible_time + max(0, now_ms - pop_ms), handle.revive_qid)
+    fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), handle.revive_qid)
     frame = encode_response(command, ResponseCode.SUCCESS, fields)
     return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
 
@@ -95,7 +97,7 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
             yield
         place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)
         try:
-            offsets, progress = _offsets(one), _progress(broker, place)
+            offsets, progress = _offsets(one), current_progress(broker, place)
         except Exception:
             broker.commits.commit_soon()  # a refusal does not commit the records of the earlier entries
             raise
@@ -125,7 +127,8 @@ def _valid(progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
     valid = [at for at in offsets if progress.is_finished(at) or _is_lent(progress, at, ack.pop_ms)]
     if ack.trmq_strict is not True:
         return valid
-    return [at for at in valid if (lease := progress.leases.get(at)) is None or (at not in progress.due and lease.attempt is None)]
+    leases, due = progress.leases, progress.due
+    return [at for at in valid if (lease := leases.get(at)) is None or lease.holder or (at not in due and lease.attempt is None)]
 
 
 def _finished(place: Place, offsets: list[int]) -> list[Span]:
@@ -138,7 +141,7 @@ def _finished(place: Place, offsets: list[int]) -> list[Span]:
     return spans
 
 
-def _progress(broker: BrokerState, place: Place) -> Progress | None:
+def current_progress(broker: BrokerState, place: Place) -> Progress | None:
     pops = broker.pops
     pops.check()
     broker.check_committed()
@@ -159,7 +162,7 @@ def _named(broker: BrokerState, header: PoppedMessage) -> tuple[Progress, Handle
     if not 0 <= queue_id < config.read_queue_nums:
         complaint = f"queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{config.read_queue_nums}]"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
-    handle, progress = Handle.parse(header.extra_info), _progress(broker, Place(header.consumer_group, topic, queue_id))
+    handle, progress = Handle.parse(header.extra_info), current_progress(broker, Place(header.consumer_group, topic, queue_id))
     if progress is None or not 0 <= offset < progress.next:
         complaint = f"offset is illegal: group {header.consumer_group} has not popped offset {offset} in queue {queue_id} of {topic}"
         raise RemoteProtocolError(f"{complaint}; pop again", ResponseCode.NO_MESSAGE)

@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 
 import attrs
 import trio
-from msgspec.structs import replace
 
 from trmq.broker.clients.holds import Hold, QueueKey
 from trmq.broker.lite.search import LiteSearch
@@ -37,7 +36,7 @@ from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisib
 from trmq.wire.lite import LiteSubscription, LiteSubscriptions, NotifyUnsubscribeLite, OffsetOption, PopLiteMessage
 from trmq.wire.pop import MESSAGES_MAX, ORDERLY, Handle
 
-from .pop import NOTHING, check_invisible_time, lean
+from .pop import NOTHING, changed_invisible_ms, check_invisible_time, lean
 
 T = TypeVar("T")
 Work = Generator[Any, None, T]
@@ -238,7 +237,8 @@ class LitePoll:
     def _new_search(self) -> LiteSearch:
         broker, header = self.broker, self.header
         size_max = broker.config.max_transfer_bytes_on_message_in_memory
-        return LiteSearch(broker.lite, broker.offsets, header.max_msg_num, size_max, header.invisible_time, broker.now_ms())
+        times = header.invisible_time, broker.now_ms()
+        return LiteSearch(broker.lite, broker.offsets, header.max_msg_num, size_max, *times, header.trmq_holder or 0)
 
     def search(self) -> LiteSearch:
         broker, (group, topic, client_id) = self.broker, (self.header.consumer_group, self.header.topic, self.header.client_id)
@@ -307,11 +307,13 @@ def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: st
 def change_lite(broker: BrokerState, command: Command, header: ChangeInvisibleTime, name: str) -> bytes:
     """With `suspend`, the change applies to all popped messages of the lite topic."""
     (loan, _), pop_ms = _named(broker, header, name), Handle.parse(header.extra_info).pop_ms
+    invisible_ms = header.invisible_time
     if loan is not None and header.offset in loan.leases:
-        until = trio.current_time() + header.invisible_time / 1000
+        invisible_ms = changed_invisible_ms(broker, header, loan.leases[header.offset])
+        until = trio.current_time() + invisible_ms / 1000
         for offset in list(loan.leases) if header.suspend else [header.offset]:
-            broker.lite.lend(loan, (offset,), replace(loan.leases[offset], until=until, free=bool(header.suspend)))
-    fields = ChangeInvisibleTimeResponse(pop_ms, header.invisible_time + max(0, broker.now_ms() - pop_ms), ORDERLY)
+            broker.lite.lend(loan, (offset,), loan.leases[offset].changed(until, free=bool(header.suspend)))
+    fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, broker.now_ms() - pop_ms), ORDERLY)
     return encode_response(command, ResponseCode.SUCCESS, fields)
 
 

@@ -17,7 +17,7 @@ import trio
 from trmq.broker.clients.holds import ANY_QUEUE, Hold
 from trmq.broker.clients.subscription import parse
 from trmq.broker.operations.cold import waits_for_the_disk
-from trmq.broker.pop.progress import Place
+from trmq.broker.pop.progress import Lease, Place
 from trmq.broker.pop.search import Search, Terms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
@@ -31,6 +31,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.pop import (
     FROM_FIRST,
     FROM_LAST,
+    ChangeInvisibleTime,
     Notification,
     NotificationResponse,
     PeekMessage,
@@ -42,6 +43,7 @@ from trmq.wire.headers.pop import (
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import MESSAGES_MAX, ORDERLY, RETRY_V1, RETRY_V2, flag_of, real_topic
+from trmq.wire.retry_policy import grpc_delay_ms
 
 from . import pull
 
@@ -84,6 +86,13 @@ def polling_info(broker: BrokerState, conn: Connection, command: Command) -> byt
 def check_invisible_time(invisible_ms: int) -> None:
     if not 0 <= invisible_ms <= INVISIBLE_MS_MAX:
         raise _invalid(f"invisibleTime is {invisible_ms}: it must be 0 to {INVISIBLE_MS_MAX} ms")
+
+
+def changed_invisible_ms(broker: BrokerState, header: ChangeInvisibleTime, lease: Lease) -> int:
+    """A push consumer's failure waits at least for the group's delay. Node's client asks for a thousandth of that."""
+    if not (header.trmq_retry and lease.holder) or (group := broker.groups.get(header.consumer_group)) is None:
+        return header.invisible_time
+    return max(header.invisible_time, grpc_delay_ms(group.group_retry_policy, lease.times - 1))
 
 
 def leases_max(broker: BrokerState) -> int:
@@ -149,8 +158,8 @@ class Poll:
         wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
         size = broker.config.max_transfer_bytes_on_message_in_memory
         orderly, from_first = bool(header.order), header.init_mode == FROM_FIRST
-        attempt = (header.attempt_id or "") if orderly else ""
-        return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly, attempt)
+        attempt, holder = (header.attempt_id or "") if orderly else "", header.trmq_holder or 0
+        return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly, attempt, holder)
 
     def _queue_ids(self, config: TopicConfig) -> list[int]:
         """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority."""

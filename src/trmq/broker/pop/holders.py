@@ -1,0 +1,50 @@
+"""`Holders`: the push consumers of gRPC whose leases go on for as long as they live. No Trio: times are plain numbers.
+
+Such a client names no invisible time and renews nothing, and each of its calls may reach another endpoint. So the broker keeps its leases:
+
+1. The endpoint's pop names the client as the *holder*. The lease is an ordinary one so far, because the response may get lost.
+2. The endpoint confirms that the response has arrived. Now the lease is *kept*: it lasts while its holder lives, under the same handle.
+3. Each endpoint that hears from the client says so, and that counts as a sign of life for `ALIVE_MS_MAX` at most.
+
+The journal has the holder of each lease. The signs of life are only in memory.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+
+from trmq.wire.keeping import ALIVE_MS_MAX, KEPT_MS_MAX
+
+from .progress import Lease
+
+FORGOTTEN_A_CALL = 2
+"""More than a call adds, so the table shrinks to the holders that live."""
+
+
+class Holders:
+    """A holder is a number that stands for one client in one group."""
+
+    def __init__(self) -> None:
+        self._alive_until: OrderedDict[tuple[str, int], float] = OrderedDict()
+        self._inherited_until = -math.inf
+
+    def inherit(self, now: float) -> None:
+        """A new master has heard from no endpoint yet. For one lifetime, all holders in its journal count as alive."""
+        self._inherited_until = now + ALIVE_MS_MAX / 1000
+
+    def may_hold(self, group: str, holder: int, now: float) -> bool:
+        return (group, holder) in self._alive_until or now < self._inherited_until
+
+    def heard(self, group: str, holder: int, now: float, alive_ms: int) -> None:
+        """Another endpoint may have heard from it later than this one."""
+        table, key = self._alive_until, (group, holder)
+        for _ in range(FORGOTTEN_A_CALL):
+            if table and next(iter(table.values())) < now:
+                table.popitem(last=False)
+        table[key] = max(table.pop(key, -math.inf), now + alive_ms / 1000)
+
+    def kept_until(self, group: str, now_ms: int, lease: Lease) -> float:
+        if not lease.kept or now_ms > lease.pop_ms + KEPT_MS_MAX:
+            return -math.inf
+        return max(self._inherited_until, self._alive_until.get((group, lease.holder), -math.inf))

@@ -1,0 +1,42 @@
+"""TRMQ_KEEP_LEASES: what a gRPC endpoint tells a broker about a push consumer. `broker.pop.holders` explains the steps."""
+
+from __future__ import annotations
+
+from msgspec import field
+
+from trmq.wire.bodies.base import Body
+from trmq.wire.headers.base import Header, Int32, Int64
+
+ALIVE_MS_MAX = 30_000
+"""A client counts as alive for this long after its last call."""
+KEPT_MS_MAX = 3 * 3_600_000
+"""A lease ends this long after its pop, also if its holder lives. The limit is that of Apache's proxy."""
+
+
+class KeepLeases(Header):
+    """`holder` is the `trmq_holder` of the client's pops. It counts as alive for `alive_ms` from now."""
+
+    consumer_group: str
+    holder: Int64
+    alive_ms: Int32
+
+
+class Lent(Body):
+    """Messages of one pop in one queue, or in one lite topic. `topic` is the one that stores them."""
+
+    topic: str
+    queue_id: Int32
+    pop_ms: Int64
+    offsets: list[Int64]
+    lite_topic: str | None = None
+
+
+class KeptBody(Body):
+    arrived: list[Lent] = field(default_factory=list)
+    """The client has these messages."""
+    lost: list[Lent] = field(default_factory=list)
+    """These were reported as arrived, but the client has asked for them again."""
+    denied: list[str] = field(default_factory=list)
+    """The client may no longer read these topics, so it gives their messages back."""
+    leaves: bool = False
+    """The client has ended, and gives all its messages back."""

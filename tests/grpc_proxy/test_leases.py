@@ -1,0 +1,220 @@
+"""A push consumer's lease belongs to the client: it lasts while the client lives, whichever endpoint gets its calls."""
+
+import pytest
+import trio
+
+from grpc_proxy.rig import bodies, consumer_settings, refused, running
+from trmq.broker.handlers.consume import keeping
+from trmq.errors import ConnectionLost, RemoteProtocolError
+from trmq.grpc import schema as pb
+from trmq.wire.codes import ResponseCode
+from trmq.wire.keeping import KEPT_MS_MAX
+
+JOB_S = 100
+"""Longer than three invisible times."""
+KINDS = {
+    "normal": ({}, {}, {}),
+    "orderly": ({}, {"consumeMessageOrderly": True}, {"message_group": "k"}),
+    "lite": ({"message.type": "LITE"}, {"attributes": {"+lite.bind.topic": "Jobs"}}, {"lite_topic": "mine"}),
+}
+
+
+@pytest.fixture
+def broker_cannot_keep(monkeypatch):
+    """Like Apache's."""
+
+    def refuse(*_):
+        raise RemoteProtocolError("request type 31040 not supported", ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
+
+    monkeypatch.setattr(keeping, "Keeping", refuse)
+
+
+async def heartbeats(client):
+    while True:
+        await client.call("Heartbeat", group="g")
+        await trio.sleep(10)
+
+
+async def one_job(rig, kind="normal", **receive):
+    """The client "worker" gets a job at the first endpoint, and makes no further call there."""
+    attributes, group, system = KINDS[kind]
+    await rig.admin.create_topic("Jobs", queues=1, attributes=attributes)
+    await rig.admin.create_group("g", **group)
+    worker, rival = rig.client("worker", alive=False), rig.client("rival")
+    for client in (worker, rival) if kind == "lite" else ():
+        await client.call("SyncLiteSubscription", topic="Jobs", group="g", action=0, lite_topic_set=["mine"])
+    await rival.send("Jobs", b"job", **system)
+    (job,) = await worker.receive("Jobs", "g", invisible=None, **receive)
+    return worker, rival, job
+
+
+async def comes_again(rival, within):
+    """The attempts of the messages that another consumer gets in this time."""
+    end, found = trio.current_time() + within, []
+    while not found and (left := end - trio.current_time()) > 0.01:
+        found = await rival.receive("Jobs", "g", wait=min(left, 10))
+    return [message.system_properties.delivery_attempt for message in found]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("end", ["drain", "kill"])
+async def test_a_lease_outlasts_its_endpoint(autojump_clock, seed, kind, end):
+    async with running(seed) as rig:
+        await rig.add_proxy("other")
+        _, rival, job = await one_job(rig, kind)
+        await (rig.proxy.drain() if end == "drain" else trio.sleep(2))
+        await rig.restart("proxy")
+        elsewhere = rig.client("worker", alive=False, at="other")
+        if kind == "lite":  # it has no retry topic, by which a heartbeat could find the broker
+            await elsewhere.call("QueryAssignment", topic="Jobs", group="g")
+        rig.nursery.start_soon(heartbeats, elsewhere)
+        assert await comes_again(rival, JOB_S) == []
+        await elsewhere.ack("g", job)
+        await elsewhere.call("NotifyClientTermination", group="g")
+        assert await comes_again(rival, 40) == []
+
+
+@pytest.mark.parametrize("mode", ["raft", "controller"])
+async def test_a_lease_outlasts_a_failover(autojump_clock, seed, mode):
+    async with running(seed, mode=mode) as rig:
+        worker, rival, job = await one_job(rig)
+        rig.nursery.start_soon(heartbeats, worker)
+        await trio.sleep(45)
+        await rig.cluster.kill(await rig.cluster.master())
+        await trio.sleep(15)
+        assert await comes_again(rival, JOB_S) == []
+        await worker.ack("g", job)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("after_s", [0.1, JOB_S])
+async def test_a_failure_at_another_endpoint_ends_the_lease_after_the_groups_delay(autojump_clock, seed, kind, after_s):
+    async with running(seed) as rig:
+        await rig.add_proxy("other")
+        worker, rival, job = await one_job(rig, kind)
+        await rig.admin.create_group("g", retry_delays=[7], **KINDS[kind][1])
+        rig.nursery.start_soon(heartbeats, worker)
+        await trio.sleep(after_s)
+        await rig.client("worker", alive=False, at="other").change("g", job, 0)
+        assert await comes_again(rival, 6) == []
+        assert await comes_again(rival, 2) == [2]
+
+
+@pytest.mark.parametrize("keeps", [True, False], ids=["trmq", "apache"])
+async def test_a_dead_clients_message_comes_again_within_30_s(autojump_clock, seed, request, keeps):
+    if not keeps:
+        request.getfixturevalue("broker_cannot_keep")
+    async with running(seed) as rig:
+        worker, rival, _ = await one_job(rig)
+        await worker.telemetry(consumer_settings("g", "Jobs"))  # a balancer may keep it open
+        for _ in range(10):
+            assert await comes_again(rival, 10) == []
+            await worker.call("Heartbeat", group="g")
+        assert await comes_again(rival, 30) == [2]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_client_that_leaves_at_another_endpoint_gives_its_message_back(autojump_clock, seed, kind):
+    async with running(seed) as rig:
+        await rig.add_proxy("other")
+        _, rival, _ = await one_job(rig, kind)
+        elsewhere = rig.client("worker", alive=False, at="other")
+        await elsewhere.call("QueryAssignment", topic="Jobs", group="g")
+        await trio.sleep(3)
+        await rig.client("bystander", alive=False, at="other").call("NotifyClientTermination", group="g")
+        assert await comes_again(rival, 3) == []
+        await elsewhere.call("NotifyClientTermination", group="g")
+        assert await comes_again(rival, 1) == [1]
+
+
+async def test_a_lease_ends_after_three_hours(autojump_clock, seed):
+    async with running(seed) as rig:
+        worker, rival, _ = await one_job(rig)
+        rig.nursery.start_soon(heartbeats, worker)
+        broker = rig.cluster._nodes["a-0"].server
+        now_ms = broker.now_ms
+        broker.pops.now_ms = lambda: now_ms() + KEPT_MS_MAX - JOB_S * 1000
+        assert await comes_again(rival, JOB_S - 1) == []
+        assert await comes_again(rival, 31) == [2]
+
+
+@pytest.mark.parametrize("keeps", [True, False], ids=["trmq", "apache"])
+async def test_a_lease_goes_on_behind_a_balancer_that_has_a_connection_for_each_call(autojump_clock, seed, request, keeps):
+    """nginx closes it after the response, and answers no ping."""
+    if not keeps:
+        request.getfixturevalue("broker_cannot_keep")
+    async with running(seed) as rig:
+        worker, rival, job = await one_job(rig)
+        for _ in range(10):
+            worker.wire.scope.cancel()
+            assert await comes_again(rival, 10) == []
+            await worker.call("Heartbeat", group="g")
+        await worker.ack("g", job)
+        assert await comes_again(rival, 40) == []
+
+
+async def test_a_response_is_not_kept_if_its_connection_breaks(autojump_clock, seed, monkeypatch):
+    async with running(seed) as rig:
+        worker, rival = rig.client("worker"), rig.client("rival")
+        await rig.admin.create_topic("Jobs", queues=1)
+        await (await worker.telemetry(consumer_settings("g", "Jobs"))).read(pb.TelemetryCommand)
+        wire, receive_some = worker.wire, type(worker.wire.stream).receive_some
+
+        async def breaking(stream, *size):
+            data = await receive_some(stream, *size)
+            return b"" if stream is wire.stream and b"the job" in data else data
+
+        monkeypatch.setattr(type(wire.stream), "receive_some", breaking)
+        await worker.call("Heartbeat")
+        await rival.send("Jobs", b"the job")
+        with pytest.raises(ConnectionLost):
+            await worker.receive("Jobs", "g", invisible=None)
+        assert await comes_again(rival, 31) == [2]
+
+
+@pytest.mark.parametrize("after_s", [0, 8])
+async def test_a_response_is_not_kept_if_the_client_repeats_its_attempt(autojump_clock, seed, after_s):
+    async with running(seed) as rig:
+        worker, rival, _ = await one_job(rig, attempt_id="first")
+        rig.nursery.start_soon(heartbeats, worker)
+        await trio.sleep(after_s)
+        await worker.receive("Jobs", "g", invisible=None, attempt_id="first")
+        assert await comes_again(rival, 30) == [2]
+
+
+async def test_a_message_is_not_kept_if_its_endpoint_dies_before_it_has_confirmed_it(autojump_clock, seed):
+    """Nobody else can know whether the response has left."""
+    async with running(seed) as rig:
+        worker, rival, job = await one_job(rig)
+        await rig.restart("proxy")
+        rig.nursery.start_soon(heartbeats, worker)
+        assert await comes_again(rival, 31) == [2]
+        with refused("INVALID_RECEIPT_HANDLE"):
+            await worker.ack("g", job)
+
+
+async def test_a_push_consumers_orderly_ack_counts_at_once_at_another_endpoint(autojump_clock, seed):
+    """Its message groups run side by side, so a later message may end first."""
+    async with running(seed) as rig:
+        await rig.add_proxy("other")
+        await rig.admin.create_group("g", consumeMessageOrderly=True)
+        worker = rig.client("worker", alive=False)
+        for body in b"slow", b"fast":
+            await worker.send("T", body, message_group=body)
+        _, fast = await worker.receive("T", "g", invisible=None)
+        await rig.client("worker", alive=False, at="other").ack("g", fast)
+        await trio.sleep(31)
+        assert bodies(await rig.client("rival").receive("T", "g")) == [b"slow"]
+
+
+async def test_an_ack_waits_for_the_renewal_that_is_under_way(autojump_clock, seed, broker_cannot_keep):
+    async with running(seed) as rig:
+        worker, _, job = await one_job(rig)
+        await trio.sleep(3)
+        leases = rig.proxy.service.sessions["", b"worker"].leases
+        ((key, lease),) = leases.renewed.items()
+        leases.alive_until = lease.until + 1
+        leases.renew(key, trio.current_time() + 20)
+        assert lease.line is not None
+        await worker.ack("g", job)
+        assert leases.renewed == {}
