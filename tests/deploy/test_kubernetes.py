@@ -65,7 +65,15 @@ class Kubernetes:
         config = {f"{kind}s": [{"name": "test", kind: part}] for kind, part in parts.items()} | {"current-context": "test"}
         (folder / "config").touch(0o600)
         (folder / "config").write_text(json.dumps(config))
-        self.start("kube-scheduler", f"--kubeconfig={folder}/config", "--secure-port=0", "--leader-elect=false")
+        scheduler = {
+            "apiVersion": "kubescheduler.config.k8s.io/v1",
+            "kind": "KubeSchedulerConfiguration",
+            "clientConnection": {"kubeconfig": str(folder / "config")},
+            "leaderElection": {"leaderElect": False},
+            "profiles": [{"pluginConfig": [{"name": "PodTopologySpread", "args": {"defaultingType": "List"}}]}],  # no spread of its own
+        }
+        (folder / "scheduler.json").write_text(json.dumps(scheduler))
+        self.start("kube-scheduler", f"--config={folder}/scheduler.json", "--secure-port=0")
 
     def start(self, program: str, *options: str) -> None:
         self.servers.append(server := ServerProcess([need(program), *options], self.folder / program, {}))
@@ -264,3 +272,5 @@ def test_the_voters_get_a_zone_each_although_one_zone_has_more_room(kubernetes: 
     kubernetes.namespace(spread)
     kubernetes.helm(spread, "install", "mq", CHART, values={"zoneSpread": spread, "broker": {"nodeSelector": {"pool": spread}}})
     assert sorted(node[0] for node in kubernetes.place(spread, "mq-broker-a")) == ["a", "b", "c"]
+    (rule,) = kubernetes.sets(spread)["mq-broker-a"]["template"]["spec"]["topologySpreadConstraints"]
+    assert (rule["whenUnsatisfiable"] == "DoNotSchedule") == (spread == "required")

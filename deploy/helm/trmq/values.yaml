@@ -9,8 +9,8 @@ clusterDomain: cluster.local
 # `required` gives each voter of a group, and each name server, a node of its own. `preferred` also fits a cluster with fewer nodes.
 antiAffinity: required
 
-# Spreads the voters of a group, and the name servers, over zones: `preferred`, `required` or `none`. With `required`, a pod waits if its
-# zone is full or the nodes have no zone. A disk stays in its zone, so choose `required` only at the installation.
+# Spreads the voters of a group, and the name servers, over zones: `preferred`, `required`, or `none` for the scheduler's default.
+# With `required`, a pod waits if its zone is full or the nodes have no zone. A disk stays in its zone, so choose it only at the installation.
 zoneSpread: preferred
 
 broker:
