@@ -200,11 +200,13 @@ class StoredOffsets:
 
 class Pauses:
     """Model: since when each node is paused. A paused node writes nothing, so its stop counts from the beginning of the pause. A slow disk
-    may be any number of writes behind, so a crash counts from the moment at which it became slow."""
+    may be any number of writes behind, so a crash counts from the moment at which it became slow. So does an orderly stop while it is
+    slow: a broker gives its last writes 10 s, and then warns."""
 
     def __init__(self) -> None:
         self.since: dict[str, float] = {}
         self.slow_since: dict[str, float] = {}
+        self.slow: set[str] = set()
 
     def dated(self, event: Event) -> Event:
         match event:
@@ -214,9 +216,14 @@ class Pauses:
                 self.since.pop(node, None)
             case FaultBegan(node=node, why="slow-disk"):
                 self.slow_since.setdefault(node, event.at)
+                self.slow.add(node)
+            case FaultsHealed():
+                self.slow.clear()
             case NodeStopped(node=node):
                 at = self.since.pop(node, event.at)
-                return replace(event, at=at if event.how == "close" else min(at, self.slow_since.get(node, at)))
+                if event.how == "close" and node not in self.slow:
+                    return replace(event, at=at)
+                return replace(event, at=min(at, self.slow_since.get(node, at)), how="kill" if event.how == "close" else event.how)
         return event
 
 
@@ -337,7 +344,8 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-3",
-    "All offsets survive a master's clean stop. A crash or power loss keeps the commits made until 5 s before it.",
+    "All offsets survive a master's clean stop. A crash or power loss keeps the commits made until 5 s before it. "
+    "A stop that a slow disk cuts short counts as a crash.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )

@@ -251,3 +251,17 @@ def test_a_retry_gets_the_offset_of_its_first_try_at_another_master():
     state.send_again(body=unanswered_2)
     state.check_clauses()
     state.teardown()
+
+
+def test_a_slow_disk_cuts_a_stop_short(caplog):
+    """The master gives up its last writes after 10 s, and then has older offsets."""
+    state = SyncMaster()
+    state.start(quorum="a pair", flush="ASYNC_FLUSH", seed=6560992, consumer=True, window=False)
+    state.hinder(how="slow-disk", node="a0")
+    state.lose_a_disk(during_a_send=True, node="a1")
+    state.restart(node="a1")
+    state.lose_an_ack(count=2, master_dies=False)
+    state.stop(node="a1")
+    state.stop(node="a0")
+    state.teardown()
+    assert "the last writes did not end within 10 s" in caplog.text

@@ -14,6 +14,7 @@ connected to a master that hands over (`failover.hand_over`), and while it forwa
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -38,6 +39,8 @@ from .roles.truncation import note_damage, truncate_log
 from .server.ports import Ports
 from .state import BrokerState
 from .timers.handing_back import hand_back
+
+logger = logging.getLogger("trmq.broker")
 
 
 class Role(Protocol):
@@ -77,13 +80,16 @@ class Rounds:
         """Returns when the store is to be closed. The tables must be loaded."""
         broker = self._broker
         try:
-            with broker.rounds.grace:
+            with broker.rounds.grace as grace:
                 async with _running(broker.stats.run, broker.metadata.run, broker.offset_writer.run) as nursery:
                     await nursery.start(broker.store_service.run)
                     await self._serve_all()
                     await broker.metadata.write_last()
                     if broker.rounds.stopping.is_set():
                         await hand_back(broker.store_service, broker.config)
+            if grace.cancelled_caught:
+                text = "the last writes did not end within %g s, so consumers may repeat messages as after a crash: check the disk's speed"
+                logger.warning(text, STOP_GRACE_S)
         finally:
             if self._role is not None:
                 with trio.move_on_after(STOP_GRACE_S / 2, shield=True):
