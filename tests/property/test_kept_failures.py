@@ -255,6 +255,7 @@ def test_a_retry_gets_the_offset_of_its_first_try_at_another_master():
 
 def test_a_slow_disk_cuts_a_stop_short(caplog):
     """The master gives up its last writes after 10 s, and then has older offsets."""
+    caplog.set_level("WARNING")
     state = SyncMaster()
     state.start(quorum="a pair", flush="ASYNC_FLUSH", seed=6560992, consumer=True, window=False)
     state.hinder(how="slow-disk", node="a0")
