@@ -19,6 +19,7 @@ CONTROL = frozenset(
     | {names.TRAN_MSG, names.PRODUCER_GROUP, TRANSACTION_ID, CHECK_TIMES, CHECK_IMMUNITY, names.CHECKER, *RELEASED}
     | {names.POP_CK, "1ST_POP_TIME", names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
     | {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
+    | {"TRAN_PREPARED_QUEUE_OFFSET", "POP_CK_OFFSET", "__CRC32#"}  # Apache's broker sets these
 )
 RESERVED = frozenset({names.KEYS, names.TAGS, names.WAIT, names.DELAY, names.UNIQ_KEY, names.SHARDING_KEY})
 """Properties that have an argument of their own; a user property may not shadow them."""
@@ -27,14 +28,22 @@ SYSTEM = frozenset(
     {*RESERVED, *CONTROL, *OF_A_RETRY, *names.TIMER_PROPERTIES, names.TIMER_DEL_UNIQKEY, names.LITE_TOPIC, names.PRIORITY}
     | {BORN_HOST, TRACE_CONTEXT, "BORN_TIMESTAMP", "DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID", "ORIGIN_GROUP"}
 ) - {names.DEAD_LETTER_REASON}
-"""All properties that are not the application's own. A gRPC client can neither set nor see these."""
+"""All properties that are not the application's own. A gRPC client does not see these."""
 
 
 def without_control(properties: Mapping[str, str], topic: str) -> Mapping[str, str]:
-    """The properties for a new message of `topic`. A message for a retry or dead-letter topic keeps its origin."""
-    if names.CLUSTER not in properties and names.MSG_REGION not in properties:
+    """The properties for a new message of `topic`. A message for a retry or dead-letter topic keeps its origin.
+
+    Of all properties of a received message, only the application's stay. An application that has removed the id has chosen among them, so
+    a priority, a lite topic and a timer that it added stay too.
+    """
+    stamped = not STAMPS.isdisjoint(properties)
+    if names.UNIQ_KEY in properties and (stamped or names.WAIT in properties):  # a message of an inner batch has no stamps
+        dropped = SYSTEM | CONTROL
+    elif stamped:
+        dropped = CONTROL | OF_A_RETRY | (names.TIMER_PROPERTIES if names.TIMER_OUT_MS in properties else frozenset())
+    else:
         return properties
-    dropped = CONTROL if topic.startswith((names.RETRY_PREFIX, names.DLQ_PREFIX)) else CONTROL | OF_A_RETRY
-    if names.TIMER_OUT_MS in properties:  # else the application has added a timer by hand
-        dropped |= names.TIMER_PROPERTIES
+    if topic.startswith((names.RETRY_PREFIX, names.DLQ_PREFIX)):
+        dropped -= OF_A_RETRY
     return {name: value for name, value in properties.items() if name not in dropped}

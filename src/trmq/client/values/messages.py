@@ -70,7 +70,7 @@ class MessageOptions(TypedDict, total=False):
 
     tag           one word to filter by
     keys          to find the message by: one, or several
-    properties    of your own: names and values, both text; from those of a received message, the broker's are left out
+    properties    of your own: names and values, both text; of a received message's, RocketMQ's are left out, also its tag and keys
     delay_level   1 to 18: delivered after 1 s 5 s 10 s 30 s 1 m 2 m ... 2 h
     delay         delivered after this time: seconds, or a timedelta; `Producer.recall` can cancel it
     deliver_at    delivered at this time: a datetime, or seconds since the epoch
