@@ -21,7 +21,7 @@ from trmq.broker.write.pending_acks import RunAnswer
 from trmq.errors import LogError
 from trmq.host import WouldBlock
 from trmq.log.base.index_files import UNIT
-from trmq.message import MSG_REGION, TRACE_ON, WRITE
+from trmq.message import MSG_REGION, PRODUCER_GROUP, TRACE_ON, WRITE
 from trmq.remoting import Connection
 from trmq.wire.codes import VERSION, RequestCode
 from trmq.wire.command import Command
@@ -39,7 +39,8 @@ class SendRuns:
     """One per port, and only with the kernel."""
 
     def __init__(self, broker: BrokerState, frame_bytes_max: int, header_bytes_max: int) -> None:
-        self.cut = kernel.native.SendCutter(frame_bytes_max, header_bytes_max, [name.encode() for name in broker.put_hooks.rare]).cut
+        rare = *broker.put_hooks.rare, PRODUCER_GROUP  # with it, the messages of a batch do not get the request's properties
+        self.cut = kernel.native.SendCutter(frame_bytes_max, header_bytes_max, [name.encode() for name in rare]).cut
         self._broker = broker
         self._config, self._stamp = broker.store.config, _stamp(broker)
 

@@ -50,6 +50,7 @@ from trmq.message import (
     MULTI_TAGS,
     POP_CK,
     PRIORITY,
+    PRODUCER_GROUP,
     PROPERTIES_BYTES_MAX,
     RETRY_PREFIX,
     SHARDING_KEY,
@@ -472,6 +473,8 @@ def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes,
     pairs = [pair.partition("\x01") for pair in text.split("\x02")]
     rare = broker.put_hooks.rare
     kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON and name not in rare}
+    if PRODUCER_GROUP in kept:  # Apache's proxy gives a batch the properties of its first message
+        kept = {}
     return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"
 
 
