@@ -7,7 +7,6 @@ Source: ref:grpc#2. Upholds P-ACC-1, P-ACC-2.
 
 from __future__ import annotations
 
-import logging
 import math
 import re
 from collections.abc import Callable
@@ -16,7 +15,6 @@ from typing import NamedTuple
 
 import trio
 
-from trmq.broker.access.guard import QUIET_S
 from trmq.broker.access.policy import Entry, Need, Policy, is_default_type
 from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
@@ -34,8 +32,6 @@ from .flow import Flow, Tasks
 from .http2 import Call
 from .schema import Code
 from .status import Refused
-
-log = logging.getLogger("trmq.access")
 
 KEPT_S = 2.0
 """A change of a user applies after this time at the latest."""
@@ -63,7 +59,7 @@ class Access:
     def __init__(self, config: BrokerConfig, instance: Instance, tasks: Tasks, own: Callable[[], str] | None) -> None:
         self._config, self._instance, self._tasks, self._own = config, instance, tasks, own
         self._known: dict[tuple[str, str], User | None] = {}
-        self._known_until = self._quiet_until = -math.inf
+        self._known_until = -math.inf
         self._checks: dict[str, set[tuple[str, str]]] = {}  # by ip
         self._brokers: list[str] = []
 
@@ -81,7 +77,7 @@ class Access:
         if (key := _signed(call)) not in self._known and (found := _HEADER.fullmatch(key[0])) is not None:
             checks = self._checks.setdefault(ip := call.channel.peer[0], set())
             if len(checks) >= CHECKS_MAX and key not in checks:
-                raise self._refusal(call, Code.TOO_MANY_REQUESTS, f"{CHECKS_MAX} signatures from {ip} are being checked: try again later")
+                raise Refused(Code.TOO_MANY_REQUESTS, f"{CHECKS_MAX} signatures from {ip} are being checked: try again later")
             checks.add(key)
             try:
                 user = self._known[key] = yield from self._tasks.wait(partial(self._fetch, found[1], key[1], found[2]), ("user", key))
@@ -90,19 +86,13 @@ class Access:
                 if not self._checks.get(ip):
                     self._checks.pop(ip, None)
         if user is None:
-            raise self._refusal(call, Code.UNAUTHORIZED, NOT_AUTHENTICATED)
+            raise Refused(Code.UNAUTHORIZED, NOT_AUTHENTICATED)
         return user
 
     def require(self, call: Call, user: User, need: Need) -> None:
         if user.policy is not None and not user.policy.allows(need, ip := call.channel.peer[0]):
             what = f"have {' or '.join(need.actions)} on {need.resource[:300]}" if need.actions else "be a Super user"
-            raise self._refusal(call, Code.FORBIDDEN, f"User:{user.name} has no permission from {ip}: the user must {what}")
-
-    def _refusal(self, call: Call, code: Code, text: str) -> Refused:
-        if (now := trio.current_time()) >= self._quiet_until:
-            self._quiet_until = now + QUIET_S
-            log.warning("a gRPC call from %s:%d is refused: %r", *call.channel.peer, text)
-        return Refused(code, text)
+            raise Refused(Code.FORBIDDEN, f"User:{user.name} has no permission from {ip}: the user must {what}")
 
     async def _fetch(self, name: str, time: str, signature: str) -> User | None:
         answer = await self._ask(RequestCode.AUTH_GET_USER, {"username": name, GRPC_TIME: time, GRPC_SIGNATURE: signature})

@@ -81,8 +81,12 @@ class Method(msgspec.Struct, frozen=True):
     take: Callable[[Requests], None]
     bytes_max: int
     streams: bool = False
+    failed: Callable[[Call, GrpcStatus, str], None] | None = None
+    """It hears of each `Call.fail`."""
 
 
+OTHER = b"/apache.rocketmq."
+"""The key of a method that only hears the refusals of unknown paths with this start. Any other path is a stranger's probe."""
 _UNKNOWN = Method(lambda requests: None, 0)
 
 
@@ -119,6 +123,12 @@ class Call(msgspec.Struct, eq=False):
         self.channel.watched[self.number] = self.deadline, then
 
     def fail(self, status: GrpcStatus, text: str) -> None:
+        if self.open and self.method.failed is not None:
+            self.method.failed(self, status, text)
+        self.end(status, text)
+
+    def end(self, status: GrpcStatus, text: str) -> None:
+        """As `fail`, for an end that is no refusal, or one that is counted already."""
         if self.open:
             self.channel.answer(self, b"", [(b"grpc-status", b"%d" % status), (b"grpc-message", quote(text, " :,;()/=").encode())])
 
@@ -279,9 +289,10 @@ class Channel:
         path, timeout, metadata, size = self._read_headers(fields)
         if self._calls:
             self._multiplexed = True
-        call = self._calls[number] = Call(self, number, self._methods.get(path, _UNKNOWN), metadata, CALL_BYTES + size)
+        method = self._methods.get(path) or (self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN)
+        call = self._calls[number] = Call(self, number, method, metadata, CALL_BYTES + size)
         self._call_bytes += call.size
-        if call.method is _UNKNOWN:
+        if not method.bytes_max:
             call.fail(GrpcStatus.UNIMPLEMENTED, f"there is no method {path[:200].decode('latin-1')}: use a client for RocketMQ 5")
         elif timeout is not None:
             if len(timeout) < 20 and (digits := timeout[:-1]).isdigit() and (unit := _UNITS.get(timeout[-1])):

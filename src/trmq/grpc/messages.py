@@ -18,7 +18,7 @@ from trmq.client.values.forwarding import BORN_HOST, SYSTEM, TRACE_CONTEXT
 from trmq.client.values.messages import Received, host_text
 from trmq.message import KEYS_MAX
 from trmq.wire.lite import check_lite_topic
-from trmq.wire.transaction import CHECK_IMMUNITY
+from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, RELEASED, TRANSACTION_ID
 
 from . import schema as pb
 from .schema import Code, MessageType, ms_of
@@ -35,6 +35,11 @@ TIME_MS_MAX = 253_402_300_799_000
 NORMAL, FIFO, DELAY, TRANSACTION, LITE, PRIORITY = MessageType
 _DELAYS = (names.DELAY, *names.TIMERS)
 _TYPED = frozenset({names.TRAN_MSG, names.SHARDING_KEY, names.LITE_TOPIC, names.PRIORITY, *_DELAYS})
+_TOLERATED = frozenset(
+    {names.SHARDING_KEY, TRACE_CONTEXT, CHECK_IMMUNITY, CHECK_TIMES, TRANSACTION_ID, names.CHECKER, *RELEASED}
+    | {names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_SINCE, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
+)
+"""Apache's proxy takes these as user properties, and shows them to consumers, which pass them on. The first three stand in for a field."""
 _has_control = re.compile(r"[\x00-\x1f\x7f-\x9f]").search
 _host_text = lru_cache(1024)(host_text)
 
@@ -75,12 +80,14 @@ def checked_id(message_id: str) -> str:
 def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) -> dict[str, str]:
     if len(given) > PROPERTIES_MAX or len(keys) > KEYS_MAX:
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have {PROPERTIES_MAX} properties and {KEYS_MAX} keys: give fewer")
-    found, keys = {name: given[name] for name in sorted(given)}, keys[:]
+    found, keys = {name: given[name] for name in sorted(given)}, list(filter(None, keys))
     text = "".join((*found, *found.values(), tag, *keys))
     if (size := len(text.encode())) > PROPERTY_BYTES_MAX:
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"properties, tag and keys have {size} bytes: give at most {PROPERTY_BYTES_MAX}")
     if not SYSTEM.isdisjoint(found):
-        raise Refused(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, f"the property {min(SYSTEM.intersection(found))} is RocketMQ's: rename yours")
+        if reserved := SYSTEM.intersection(found) - _TOLERATED:
+            raise Refused(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, f"the property {min(reserved)} is RocketMQ's: rename yours")
+        found = {name: value for name, value in found.items() if name not in _TOLERATED}
     if "|" in tag:
         raise Refused(Code.ILLEGAL_MESSAGE_TAG, f"the tag {tag[:40]!r} has a |, which separates tags in a filter: leave it out")
     if tag:
@@ -94,13 +101,14 @@ def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) ->
 
 def properties_of(message: pb.Message, system: pb.SystemProperties) -> dict[str, str]:
     """Raises `Refused`."""
-    found = _user_properties(message.user_properties, system.tag, system.keys)
+    given = message.user_properties
+    found = _user_properties(given, system.tag, system.keys)
     found[names.UNIQ_KEY] = checked_id(system.message_id)
     if born_host := system.born_host:
         found[BORN_HOST] = born_host
-    if context := system.trace_context:
+    if context := system.trace_context or given.get(TRACE_CONTEXT):
         found[TRACE_CONTEXT] = context
-    if group := system.message_group:
+    if group := system.message_group or given.get(names.SHARDING_KEY):
         found[names.SHARDING_KEY] = _check_text(group, Code.ILLEGAL_MESSAGE_GROUP, "the message group", GROUP_BYTES_MAX)
     if lite_topic := system.lite_topic:
         found[names.LITE_TOPIC] = checked_lite_topic(lite_topic)
@@ -110,7 +118,7 @@ def properties_of(message: pb.Message, system: pb.SystemProperties) -> dict[str,
         found[names.PRIORITY] = str(max(0, system.priority))
     if system.message_type == TRANSACTION:
         found[names.TRAN_MSG], found[names.PRODUCER_GROUP] = "true", message.topic.name
-        if seconds := system.orphaned_transaction_recovery_duration.seconds:
+        if seconds := max(0, system.orphaned_transaction_recovery_duration.seconds) or given.get(CHECK_IMMUNITY):
             found[CHECK_IMMUNITY] = str(seconds)
     return found
 

@@ -48,6 +48,7 @@ class Code(IntEnum):
     PROXY_TIMEOUT = 50400
     MASTER_PERSISTENCE_TIMEOUT = 50401
     SLAVE_PERSISTENCE_TIMEOUT = 50402
+    FAILED_TO_CONSUME_MESSAGE = 60000
 
 
 class MessageType(IntEnum):
@@ -469,8 +470,31 @@ class NotifyUnsubscribeLiteCommand(Proto):
 
 
 @message
+class Nonce(Proto):
+    """A PrintThreadStackTraceCommand or a VerifyMessageResult."""
+
+    nonce: str = field(1)
+
+
+@message
+class ThreadStackTrace(Proto):
+    nonce: str = field(1)
+    thread_stack_trace: str = field(2)
+
+
+@message
+class VerifyMessageCommand(Proto):
+    nonce: str = field(1)
+    message: Message = field(2)
+
+
+@message
 class TelemetryCommand(Proto):
     status: Status = field(1)
     settings: Settings = field(2)
+    thread_stack_trace: ThreadStackTrace = field(3)
+    verify_message_result: Nonce = field(4)
     recover_orphaned_transaction_command: RecoverOrphanedTransactionCommand = field(5)
+    print_thread_stack_trace_command: Nonce = field(6)
+    verify_message_command: VerifyMessageCommand = field(7)
     notify_unsubscribe_lite_command: NotifyUnsubscribeLiteCommand = field(9)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Callable
 from functools import lru_cache, partial
 from itertools import groupby
@@ -14,11 +13,9 @@ import trio
 from google.protobuf.message import DecodeError
 
 from trmq import kernel
-from trmq.broker.access.guard import QUIET_S
 from trmq.broker.access.policy import on_topic
-from trmq.errors import RemoteRefused, TrmqError
+from trmq.errors import TrmqError
 from trmq.wire.names import check_group, is_system_group
-from trmq.wire.signature import NOT_AUTHENTICATED
 
 from . import schema as pb
 from .access import User
@@ -26,8 +23,9 @@ from .descriptors import Proto
 from .flow import Flow, run
 from .handlers import fast_paths, lite, produce, receive, routes, settle, telemetry
 from .handlers.fast_paths import Run
-from .http2 import Call, GrpcStatus, Method, Requests
+from .http2 import OTHER, Call, GrpcStatus, Method, Requests
 from .links import AGAIN_S
+from .meter import cause_of
 from .schema import Code
 from .session import Session, Shared
 from .status import OK, Refused, code_of, status_of
@@ -37,9 +35,6 @@ log = logging.getLogger("trmq.grpc")
 
 CLIENT_ID_BYTES_MAX = 255
 PUB, SUB = ("Pub",), ("Sub",)
-MISTAKES = frozenset(
-    {Code.TOPIC_NOT_FOUND, Code.ILLEGAL_TOPIC, Code.CONSUMER_GROUP_NOT_FOUND, Code.ILLEGAL_CONSUMER_GROUP, Code.ILLEGAL_FILTER_EXPRESSION}
-)
 
 
 def _topic_of_send(request: pb.SendMessageRequest) -> str:
@@ -97,18 +92,15 @@ class Service:
         self._shared, self._sessions_max, config = shared, sessions_max, shared.config
         self.sessions: dict[tuple[str, bytes], Session] = {}
         """By user and client id."""
-        self._quiet_until: dict[Code, float] = {}
-        self.methods = {
-            _path(rpc): Method(
-                partial(self._take, rpc), config.request_body_bytes_max + config.max_message_size * (rpc is SEND), rpc is TELEMETRY
-            )
-            for rpc in TABLE
-        }
+        self.methods = {OTHER: Method(lambda requests: None, 0, failed=partial(shared.meter.failed, "unknown"))}
+        for rpc in TABLE:
+            size = config.request_body_bytes_max + config.max_message_size * (rpc is SEND or rpc is TELEMETRY)  # a stack can be long
+            self.methods[_path(rpc)] = Method(partial(self._take, rpc), size, rpc is TELEMETRY, partial(shared.meter.failed, rpc.name))
 
     def end_if_held(self, call: Call) -> None:
         """For a stop: end a call that only waits. Messages that a broker still lends to such a receive are given back."""
         if call.method is self.methods[_path(TELEMETRY)]:
-            call.fail(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
+            call.end(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
         elif call.method is self.methods[_path(RECEIVE)] and call.taken and not call.answered:
             call.put(receive.NOTHING, last=True)
 
@@ -149,7 +141,7 @@ class Service:
                 topic = shared.topics.known.get(name) or (yield from shared.topics.get(name))
                 response: Any = yield from rpc.handler(session, call, topic, request)
                 if response.HasField("status"):  # a receive with messages has sent it before them
-                    shared.meter.answered(rpc.name, response.status.code)
+                    self._count(rpc, call, response)
                 call.put(response, last=True)
             elif rpc is TELEMETRY:
                 yield from telemetry.take_command(session, call, user, request)
@@ -164,20 +156,21 @@ class Service:
         except Exception as error:  # a client must not be able to stop the server with a bug
             if not isinstance(error, TrmqError):
                 log.exception("%s failed", rpc.name)
-            self._log_mistake(rpc, call, error)
-            shared.meter.answered(rpc.name, code_of(error))
+            shared.meter.answered(rpc.name, code_of(error), cause_of(error), call)
             if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
                 yield from shared.tasks.wait(partial(trio.sleep, AGAIN_S), "pause")
             _refuse(rpc, call, request, error)
         call.channel.finished(size)
 
-    def _log_mistake(self, rpc: Rpc, call: Call, error: Exception) -> None:
-        """Clients meet a mistake of the set-up in the background, and some show no cause."""
-        code, ours = code_of(error), isinstance(error, RemoteRefused) and NOT_AUTHENTICATED in (error.remark or "")
-        if (ours or code in MISTAKES) and (now := trio.current_time()) >= self._quiet_until.get(code, -math.inf):
-            self._quiet_until[code] = now + QUIET_S
-            cause = "a broker does not accept the proxy: give both the same innerClientAuthenticationCredentials" if ours else str(error)
-            log.warning("%s from %s:%d is refused: %.600r", rpc.name, *call.channel.peer, cause)
+    def _count(self, rpc: Rpc, call: Call, response: Any) -> None:
+        meter, status = self._shared.meter, response.status
+        if status.code != Code.MULTIPLE_RESULTS:
+            meter.answered(rpc.name, status.code, status.message, call)
+            return
+        meter.answered(rpc.name, status.code)
+        for code, cause in {entry.status.code: entry.status.message for entry in response.entries}.items():
+            if code != Code.OK:
+                meter.log(rpc.name, Code(code), cause, call)
 
     def _session(self, call: Call, user: User) -> Session:
         key = user.name, call.metadata[0]
@@ -200,7 +193,7 @@ def _refuse(rpc: Rpc, call: Call, request: Proto | None, error: Exception) -> No
     if rpc is TELEMETRY:
         code = code_of(error)
         status = GrpcStatus.INVALID_ARGUMENT if code < Code.TOO_MANY_REQUESTS else GrpcStatus.UNAVAILABLE
-        call.fail(GrpcStatus.UNAUTHENTICATED if code is Code.UNAUTHORIZED else status, str(error))
+        call.end(GrpcStatus.UNAUTHENTICATED if code is Code.UNAUTHORIZED else status, str(error))
     elif isinstance(request, pb.ChangeInvisibleDurationRequest):  # clients keep the receipt of any response
         call.put(pb.ChangeInvisibleDurationResponse(status=status_of(error), receipt_handle=request.receipt_handle), last=True)
     else:

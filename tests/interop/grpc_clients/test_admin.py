@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -80,3 +81,76 @@ def test_the_tools_show_a_consumer_until_it_closes(door: str, tmp_path: Path) ->
         assert all(word in shown for word in (part_of_id, "JAVA", "orders", "paid")), shown
         consumer("close")
         wait_for(lambda: not mq.admin.members("billing"), "the member is gone")
+
+
+@pytest.fixture(scope="module")
+def tools(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, trmq.sync.Client, Mqadmin]]:
+    folder = tmp_path_factory.mktemp("tools")
+    cluster = Cluster("trmq", folder)
+    with (
+        serving(cluster, proxy=True) as endpoint,
+        trmq.sync.connect(cluster.name_server) as mq,
+        closing(Mqadmin(cluster, folder / "mqadmin")) as mqadmin,
+    ):
+        yield endpoint, mq, mqadmin
+
+
+def member_of(mq: trmq.sync.Client, group: str) -> str:
+    wait_for(lambda: mq.admin.members(group), "the group has a member")
+    return mq.admin.members(group)[0]["clientId"]
+
+
+def test_mqadmin_follows_and_moves_a_group(tools: tuple[str, trmq.sync.Client, Mqadmin], tmp_path: Path) -> None:
+    endpoint, mq, mqadmin = tools
+    mq.admin.create_topic("jobs", queues=1)
+    with closing(Driver("java", tmp_path)) as driver, mq.producer() as producer:
+        driver.warm_up(endpoint, "jobs")
+        done, held = (producer.send("jobs", body) for body in (b"done", b"held"))
+        consumer = driver.open("simple", endpoint, "jobs", group="workers")
+        consumer.take(1, batch=1)
+        consumer.take(1, ack=False)
+        client_id = member_of(mq, "workers")
+        for more in (), ("-t", "jobs"), ("-s", "true"):
+            shown = mqadmin("consumerProgress", "-g", "workers", *more)
+            assert "Diff Total: 1\n" in shown, shown
+            assert "Inflight Total: 1" in shown, shown
+        assert re.search(r"workers +1 .* CLUSTERING +\d+ +1$", mqadmin("consumerProgress"), re.MULTILINE)
+        assert re.search(r"jobs +workers", mqadmin("topicList", "-c"))
+        assert re.search(r"jobs +workers +1 ", mqadmin("statsAll", "-t", "jobs"))
+        assert "Same subscription" in mqadmin("consumerStatus", "-g", "workers")
+        for sent, track in (done, "CONSUMED"), (held, "NOT_CONSUME_YET"):
+            assert f"consumerGroup=workers, trackType={track}," in mqadmin("queryMsgById", "-t", "jobs", "-i", sent.offset_message_id)
+        assert "not push consumer" in mqadmin("queryMsgById", "-t", "jobs", "-i", done.offset_message_id, "-g", "workers", "-d", client_id)
+        mqadmin("resetOffsetByTime", "-g", "workers", "-t", "jobs", "-s", "0")
+        assert bodies(consumer.take(2, ack=False)) == ["done", "held"]
+        mqadmin("skipAccumulatedMessage", "-g", "workers", "-t", "jobs")
+        assert "Diff Total: 0\n" in mqadmin("consumerProgress", "-g", "workers")
+
+
+@pytest.mark.parametrize(
+    ("language", "stack", "results"),
+    [
+        ("java", "RocketmqClient", ["CR_SUCCESS", "CR_LATER"]),
+        ("go", "goroutine", ["takes no direct delivery"]),
+        ("node", "mock stack", ["takes no direct delivery"]),
+        ("python", "has sent no stack", []),
+    ],
+)
+def test_mqadmin_asks_a_push_consumer(
+    tools: tuple[str, trmq.sync.Client, Mqadmin], language: str, stack: str, results: list[str], tmp_path: Path
+) -> None:
+    """The consumer's filter rejects the messages, so only a direct delivery brings them."""
+    (endpoint, mq, mqadmin), name = tools, f"asked-{language}"
+    mq.admin.create_topic(name, queues=1)
+    with closing(Driver(language, tmp_path)) as driver, mq.producer() as producer:
+        driver.warm_up(endpoint, name)
+        consumer = driver.open("push", endpoint, name, filter="paid")
+        client_id = member_of(mq, name)
+        assert name in mqadmin("consumerProgress", "-g", name)  # also before the topic's first message
+        assert "paid" in mqadmin("consumerStatus", "-g", name, "-i", client_id)
+        assert stack in mqadmin.output("consumerStatus", "-g", name, "-i", client_id, "-s")
+        for failures, result in enumerate(results):
+            sent = producer.send(name, b"direct", properties={"failures": str(failures)})
+            assert result in mqadmin.output("queryMsgById", "-t", name, "-i", sent.offset_message_id, "-g", name, "-d", client_id)
+        producer.send(name, b"after", tag="paid")
+        wait_for(lambda: "after" in bodies(consumer.heard), "the consumer still works")

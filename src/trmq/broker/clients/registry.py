@@ -283,11 +283,10 @@ class Clients(Generic[C]):
         """The registered connections that have sent no heartbeat for `expiry_s`."""
         return [conn for conn, heard in self._heard.items() if now - heard > self.expiry_s]
 
-    def find_consumer(self, group: str, client_id: str) -> ClientMembership[C] | None:
+    def find_consumers(self, group: str, client_id: str) -> list[ClientMembership[C]]:
+        """A gRPC client behind a balancer is a member through each endpoint."""
         known = self.consumers.get(group)
-        if known is None:
-            return None
-        return next((member for member in known.members.values() if member.client_id == client_id), None)
+        return [] if known is None else [member for member in known.members.values() if member.client_id == client_id]
 
     def has_left(self, group: str, topic: str) -> bool:
         """Whether the group's members agree on subscriptions without this topic. Its offsets there stay behind for ever."""

@@ -18,6 +18,7 @@ from trmq.grpc.schema import Code, TransactionResolution
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
+from trmq.grpc.versions import knows
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import EndTransaction, RecallMessage, SendMessageResponse, SendMessageV2
@@ -58,23 +59,23 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
         body = yield from shared.tasks.wait(partial(shared.instance.host.calculate, partial(unzipped, body, size_max)))
     if not 0 < len(body) <= size_max:
         code = Code.MESSAGE_BODY_TOO_LARGE if body else Code.MESSAGE_BODY_EMPTY
+        code = code if knows(session.language, call, code) else Code.BAD_REQUEST
         raise Refused(code, f"the body has {len(body)} bytes: give 1 to {size_max} (maxMessageSize)")
     if (kind := type_of(properties)) not in topic.types:
         complaint = f"topic {name} takes no {kind.name} message: send it to a topic with message.type={kind.name}"
         raise Refused(Code.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, complaint)
     if names.TIMER_DELIVER_MS in properties:
         delay_ms, delay_max = int(properties[names.TIMER_DELIVER_MS]) - shared.instance.host.wall_ms(), shared.config.max_delay_time_mills
-        if delay_ms > delay_max:
+        if 0 < delay_max < delay_ms:
             raise Refused(Code.ILLEGAL_DELIVERY_TIME, f"the delay is {delay_ms} ms: give at most {delay_max} (maxDelayTimeMills)")
     if len(encoded := names.encode_properties(properties)) > names.PROPERTIES_BYTES_MAX:
         complaint = f"properties, tag and keys have {len(encoded)} bytes: give fewer than {names.PROPERTIES_BYTES_MAX}"
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, complaint)
     if kind is TRANSACTION:
         session.answers_checks(name)
-    flag, born_ms = (
-        names.TRANSACTION_PREPARED if kind is TRANSACTION else 0,
-        pb.ms_of(system.born_timestamp) or shared.instance.host.wall_ms(),
-    )
+    flag, born_ms = names.TRANSACTION_PREPARED if kind is TRANSACTION else 0, pb.ms_of(system.born_timestamp)
+    if not born_ms or not -(1 << 63) <= born_ms < 1 << 63:
+        born_ms = shared.instance.host.wall_ms()
     fields = SendMessageV2(name, name, name, 1, 0, flag, born_ms, 0, encoded.decode())  # its own template: a send creates no topic
     key, broker = properties.get(names.LITE_TOPIC) or properties.get(names.SHARDING_KEY), ""
 

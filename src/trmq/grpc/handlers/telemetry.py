@@ -9,7 +9,7 @@ from trmq.broker.access.policy import on_topic
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.access import User
-from trmq.grpc.flow import Flow, quietly, run
+from trmq.grpc.flow import Flow, run
 from trmq.grpc.http2 import Call, GrpcStatus
 from trmq.grpc.links import Own
 from trmq.grpc.schema import ClientType, Code, MessageType, time_of
@@ -26,11 +26,13 @@ from .settle import retry_delay_ms
 
 PUSH_WAIT_MS = 5_000
 """How long a push consumer's receive is held. Its `close` waits for that."""
+PUSH_TYPES = ClientType.PUSH_CONSUMER, ClientType.LITE_PUSH_CONSUMER
 _SENDS = pb.RetryPolicy(max_attempts=3, exponential_backoff=pb.ExponentialBackoff(initial=time_of(10), max=time_of(1000), multiplier=2))
 
 
 def take_command(session: Session, call: Call, user: User, command: pb.TelemetryCommand) -> Flow[None]:
     if not command.HasField("settings"):
+        session.requests.take_answer(command)
         return
     settings, session.telemetry = command.settings, call
     session.request_timeout_s = pb.ms_of(settings.request_timeout) / 1000 or session.request_timeout_s
@@ -39,10 +41,11 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
         settings.publishing.max_body_size, settings.publishing.validate_message_type = session.shared.config.max_message_size, True
         settings.backoff_policy.CopyFrom(_SENDS)
         for topic in settings.publishing.topics:
-            run(quietly(_publish(session, call, user, topic.name)))
+            run(_publish(session, call, user, topic.name))
     elif settings.HasField("subscription"):
         check_count(len(settings.subscription.subscriptions), "subscriptions", least=0)
         _for_consumer(settings, session.language, (yield from _subscribe(session, call, user, settings.subscription)))
+        session.requests.pushes, session.requests.orderly = settings.client_type in PUSH_TYPES, settings.subscription.fifo
     else:
         call.fail(GrpcStatus.INVALID_ARGUMENT, "the settings are neither a producer's nor a consumer's: give publishing or subscription")
     settings.metric.on = False
@@ -50,9 +53,12 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
 
 
 def _publish(session: Session, call: Call, user: User, name: str) -> Flow[None]:
-    session.shared.access.require(call, user, on_topic(("Pub",), name))
-    if MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types:
-        session.answers_checks(name)
+    try:
+        session.shared.access.require(call, user, on_topic(("Pub",), name))
+        if MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types:
+            session.answers_checks(name)
+    except TrmqError as error:  # each send will tell the application, but a producer that only answers checks never learns it
+        session.shared.meter.log_error("Telemetry", error, call)
 
 
 def _subscribe(session: Session, call: Call, user: User, wish: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
@@ -69,6 +75,7 @@ def _subscribe(session: Session, call: Call, user: User, wish: pb.Subscription) 
                 found = found or (yield from session.group_config(Own(), topic.name, shared.topics.any_broker(topic), group))
                 break
             except TrmqError as error:
+                shared.meter.log_error("Telemetry", error, call)
                 if found or code_of(error) < Code.TOO_MANY_REQUESTS:  # each receive will tell the application
                     break
             yield from session.links.pause(entry.topic.name)
@@ -79,7 +86,7 @@ def _for_consumer(settings: pb.Settings, language: str, group: SubscriptionGroup
     wish = settings.subscription
     wish.fifo, wish.receive_batch_size = group.consume_message_orderly, MESSAGES_MAX
     wish.lite_subscription_quota, wish.max_lite_topic_size = QUOTA, NAME_CHARS_MAX
-    if settings.client_type in (ClientType.PUSH_CONSUMER, ClientType.LITE_PUSH_CONSUMER) or not wish.HasField("long_polling_timeout"):
+    if settings.client_type in PUSH_TYPES or not wish.HasField("long_polling_timeout"):
         wish.long_polling_timeout.CopyFrom(time_of(PUSH_WAIT_MS))
     delays = [time_of(retry_delay_ms(group, retries)) for retries in range(len(DELAY_LEVELS_MS))]
     policy = pb.RetryPolicy(max_attempts=min(max(0, group.retry_max_times), 1 << 30) + 1)

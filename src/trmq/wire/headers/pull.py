@@ -24,6 +24,9 @@ OFFSET_RESET = "OFFSET_RESET"
 CONFLICTS = "conflicts"
 """A field in the answer to GET_CONSUMER_LIST_BY_GROUP, trmq only: topics on which the members' subscriptions differ."""
 
+ASK_ANOTHER = "trmqAskAnother"
+"""A field in a gRPC endpoint's answer to a relayed request: another connection with the same client id may have a better answer."""
+
 LAST_READ = "lastRead"
 """A field in the pulls and commits of trmq's consumers: the trail of messages read (`trmq.wire.trail`). It is absent if the trail is
 unknown, or if the broker on this connection knows it already."""

@@ -106,8 +106,12 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Ha
     topics: Iterable[str]
     if header.topic_list:
         topics = [topic for topic in dict.fromkeys(header.topic_list.split(";")) if topic in broker.topics]
+    elif header.topic:
+        topics = _consumed(broker, group, [header.topic])
     else:
-        topics = _consumed(broker, group, [header.topic] if header.topic else (yield from broker.offsets.topics_of(group)))
+        with_offsets, known = (yield from broker.offsets.topics_of(group)), broker.clients.consumers.get(group)
+        popped = known.subscriptions if known is not None and known.consume_type == "CONSUME_POP" else ()  # no offset before a message
+        topics = _consumed(broker, group, dict.fromkeys((*with_offsets, *popped)))
     stats, looks, pace = ConsumeStats(), count(1), Pace()
     for topic in list(topics):
         config = broker.topics.get(topic)  # it may be deleted between two steps

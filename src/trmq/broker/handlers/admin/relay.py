@@ -28,11 +28,13 @@ from trmq.wire.bodies.report import ConsumerConnection, GetConsumerStatusBody, P
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import GetConsumerConnectionList, GetProducerConnectionList
-from trmq.wire.headers.pull import ConsumeMessageDirectly, GetConsumerRunningInfo, GetConsumerStatus
+from trmq.wire.headers.pull import ASK_ANOTHER, ConsumeMessageDirectly, GetConsumerRunningInfo, GetConsumerStatus
 
 CLIENT_TIMEOUT_S = 10.0
 STATUS_TIMEOUT_S = 5.0
 FIELDS_CHARS_MAX = 16_384
+CONNECTIONS_MAX = 32
+"""Of one client id, for one relayed request."""
 
 
 def address_text(conn: Connection) -> str:
@@ -45,6 +47,7 @@ def _connections(members: Iterable[ClientMembership[Connection]]) -> list[Connec
 
 
 def consumer_connections(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    """Apache's tools tell whether a group has consumed a message only for CONSUME_PASSIVELY. Its own consumers that pop have that type."""
     group = command.header(GetConsumerConnectionList).consumer_group
     known = broker.clients.consumers.get(group)
     if known is None:
@@ -52,7 +55,7 @@ def consumer_connections(broker: BrokerState, conn: Connection, command: Command
     body = ConsumerConnection(
         connection_set=_connections(known.members.values()),
         subscription_table={topic: one.data for topic, one in known.subscriptions.items()},
-        consume_type=known.consume_type,
+        consume_type="CONSUME_PASSIVELY" if known.consume_type == "CONSUME_POP" else known.consume_type,
         message_model=known.message_model,
         consume_from_where=known.consume_from_where,
     )
@@ -120,16 +123,19 @@ def _check_size(fields: Mapping[str, str]) -> None:
 
 
 def _relay(broker: BrokerState, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
-    member = broker.clients.find_consumer(group, client_id)
-    if member is None:
+    targets = [member.conn for member in broker.clients.find_consumers(group, client_id)[:CONNECTIONS_MAX]]
+    if not targets:
         raise RemoteProtocolError(f"The Consumer <{group}> <{client_id}> not online", ResponseCode.SYSTEM_ERROR)
-    target = member.conn
     _check_size(fields)
 
     async def ask() -> bytes:
+        deadline = trio.current_time() + CLIENT_TIMEOUT_S
         try:
             with broker.clients.asking(_size(fields) + len(body)):
-                answer = await target.request(command.code, dict(fields), body, timeout=CLIENT_TIMEOUT_S)
+                for target in targets:
+                    answer = await target.request(command.code, dict(fields), body, timeout=max(0.0, deadline - trio.current_time()))
+                    if ASK_ANOTHER not in answer.ext:
+                        break
         except RequestTimeout as error:
             remark = f"consumer <{group}> <{client_id}> Timeout: {error}"
             return encode_response(command, ResponseCode.CONSUME_MSG_TIMEOUT, remark=remark)
