@@ -9,18 +9,20 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 import trio
 from msgspec.structs import replace
 
 from trmq.broker.access.policy import on_topic
+from trmq.client.core.instance import Instance
 from trmq.client.values.messages import Received, decode_received
 from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.message import PRODUCER_GROUP, REAL_TOPIC
 from trmq.remoting import Answer, Connection, failure
 from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.client import SubscriptionData
 from trmq.wire.bodies.report import ConsumeMessageDirectlyResult, ConsumerRunningInfo
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -29,16 +31,15 @@ from trmq.wire.headers.send import CheckTransactionState
 from trmq.wire.lite import NotifyUnsubscribeLite
 
 from . import schema as pb
-from .flow import Flow, run
-from .http2 import Call
+from .access import Access
+from .flow import Flow, Tasks, run
+from .http2 import Call, Channel
 from .links import BROKER
 from .messages import fill
+from .meter import Meter
 from .receipts import TransactionId
 from .schema import Code
 from .status import OK
-
-if TYPE_CHECKING:
-    from .session import Session
 
 STACK_S, DIRECT_S = 3.0, 9.0
 """How long a client may take for its stack, and for a message. A broker waits 10 s for either."""
@@ -46,6 +47,25 @@ QUESTIONS_MAX = 16
 """Those that wait for one client."""
 NO_STREAM = "the gRPC client has no Telemetry stream now: try again later"
 _RESULTS: dict[int, str] = {Code.OK: "CR_SUCCESS", Code.FAILED_TO_CONSUME_MESSAGE: "CR_LATER", Code.MESSAGE_CORRUPTED: "CR_RETURN_NULL"}
+
+
+class Shared(Protocol):
+    instance: Instance
+    tasks: Tasks
+    access: Access
+    meter: Meter
+
+
+class Session(Protocol):
+    """The parts of a session that the answers need."""
+
+    channel: Channel
+    telemetry: Call | None
+    subscriptions: dict[str, SubscriptionData]
+    lite_topics: dict[str, None] | None
+
+    @property
+    def shared(self) -> Shared: ...
 
 
 @attrs.define
