@@ -17,6 +17,9 @@ CACHE = HERE.parent.parent / ".cache" / "interop"
 USUAL, OLDER, GRPC = "5.5.0", "4.9.8", "5.2.2"
 VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
 """The release of Apache's servers, client and tools."""
+PROXY = os.environ.get("ROCKETMQ_VERSION", "5.5.1")
+"""The release of Apache's proxy where it runs alone, in front of trmq."""
+SPRING = "2.3.1"
 LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
 QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
@@ -51,6 +54,23 @@ def grpc_class_path() -> str:
     project = HERE / "grpc_clients" / "java"
     library = _resolved(project, GRPC, CACHE / f"grpc-client-{GRPC}")
     return f"{_compiled(project, library, CACHE / f'grpc-classes-{GRPC}')}:{library}/*"
+
+
+def older_grpc_class_path(version: str) -> str:
+    """The program of `grpc_clients/java_older/`, and that release of the gRPC client."""
+    library = _resolved(HERE / "grpc_clients" / "java", version, CACHE / f"grpc-client-{version}")
+    return f"{_compiled(HERE / 'grpc_clients' / 'java_older', library, CACHE / f'grpc-older-classes-{version}')}:{library}/*"
+
+
+def spring_class_path() -> str:
+    """The application of `grpc_clients/spring/`, and the Spring Boot starter for the gRPC client."""
+    project = HERE / "grpc_clients" / "spring"
+    library = _resolved(project, SPRING, CACHE / f"spring-{SPRING}")
+    return f"{_compiled(project, library, CACHE / f'spring-classes-{SPRING}')}:{library}/*"
+
+
+def proxy_class_path() -> str:
+    return f"{_resolved(HERE / 'java', PROXY, CACHE / f'proxy-{PROXY}', '-Pproxy')}/*"
 
 
 def _resolved(project: Path, version: str, library: Path, *options: str) -> Path:

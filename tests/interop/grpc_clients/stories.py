@@ -19,17 +19,22 @@ TEXT, KEYS, PROPERTIES = "grüße, 世界", ["k1", "k2"], {"colour": "rot-grün"
 
 @dataclass
 class Stage:
-    """`name` is that of the topic and of the group. `mq` is trmq's own client, which speaks the remoting protocol."""
+    """`name` is that of the topic and of the group. `mq` is trmq's own client, which speaks the remoting protocol.
+
+    Unless `typed`, the topic has no message type, like one of a plain `trmq topic create`. `apache`: the endpoint is Apache's proxy.
+    """
 
     driver: Driver
     endpoint: str
     mq: trmq.sync.Client
     name: str
+    typed: bool = True
+    apache: bool = False
     clients: list[Client] = field(default_factory=list)
 
     def producer(self, kind: str = "NORMAL", queues: int = 1, **group: Any) -> Client:
         """Creates the topic and the group first."""
-        self.mq.admin.create_topic(self.name, queues=queues, attributes={"message.type": kind})
+        self.mq.admin.create_topic(self.name, queues=queues, attributes={"message.type": kind} if self.typed else None)
         self.mq.admin.create_group(self.name, **group)
         return self.open("producer")
 
@@ -149,7 +154,8 @@ def only_a_committed_transaction_is_delivered(stage: Stage) -> None:
     producer = stage.producer("TRANSACTION")
     producer.send("no", transaction="rollback")
     sent = producer.send("yes", transaction="commit", properties=PROPERTIES)
-    assert [(m["id"], m["body"], m["properties"]) for m in stage.open("simple").take(1)] == [(sent["id"], "yes", PROPERTIES)]
+    properties = PROPERTIES | ({"__transactionId__": sent["id"]} if stage.apache else {})  # brokers add it, and only trmq's port hides it
+    assert [(m["id"], m["body"], m["properties"]) for m in stage.open("simple").take(1)] == [(sent["id"], "yes", properties)]
 
 
 @story

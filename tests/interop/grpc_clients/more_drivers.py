@@ -1,0 +1,40 @@
+"""Drivers beside those of `drivers.LANGUAGES`: older releases of the Java client, a Spring application, and the Rust client.
+
+None of these clients asks the network for its own address. Rust's needs an interface with a hardware address for its message ids.
+"""
+
+from __future__ import annotations
+
+import shutil
+from functools import cache
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from interop import jvm
+
+from . import drivers
+
+JAVA = "java", "-Xmx512m", *jvm.QUICK, "-Duser.home=."
+
+
+@cache
+def program(name: str) -> list[str]:
+    """`name` is rust, spring, java-VERSION, or one of `drivers.LANGUAGES`. The client comes from its registry once."""
+    if name == "spring":
+        return [*JAVA, "-cp", jvm.spring_class_path(), "Shop"]
+    if name.startswith("java-"):
+        return [*JAVA, "-cp", jvm.older_grpc_class_path(name.removeprefix("java-")), "OlderDriver"]
+    if name != "rust":
+        return drivers.program(name)
+    if shutil.which("cargo") is None:
+        pytest.skip("Cargo is needed for this test")
+    manifest, target = drivers.HERE / "rust" / "Cargo.toml", jvm.CACHE / "grpc-rust"
+    jvm.run("cargo", "build", "--quiet", "--locked", "--manifest-path", str(manifest), "--target-dir", str(target))
+    return [str(target / "debug" / "grpc-driver")]
+
+
+def start(name: str, home: Path, *arguments: str) -> drivers.Driver:
+    with mock.patch.object(drivers, "program", return_value=[*program(name), *arguments]):
+        return drivers.Driver(name, home)
