@@ -22,7 +22,7 @@ import org.springframework.context.annotation.Import;
 public class Shop {
     static final ObjectMapper JSON = new ObjectMapper();
 
-    @RocketMQMessageListener(consumerGroup = "listener", tag = "*")
+    @RocketMQMessageListener(consumerGroup = "listener", tag = "*", requestTimeout = 30)
     public static class Listener implements RocketMQListener {
         @Override
         public ConsumeResult consume(MessageView m) {
