@@ -245,6 +245,13 @@ class Host(Protocol):
         ...
 
 
+def close_and_take(listener: trio.abc.Listener[trio.abc.Stream]) -> list[trio.abc.Stream]:
+    """Stop listening, and return the connections that wait to be accepted. `aclose` would reset them, although their clients may have sent
+    a request already. No task may be inside `accept`. Call `aclose` afterwards, because a listener need not have this method."""
+    take: Callable[[], list[trio.abc.Stream]] = getattr(listener, "close_and_take", list)
+    return take()
+
+
 def reported(disk: Disk, path: str, error: Unreadable) -> Unreadable:
     """A disk raises the result of this for each failed read."""
     if disk.on_unreadable is not None:

@@ -1,5 +1,8 @@
 """What a balancer in front of the proxy needs: connections that stay, a health check, and a stop that fails no call."""
 
+import socket
+from contextlib import ExitStack
+
 import pytest
 import trio
 
@@ -9,8 +12,10 @@ from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
 from trmq.grpc.health import CHECK, HealthCheckRequest, HealthCheckResponse, ServingStatus
 from trmq.grpc.http2 import framed
-from trmq.grpc.proxy import DRAIN_S, NOTICE_S
+from trmq.grpc.proxy import DRAIN_S, NOTICE_S, Port
+from trmq.host import close_and_take
 from trmq.metrics.proxy import REFUSALS, REQUESTS, ProxySource
+from trmq.real_host import RealHost
 from trmq.signals import Signal
 
 IDLE_S = 120
@@ -123,3 +128,50 @@ async def test_requests_and_refusals_are_counted(autojump_clock, seed):
             ("SendMessage", "TOPIC_NOT_FOUND"): 1,
             ("SendMessage", "MESSAGE_BODY_EMPTY"): 1,
         }
+
+
+async def test_a_stop_serves_the_connections_that_wait_to_be_accepted(autojump_clock, seed, monkeypatch):
+    async with running(seed) as rig, trio.open_nursery() as nursery:
+        monkeypatch.setattr(Port, "accept", lambda port: trio.sleep_forever())
+        await rig.client("wakes the listener", alive=False).call("Heartbeat")
+        nursery.start_soon(rig.client(alive=False).send, "T", b"waiting")
+        await trio.sleep(0.5)
+        assert not sum(queue.max_offset for queue in await rig.admin.topic_stats("T"))
+        await rig.proxy.drain()
+        assert bodies(await rig.stored("T")) == [b"waiting"]
+
+
+async def test_a_real_listener_hands_out_its_waiting_connections_as_it_closes():
+    (listener,) = await RealHost("one").listen(("127.0.0.1", 0))
+    address = listener.socket.getsockname()
+    with ExitStack() as stack:
+        for _ in range(9):
+            stack.enter_context(socket.create_connection(address)).sendall(b"request")
+        streams = close_and_take(listener)
+        await listener.aclose()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(address)
+        assert [await stream.receive_some() for stream in streams] == [b"request"] * 9
+        for stream in streams:
+            await stream.aclose()
+
+
+async def test_a_producer_is_asked_at_the_endpoint_that_has_its_stream(autojump_clock, seed):
+    """All its other calls reach another endpoint, which had its former stream. One check that went there would be the last."""
+    async with running(seed, transactionCheckMax=1) as rig:
+        await rig.add_proxy("other")
+        busy, listening = rig.client("one", at="other"), rig.client("one", alive=False)
+        former = await busy.telemetry(producer_settings())
+        await trio.sleep(10)
+        former.cancel()
+        stream = await listening.telemetry(producer_settings())
+        await stream.read(pb.TelemetryCommand)
+        for wait in 10, 3 * IDLE_S:
+            await trio.sleep(wait)
+            sent = []
+            for _ in range(4):
+                sent.append(await busy.send("T", b"half", message_type=pb.MessageType.TRANSACTION))
+                await trio.sleep(0.001)  # the time of its birth chooses the producer
+            with trio.fail_after(10):
+                checks = [(await stream.read(pb.TelemetryCommand)).recover_orphaned_transaction_command for _ in sent]
+            assert {check.message.system_properties.message_id for check in checks} == {one.message_id for one in sent}

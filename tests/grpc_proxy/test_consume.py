@@ -2,6 +2,7 @@
 
 import gc
 from contextlib import suppress
+from functools import partial
 from weakref import ref
 
 import pytest
@@ -259,7 +260,8 @@ async def test_a_client_that_is_gone_is_freed_without_the_collector(autojump_clo
         gc.disable()
         try:
             await (await client.telemetry(consumer_settings("g"))).read(pb.TelemetryCommand)
-            for method, arguments in ((client.send, ("T", b"")), (client.send, ("None", b"x")), (client.receive, ("T", "g", 0))):
+            ill_filtered = partial(client.receive, filter_expression=pb.FilterExpression(type=2, expression="a >"))
+            for method, arguments in ((client.send, ("T", b"")), (client.send, ("None", b"x")), (ill_filtered, ("T", "g"))):
                 with pytest.raises(TrmqError):
                     await method(*arguments)
             await client.send("T", b"x")
@@ -307,3 +309,15 @@ async def test_a_broker_takes_a_whole_receipt_as_the_handle_of_an_ack(autojump_c
         fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", "offset": "0", "extraInfo": message.system_properties.receipt_handle}
         await rig.mq._instance.ask(rig.cluster.address("a-0"), RequestCode.ACK_MESSAGE, fields)
         assert await client.receive("T", "g", wait=20) == []
+
+
+async def test_a_receive_and_an_ack_may_be_as_loose_as_at_apaches_proxy(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("g", consumeMessageOrderly=True)
+        client = rig.client()
+        await client.send("T", b"x")
+        (message,) = await client.receive("T", "g", 0, broker="gone", attempt_id="long" * 500)
+        system = message.system_properties
+        system.receipt_handle = system.receipt_handle.rpartition(" ")[0]
+        await client.ack("g", message)
+        assert await client.receive("T", "g", wait=15) == []

@@ -20,9 +20,9 @@ from trmq.remoting import Connection
 
 from .access.guard import Guard
 from .base.master_work import with_room
+from .clients.holders import Holders
 from .clients.holds import HoldDriver
 from .clients.registry import Clients
-from .pop.holders import Holders
 from .stats import BrokerStats
 from .tables.deletion import DeletedTopics
 from .tables.groups import GroupTable

@@ -55,6 +55,7 @@ from .access import users
 from .access.guard import Guard
 from .base.settings import store_config
 from .base.transitions import Transitions
+from .clients.holders import Holders
 from .clients.holds import HoldDriver, SuspendedPulls
 from .clients.housekeeping import ClientHousekeeping
 from .clients.locks import QueueLocks
@@ -71,7 +72,6 @@ from .delay.service import DelayService
 from .feature import Features
 from .lite.service import LiteTopics
 from .pop import modes
-from .pop.holders import Holders
 from .pop.service import Pops
 from .stats import BrokerStats
 from .table_log.change_writer import ChangeWriter

@@ -1,6 +1,6 @@
 """`Keeper`: tells the brokers that a push consumer lives, and which messages have reached it. They then keep its leases.
 
-So a lease outlasts the endpoint that made it, and its receipt stays valid at every endpoint (`broker.pop.holders`). Apache's broker
+So a lease outlasts the endpoint that made it, and its receipt stays valid at every endpoint (`broker.clients.holders`). Apache's broker
 cannot do this. Its leases stay in `Leases.renewed`, and only this endpoint renews them.
 """
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -11,7 +12,7 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.route_table import POLL_NAME_SERVER
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
-from trmq.host import Address, Host
+from trmq.host import Address, Host, close_and_take
 from trmq.pacing import step_clock
 from trmq.remoting import Budget, parse_address, server_budget
 from trmq.remoting.local import LocalPort
@@ -22,7 +23,7 @@ from trmq.tls import grpc_host
 from .access import Access
 from .flow import Tasks
 from .health import Health
-from .http2 import Channel
+from .http2 import Channel, Method
 from .meter import Meter
 from .service import Service
 from .session import Shared
@@ -30,6 +31,21 @@ from .topics import Topics
 
 NOTICE_S, DRAIN_S, HAND_OVER_S = 1.0, 8.0, 1.0
 """At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the brokers to take the last leases."""
+
+
+class Port(trio.abc.Listener[trio.abc.Stream]):
+    """At its end, `serve` gets the connections that wait to be accepted. nginx opens one for each call, so a reset would fail a call."""
+
+    def __init__(self, below: trio.abc.Listener[trio.abc.Stream], serve: Callable[[trio.abc.Stream], None]) -> None:
+        self._below, self._serve = below, serve
+
+    async def accept(self) -> trio.abc.Stream:
+        return await self._below.accept()
+
+    async def aclose(self) -> None:
+        for stream in close_and_take(self._below):
+            self._serve(stream)
+        await self._below.aclose()
 
 
 class Proxy:
@@ -47,7 +63,7 @@ class Proxy:
         self._port_host = grpc_host(host, config)
         self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
         self.meter = Meter()
-        self._accepting, self._stop = trio.CancelScope(), trio.Event()
+        self._accepting, self._stop, self._port_closed = trio.CancelScope(), trio.Event(), trio.Event()
         self._channels: set[Channel] = set()
         self._channel_ended = Broadcast()
 
@@ -82,6 +98,7 @@ class Proxy:
         self._accepting.cancel()
         self._stop.set()
         with trio.move_on_after(DRAIN_S):
+            await self._port_closed.wait()
             while self._channels:
                 await self._channel_ended.wait()
         with trio.move_on_after(HAND_OVER_S):
@@ -93,13 +110,21 @@ class Proxy:
         return self._host if self._local is None else self._local.host(self._host, client)
 
     async def _accept(self, listeners: list[trio.abc.Listener[Any]], admission: Admission, nursery: trio.Nursery) -> None:
+        serve = partial(self._serve, admission, self.service.methods | self.health.methods)
+        ports = [Port(listener, partial(nursery.start_soon, serve)) for listener in listeners]
         with self._accepting:
-            await trio.serve_listeners(partial(self._serve, admission), listeners, handler_nursery=nursery)
+            await trio.serve_listeners(serve, ports, handler_nursery=nursery)
+        await trio.lowlevel.checkpoint()  # the last connections get their channels
+        self._port_closed.set()
 
-    async def _serve(self, admission: Admission, stream: trio.abc.Stream) -> None:
-        methods = self.service.methods | self.health.methods
-        if (channel := admission.admit(stream, partial(Channel, self._port_host, methods, self._budget))) is None:
-            return
+    async def _serve(self, admission: Admission, methods: dict[bytes, Method], stream: trio.abc.Stream) -> None:
+        try:
+            if (channel := admission.admit(stream, partial(Channel, self._port_host, methods, self._budget))) is not None:
+                await self._run_channel(channel)
+        finally:
+            await trio.aclose_forcefully(stream)
+
+    async def _run_channel(self, channel: Channel) -> None:
         self._channels.add(channel)
         try:
             async with trio.open_nursery() as nursery:

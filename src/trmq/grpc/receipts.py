@@ -25,7 +25,8 @@ class Receipt(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Receipt:
         try:
-            start, pop_ms, invisible_ms, revive_qid, flag, broker, queue_id, offset, phy, *lite = text[:CHARS_MAX].split(" ", 9)
+            start, pop_ms, invisible_ms, revive_qid, flag, broker, queue_id, offset, *more = text[:CHARS_MAX].split(" ", 9)
+            phy, *lite = more or ["-1"]  # only a dead letter needs the log offset
             handle = Handle(int(start), int(pop_ms), int(invisible_ms), int(revive_qid), flag, broker, int(queue_id), int(offset))
             return cls(handle, int(phy), *lite)
         except ValueError:

@@ -30,6 +30,7 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX, FRAME_BYTES_MAX
 from trmq.wire.headers.admin import GetSubscriptionGroupConfig
+from trmq.wire.headers.pull import UnregisterClient
 from trmq.wire.pop import LIMITS_ATTEMPTS
 
 from . import schema as pb
@@ -79,15 +80,15 @@ class Session:
         """None until the client has named them."""
         self.limits_attempts: dict[str, bool] = {}
         """For each broker group: whether it makes the dead letters itself."""
-        self.leaving = False
+        self.leaving = self._is_asked = False
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
         self._groups: dict[tuple[str, str], SubscriptionGroupConfig] = {}
         self._changed = Signal()
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
-        host, user = shared.host_for(call.channel.peer), config.inner_credentials
+        host, credentials = shared.host_for(call.channel.peer), config.inner_credentials
         self.requests = BrokerRequests(self)
-        remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=user)
+        remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)
         self.links = Links(instance, shared.tasks, remoting, self._changed.set)
         self.leases = Leases(self.links)
         self.leases.alive_until = self.heard + ALIVE_S
@@ -180,6 +181,9 @@ class Session:
     async def _heartbeat(self) -> None:
         consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []
         producers = [ProducerData(topic) for topic in self.transactional] if self._listens else []
+        if self._is_asked and not producers:
+            await self._withdraw_producer()
+        self._is_asked = bool(producers)
         body = encode_body(HeartbeatData(self.client_id, producers, consumers))
         for conn in self.links.connections():
             conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, self.language)
@@ -187,6 +191,12 @@ class Session:
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:
                     run(quietly(self.links.connect(topic.name, broker)))
+
+    async def _withdraw_producer(self) -> None:
+        """Its stream has ended, or has moved to another endpoint. A check that came here would count, and get no answer."""
+        async for topic in paced(list(self.transactional)):
+            for conn in self.links.connections():
+                conn.request_then(RequestCode.UNREGISTER_CLIENT, UnregisterClient(self.client_id, topic), b"", lambda answer: None)
 
     async def hand_over(self) -> None:
         """For a stop of this endpoint: the brokers learn all that they need to keep the client's leases."""
@@ -203,3 +213,4 @@ class Session:
                     await trio.sleep(LAST_ANSWERS_S)
                 await self.keeper.finish(leaves=True)
         await self.links.aclose()
+        del self.requests  # it points back, and a server's collector does not free old cycles

@@ -53,9 +53,19 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
                 )
             self._full = True
 
-    def _take_more(self) -> None:
+    def close_and_take(self) -> list[trio.abc.Stream]:
+        """See `host.close_and_take`."""
+        self._take_more(socket.SOMAXCONN)
+        self._plain.close()
+        self.socket.close()
+        streams: list[trio.abc.Stream] = [fast_stream(self._taken.popleft()) for _ in range(len(self._taken))]
+        for stream in streams:
+            self.on_accept(stream)
+        return streams
+
+    def _take_more(self, count_max: int = ACCEPTED_AT_ONCE) -> None:
         with suppress(OSError):  # usually no client is waiting; `accept` reports real errors
-            while len(self._taken) < ACCEPTED_AT_ONCE:
+            while len(self._taken) < count_max:
                 self._taken.append(trio.SocketStream(trio.socket.from_stdlib_socket(self._plain.accept()[0])))
 
     async def aclose(self) -> None:

@@ -227,6 +227,13 @@ class SimListener(trio.abc.Listener[SimStream]):
             self.shut()
         await checkpoint()
 
+    def close_and_take(self) -> list[SimStream]:
+        if self.closed or self.host.dead:
+            return []
+        streams, self._waiting = list(self._waiting), deque()
+        self.shut()
+        return streams
+
     def shut(self) -> None:
         self.closed = True
         self.host.listeners.pop(self.address[1], None)

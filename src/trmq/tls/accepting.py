@@ -19,7 +19,7 @@ from contextlib import suppress
 
 import trio
 
-from trmq.host import Buffer, Host
+from trmq.host import Buffer, Host, close_and_take
 
 from .contexts import Contexts
 from .stream import HandshakeFailed, TlsStream
@@ -160,6 +160,9 @@ class Listener(trio.abc.Listener[trio.abc.Stream]):
 
     async def accept(self) -> trio.abc.Stream:
         return Accepted(self._acceptor, await self.below.accept(), self._plain_ips)
+
+    def close_and_take(self) -> list[trio.abc.Stream]:
+        return [Accepted(self._acceptor, stream, self._plain_ips) for stream in close_and_take(self.below)]
 
     async def aclose(self) -> None:
         await self.below.aclose()

@@ -19,6 +19,7 @@ from trmq.wire.headers.base import Int32, Int64
 
 MESSAGES_MAX = 32
 """The most messages of one pop."""
+ATTEMPT_CHARS_MAX = 128
 SPREAD_MAX = 4_096
 """How far apart the messages of one answer may begin in a queue. A batch of acks has a bit for each offset in between."""
 ORDERLY = 999

@@ -1,7 +1,6 @@
 """Pop consumption: the broker lends messages to consumers, and delivers a message again unless it is acknowledged in time.
 
     progress      what one group has been given of one queue; plain code
-    holders       the push consumers of gRPC, whose leases last while they live; plain code
     journal       the changes of all `Progress`, as records of the log
     service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
     search        one request's look through the queues of a topic

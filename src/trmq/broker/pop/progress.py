@@ -45,7 +45,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     acked: bool = False
     """Its strict ack waits for those of the earlier messages. The journal lacks it, so a new master delivers the message again."""
     holder: int = 0
-    """The push consumer of gRPC for which it was popped, or 0. See `holders`."""
+    """The push consumer of gRPC for which it was popped, or 0. See `clients.holders`."""
     kept: bool = False
     """The holder is known to have the message. So the lease goes on beyond `until` while the holder lives."""
 
@@ -129,9 +129,9 @@ class Progress:
         if not self.leases:
             self._deadlines.clear()
 
-    def expire(self, now: float, times_max: int, count_max: int, kept_until: Callable[[Lease], float]) -> list[int]:
+    def expire(self, now: float, times_max: int, count_max: int, kept_until: Callable[[int, int], float]) -> list[int]:
         """End up to `count_max` invisible times. Returns the offsets that had `times_max` deliveries. The others become due, except for
-        those that are kept until later.
+        those that are kept until later. `kept_until` takes a lease's holder and `pop_ms`.
 
         In an orderly queue only the first message can be spent. Its consumer may never have tried those behind it."""
         spent = []
@@ -142,7 +142,7 @@ class Progress:
             lease = self.leases.get(offset)
             if lease is None or lease.until != until:
                 continue
-            if lease.kept and (until := kept_until(lease)) > now:
+            if lease.kept and (until := kept_until(lease.holder, lease.pop_ms)) > now:
                 self.lend((offset,), msgspec.structs.replace(lease, until=until))
             elif lease.counted >= times_max and (lease.attempt is None or offset == self.floor):
                 spent.append(offset)

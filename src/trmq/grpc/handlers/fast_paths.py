@@ -111,7 +111,7 @@ class Sends:
                 self._serve(*self._requests[number])
             else:
                 entry = pb.SendResultEntry(status=status_of(error), message_id=self._sends.message_id(number))
-                self._meter.answered("SendMessage", entry.status.code)
+                self._meter.answered("SendMessage", entry.status.code, str(error), self._requests[number][0])
                 self._channel.complete([self._requests[number]], [framed(response_of([entry]))])
 
 

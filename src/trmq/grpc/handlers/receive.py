@@ -7,6 +7,7 @@ Source: ref:grpc#6.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import math
 from copy import copy
@@ -25,7 +26,7 @@ from trmq.grpc.http2 import Call, framed
 from trmq.grpc.leases import LEASE_MS, RENEWED_MAX, Lease, Loan
 from trmq.grpc.links import PATIENCE_S, WAY_S, Caller, Own, is_passing
 from trmq.grpc.messages import fill, translator
-from trmq.grpc.receipts import CHARS_MAX, Receipt
+from trmq.grpc.receipts import Receipt
 from trmq.grpc.schema import Code, MessageType, ms_of
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused
@@ -36,7 +37,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pop import FROM_LAST, PopMessage, PopMessageResponse
 from trmq.wire.lite import BIND_TOPIC, PopLiteMessage
-from trmq.wire.pop import MESSAGES_MAX, PLAIN
+from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, PLAIN
 
 from .lite import restore_subscriptions
 from .routes import ANY_QUEUE
@@ -87,8 +88,9 @@ class Search:
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:
         topics, topic = self._session.shared.topics, self._topic
-        named = self._request.message_queue.broker.name or topics.any_broker(topic)
-        if self._request.auto_renew or len(topic.brokers) == 1 or named not in topic.brokers:
+        if (named := self._request.message_queue.broker.name) not in topic.brokers:  # the client's route may be older
+            named = topics.any_broker(topic)
+        if self._request.auto_renew or len(topic.brokers) <= 1:
             return (yield from self._pop(named, self._call, self._until))
         readable = topic.readable_brokers
         for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / ROUND_S))):
@@ -128,6 +130,10 @@ def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
         log.warning("group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name)
 
 
+def _shortened(attempt_id: str) -> str:
+    return attempt_id if len(attempt_id) <= ATTEMPT_CHARS_MAX else hashlib.sha256(attempt_id.encode()).hexdigest()
+
+
 class Receive:
     def __init__(
         self, session: Session, call: Call, request: pb.ReceiveMessageRequest, broker: str, group: SubscriptionGroupConfig
@@ -140,24 +146,25 @@ class Receive:
         self._tags = wanted.tags_set
         least_ms = session.shared.config.min_invisible_time_mills_for_recv
         overtakes = orderly and request.auto_renew and session.language in ONE_AT_A_TIME
+        attempt_id = _shortened(request.attempt_id)
         self._asked = PopMessage(
             group.group_name,
             self._topic,
             request.message_queue.id if orderly and request.auto_renew else ANY_QUEUE,
-            min(request.batch_size, 1 if overtakes else MESSAGES_MAX),
+            min(max(1, request.batch_size), 1 if overtakes else MESSAGES_MAX),
             LEASE_MS if request.auto_renew else invisible_ms_of(request.invisible_duration, least_ms),
             poll_time=0,
             init_mode=FROM_LAST,
             exp_type=wanted.expression_type,
             exp=wanted.sub_string,
             order=orderly,
-            attempt_id=request.attempt_id[:CHARS_MAX] or self._instance.new_key() if orderly else None,
+            attempt_id=attempt_id or self._instance.new_key() if orderly else None,
             trmq_holder=session.keeper.holder if request.auto_renew else None,
         )
         session.keeper.pushes = session.keeper.pushes or request.auto_renew
         self._loan: Loan | None = None
         if request.auto_renew:
-            self._loan = Loan(group.group_name, self._topic, broker, request.attempt_id[:CHARS_MAX], call.channel.now)
+            self._loan = Loan(group.group_name, self._topic, broker, attempt_id, call.channel.now)
             if (lost := session.leases.begin(self._loan, self._asked.queue_id)) is not None:
                 session.keeper.report(lost)
 

@@ -31,8 +31,9 @@ _SENDS = pb.RetryPolicy(max_attempts=3, exponential_backoff=pb.ExponentialBackof
 
 
 def take_command(session: Session, call: Call, user: User, command: pb.TelemetryCommand) -> Flow[None]:
+    requests = session.requests  # the session may end during a wait
     if not command.HasField("settings"):
-        session.requests.take_answer(command)
+        requests.take_answer(command)
         return
     settings, session.telemetry = command.settings, call
     session.request_timeout_s = pb.ms_of(settings.request_timeout) / 1000 or session.request_timeout_s
@@ -45,7 +46,7 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
     elif settings.HasField("subscription"):
         check_count(len(settings.subscription.subscriptions), "subscriptions", least=0)
         _for_consumer(settings, session.language, (yield from _subscribe(session, call, user, settings.subscription)))
-        session.requests.pushes, session.requests.orderly = settings.client_type in PUSH_TYPES, settings.subscription.fifo
+        requests.pushes, requests.orderly = settings.client_type in PUSH_TYPES, settings.subscription.fifo
     else:
         call.fail(GrpcStatus.INVALID_ARGUMENT, "the settings are neither a producer's nor a consumer's: give publishing or subscription")
     settings.metric.on = False

@@ -119,6 +119,8 @@ func build(c command) interface{ Start() error } {
 	var calls sync.Map
 	listener := mq.WithPushMessageListener(&mq.FuncMessageListener{Consume: func(m *mq.MessageView) mq.ConsumerResult {
 		say(object{"client": c.Client, "message": view(m)})
+		seconds, _ := strconv.Atoi(m.GetProperties()["seconds"])
+		time.Sleep(time.Duration(seconds) * time.Second)
 		count, _ := calls.LoadOrStore(m.GetMessageId(), new(atomic.Int64))
 		if failures, _ := strconv.Atoi(m.GetProperties()["failures"]); count.(*atomic.Int64).Add(1) > int64(failures) {
 			return mq.SUCCESS

@@ -92,6 +92,11 @@ public class GrpcDriver {
         Map<String, Integer> calls = new ConcurrentHashMap<>();
         MessageListener listener = m -> {
             say(Map.of("client", c.client, "message", view(m)));
+            try {
+                Thread.sleep(1000L * Integer.parseInt(m.getProperties().getOrDefault("seconds", "0")));
+            } catch (InterruptedException closed) {
+                return ConsumeResult.FAILURE;
+            }
             int failures = Integer.parseInt(m.getProperties().getOrDefault("failures", "0"));
             return calls.merge(m.getMessageId().toString(), 1, Integer::sum) > failures ? ConsumeResult.SUCCESS : ConsumeResult.FAILURE;
         };

@@ -7,6 +7,7 @@ import json
 import os
 import sys
 import threading
+import time
 import uuid
 from collections import Counter
 from typing import Any
@@ -41,6 +42,7 @@ class Listener(rocketmq.MessageListener, rocketmq.TransactionChecker):
 
     def consume(self, message: rocketmq.Message) -> rocketmq.ConsumeResult:
         say(client=self.client, message=view(message))
+        time.sleep(int(message.properties.get("seconds", 0)))
         self.calls[message.message_id] += 1
         works = self.calls[message.message_id] > int(message.properties.get("failures", 0))
         return rocketmq.ConsumeResult.SUCCESS if works else rocketmq.ConsumeResult.FAILURE

@@ -1,4 +1,4 @@
-"""A gRPC endpoint's news of a push consumer: that it lives, which messages it has, and which it gives back. See `broker.pop.holders`.
+"""A gRPC endpoint's news of a push consumer: that it lives, which messages it has, and which it gives back. See `broker.clients.holders`.
 
 The answer does not wait for the journal. If a record is lost, its messages only come again after their first invisible time.
 """

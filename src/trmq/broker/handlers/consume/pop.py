@@ -42,13 +42,12 @@ from trmq.wire.headers.pop import (
 )
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
 from trmq.wire.names import retry_topic
-from trmq.wire.pop import MESSAGES_MAX, ORDERLY, RETRY_V1, RETRY_V2, flag_of, real_topic
+from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, ORDERLY, RETRY_V1, RETRY_V2, flag_of, real_topic
 from trmq.wire.retry_policy import grpc_delay_ms
 
 from . import pull
 
 INVISIBLE_MS_MAX = 3 * 86_400_000
-ATTEMPT_CHARS_MAX = 128
 QUEUES_MAX = 1_024
 """The most queues that one request looks through."""
 QUEUE_LEASES_MAX = 50_000

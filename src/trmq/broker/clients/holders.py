@@ -16,8 +16,6 @@ from collections import OrderedDict
 
 from trmq.wire.keeping import ALIVE_MS_MAX, KEPT_MS_MAX
 
-from .progress import Lease
-
 FORGOTTEN_A_CALL = 2
 """More than a call adds, so the table shrinks to the holders that live."""
 
@@ -44,7 +42,7 @@ class Holders:
                 table.popitem(last=False)
         table[key] = max(table.pop(key, -math.inf), now + alive_ms / 1000)
 
-    def kept_until(self, group: str, now_ms: int, lease: Lease) -> float:
-        if not lease.kept or now_ms > lease.pop_ms + KEPT_MS_MAX:
+    def kept_until(self, group: str, now_ms: int, holder: int, pop_ms: int) -> float:
+        if now_ms > pop_ms + KEPT_MS_MAX:
             return -math.inf
-        return max(self._inherited_until, self._alive_until.get((group, lease.holder), -math.inf))
+        return max(self._inherited_until, self._alive_until.get((group, holder), -math.inf))
