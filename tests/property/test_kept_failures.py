@@ -266,3 +266,14 @@ def test_a_slow_disk_cuts_a_stop_short(caplog):
     state.stop(node="a0")
     state.teardown()
     assert "the last writes did not end within 10 s" in caplog.text
+
+
+def test_a_failed_write_leaves_a_record_without_the_end_of_its_properties():
+    """The slave's broker knows that its log ends before it. The lab took it for a stored message."""
+    state = SyncMaster()
+    state.start(seed=1, consumer=False, window=True, flush="SYNC_FLUSH", quorum="a pair")
+    state.send(count=4)
+    state.hinder(how="write-fails", node="a1")
+    state.hinder(how="sync-fails", node="a0")
+    state.lose_an_ack(count=1, master_dies=False)
+    state.teardown()

@@ -216,6 +216,9 @@ class DiskLog:
                     if at + size < end:
                         raise
                     break  # a torn last write that recovery has not removed yet
+                has_torn_properties = raw.endswith(b"\0" if message.properties else b"\0\0\0")  # no CRC covers them
+                if has_torn_properties and at + size == end:  # a write has failed midway, and so has the write that would erase it
+                    break
                 queue = (message.topic, message.queue_id)
                 found.append(LogRecord(message.properties.get("UNIQ_KEY", "?"), queue, message.queue_offset, at, size, zlib.crc32(raw)))
             at += size
