@@ -159,8 +159,9 @@ def test_servers_and_targets_name_their_release_alike_and_keep_the_users_labels(
     chart = rendered({"broker": {"groups": ["a", "b"], "config": {"metricsLabel": "team:x"}}, "podMonitor": {"enabled": True}}, tmp_path)
     _, voter, names = (pods_of(servers)[0].arguments for servers in chart["StatefulSet"])
     broker = load_broker(environment={}, flags=parse_options("serve", voter[1:]).flags).config
-    assert (broker.metrics_label, broker.broker_cluster_name) == ("team:x,trmq_release:shop/mq", "DefaultCluster")
-    assert load_namesrv(flags=parse_options("namesrv", names[1:]).flags).config.metrics_label == "trmq_release:shop/mq"
+    assert (broker.metrics_label, broker.metrics_label_extra) == ("team:x", "trmq_release:shop/mq")
+    assert broker.broker_cluster_name == "DefaultCluster"
+    assert load_namesrv(flags=parse_options("namesrv", names[1:]).flags).config.metrics_label_extra == "trmq_release:shop/mq"
     (endpoint,) = chart["PodMonitor"][0]["spec"]["podMetricsEndpoints"]
     assert {"targetLabel": "trmq_release", "replacement": "shop/mq"} in endpoint["relabelings"]
 

@@ -171,6 +171,7 @@ async def test_a_restarted_broker_gets_the_lite_subscriptions_again(autojump_clo
         assert message.system_properties.lite_topic == "mine"
         await client.ack("g", message)
         assert await client.receive("Chat", "g", wait=15) == []
+        assert sum(queue.lag for queue in await rig.admin.progress("g")) == 0  # the parent topic's other message is not the group's
 
 
 @pytest.mark.parametrize(("pause", "again"), [(1, []), (5, [2])])

@@ -1,5 +1,7 @@
 """A push consumer's lease belongs to the client: it lasts while the client lives, whichever endpoint gets its calls."""
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -7,6 +9,7 @@ from grpc_proxy.rig import bodies, consumer_settings, refused, running
 from trmq.broker.handlers.consume import keeping
 from trmq.errors import ConnectionLost, RemoteProtocolError
 from trmq.grpc import schema as pb
+from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.keeping import KEPT_MS_MAX
 
@@ -124,6 +127,58 @@ async def test_a_client_that_leaves_at_another_endpoint_gives_its_message_back(a
         await rig.client("bystander", alive=False, at="other").call("NotifyClientTermination", group="g")
         assert await comes_again(rival, 3) == []
         await elsewhere.call("NotifyClientTermination", group="g")
+        assert await comes_again(rival, 1) == [1]
+
+
+async def test_rusts_client_lives_on_with_a_heartbeat_every_30_s(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_topic("Jobs", queues=1)
+        worker, rival = rig.client("worker", alive=False), rig.client("rival")
+        worker.headers["x-mq-language"] = "RUST"
+        await rival.send("Jobs", b"job")
+        assert await worker.receive("Jobs", "g", invisible=None)
+        for _ in range(4):
+            assert await comes_again(rival, 31) == []
+            await worker.call("Heartbeat", group="g")
+
+
+async def test_a_promoted_slave_keeps_no_lease_whose_ack_it_may_lack(autojump_clock, seed):
+    """The client has dropped that message, and its orderly queue would stand still."""
+    async with running(seed, slaves=1) as rig:
+        worker, rival, job = await one_job(rig, "orderly")
+        rig.nursery.start_soon(heartbeats, worker)
+        await trio.sleep(20)
+        await rig.cluster.kill("a-1")
+        await worker.ack("g", job)
+        await rig.cluster.kill("a-0")
+        await rig.cluster.restart("a-1")
+        await rig.cluster.promote("a-1")
+        await trio.sleep(5)
+        assert await comes_again(rival, 35) == [2]
+
+
+@pytest.mark.parametrize("invisible", [None, 600], ids=["push", "simple"])
+async def test_a_stop_gives_back_the_messages_of_a_receive_that_it_has_cut_short(autojump_clock, seed, monkeypatch, invisible):
+    async with running(seed) as rig, trio.open_nursery() as nursery:
+        await rig.add_proxy("other")
+        await rig.admin.create_topic("Jobs", queues=1)
+        rival, post = rig.client("rival", at="other"), Connection.post
+
+        def post_late(conn, frame, **options):
+            async def later():
+                await trio.sleep(0.5)
+                post(conn, frame)
+
+            rig.nursery.start_soon(later) if b"the job" in frame and b"FOUND" in frame else post(conn, frame, **options)
+
+        nursery.start_soon(partial(rig.client("worker", alive=False).receive, "Jobs", "g", invisible=invisible, wait=20))
+        await trio.sleep(1)
+        with monkeypatch.context() as patch:
+            patch.setattr(Connection, "post", post_late)
+            await rival.send("Jobs", b"the job")
+            await trio.sleep(0.1)
+        await rig.proxy.drain()
+        await rig.cluster.kill("proxy")
         assert await comes_again(rival, 1) == [1]
 
 

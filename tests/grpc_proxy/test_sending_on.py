@@ -112,3 +112,11 @@ async def test_a_message_that_is_sent_on_is_ordinary(autojump_clock, seed, story
         found = await client.receive("Next", "g")
         assert [(one.system_properties.message_type, dict(one.user_properties)) for one in found] == [(pb.MessageType.NORMAL, OWN)] * 2
         assert stored.message_id not in [one.system_properties.message_id for one in found]
+
+
+async def test_a_delay_that_the_application_adds_to_received_properties_stays(autojump_clock, seed):
+    async with running(seed) as rig, rig.mq.producer() as producer:
+        await producer.send("T", b"x", properties=OWN)
+        (stored,) = await rig.stored("T")
+        passed = producer.prepare("T", b"later", properties={**stored.properties, "TIMER_DELAY_SEC": "60"})
+        assert decode_properties(passed.properties).keys() == {"UNIQ_KEY", "WAIT", "TIMER_DELAY_SEC", *OWN}

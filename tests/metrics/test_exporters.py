@@ -44,7 +44,7 @@ class Things:
 
 async def test_any_text_stays_the_value_of_its_label(caplog):
     name = 'a"} 1\nb{0}\\n 中文'
-    found = await scrape(Things(name), metrics_label='zone: {1}"x , bad, node_id:b, le:3, my.team:shop')
+    found = await scrape(Things(name), metrics_label='zone: {1}"x , bad, node_id:b, le:3', metrics_label_extra="my.team:shop")
     assert found.all("things_total")[0].labels == {"name": name, "zone": '{1}"x', "node_id": "a", "my_team": "shop"}
     assert [record.args[0] for record in caplog.records] == [2, 4]
 

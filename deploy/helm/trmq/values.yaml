@@ -16,13 +16,13 @@ zoneSpread: preferred
 broker:
   groups: [a]  # one StatefulSet for each brokerName
   voters: 3  # 3 or 5 in each group. Run `trmq ha voters` once for each voter: after you raise this, or before you lower it.
-  config: {}  # keys of broker.conf, such as {flushDiskType: SYNC_FLUSH}. Set metricsLabel here, not in a variable.
+  config: {}  # keys of broker.conf, such as {flushDiskType: SYNC_FLUSH}
   envSecret: ""  # a Secret with variables, such as TRMQ_INIT_AUTHENTICATION_USER
   filesSecret: ""  # a Secret whose files appear in /etc/trmq, such as certificates
   storage: {size: 50Gi, className: ""}  # fixed at the installation; to grow a disk, patch its PersistentVolumeClaim
   resources:
     requests: {cpu: "1", memory: 1Gi}  # a low CPU limit causes elections
-  terminationGracePeriodSeconds: 60  # after SIGTERM: gRPC needs 8 s, and then an elected master 50 s
+  terminationGracePeriodSeconds: 60  # after SIGTERM: gRPC needs 9 s, and then an elected master 50 s
   podAnnotations: {}
   podLabels: {}
   # These have the form that they have in a pod. They add to what the chart sets.

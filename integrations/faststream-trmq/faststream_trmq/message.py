@@ -19,6 +19,8 @@ REQUESTER = "REPLY_TO_CLIENT"
 NOT_HEADERS = {CONTENT_TYPE, CORRELATION_ID, REPLY_TO, EMPTY_BODY, REQUESTER}
 NOT_HEADERS |= {"CORRELATION_ID", "TTL", "MSG_TYPE", "ARRIVE_TIME", "PUSH_REPLY_TIME"}
 """FastStream's fields, and those of RocketMQ's requests and replies. Without them, a handler can pass its headers on to another message."""
+ORIGINS = ("TRACE_CONTEXT", "DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID", "ORIGIN_GROUP")
+"""RocketMQ's, but they only say where a message comes from."""
 
 
 class SendOptions(TypedDict, total=False):
@@ -54,10 +56,11 @@ class Message(StreamMessage[trmq.Received]):
 
 async def parse(raw: trmq.Received) -> Message:
     properties = raw.properties
+    headers = raw.user_properties | {name: properties[name] for name in ORIGINS if name in properties}
     return Message(
         raw,
         b"" if EMPTY_BODY in properties else raw.body,
-        headers={name: value for name, value in raw.user_properties.items() if name not in NOT_HEADERS},
+        headers={name: value for name, value in headers.items() if name not in NOT_HEADERS},
         reply_to=properties.get(REQUESTER) or properties.get(REPLY_TO, ""),
         content_type=properties.get(CONTENT_TYPE),
         correlation_id=properties.get(CORRELATION_ID) or raw.message_id,

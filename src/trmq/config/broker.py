@@ -66,7 +66,7 @@ class BrokerConfig(ServerConfig):
     # --- gRPC
     grpc_server_port: int = f.whole(-1, "port for gRPC clients; 0 takes a free one; -1: none, or 8081 for `trmq proxy`", -1, 65535)
     grpc_auto_create_topic: bool = f.flag(False, "with autoCreateTopicEnable, each topic that a gRPC client names is created")
-    max_delay_time_mills: int = f.whole(86_400_000, "longest delay of a gRPC client's message; timerMaxDelaySec applies too", 0, f.LONG_MAX)
+    max_delay_time_mills: int = f.whole(86_400_000, "longest delay over gRPC, 0 for any; timerMaxDelaySec applies too", 0, f.LONG_MAX)
     min_invisible_time_mills_for_recv: int = f.whole(10_000, "shortest invisible time in a gRPC client's receive", 1)
     # --- store
     store_path_root_dir: str = f.path("", "folder of the store; empty: ~/.trmq/store")

@@ -18,6 +18,7 @@ class MetricsConfig(TlsConfig):
     metrics_prom_exporter_port: int = f.whole(5557, "port for PROM", 0, 65535)
     metrics_prom_exporter_host: str = f.text("", "address of the metrics port; empty: the server's")
     metrics_label: str = f.text("", "labels of all metrics, as name:value,name:value")
+    metrics_label_extra: str = f.text("", "further labels in that form; the Helm chart sets this key, and leaves metricsLabel to you")
     metrics_otel_cardinality_limit: int = f.whole(50_000, "maximum label sets of one metric")
     metrics_grpc_exporter_target: str = f.text("", "the OTLP collector: host:port with TLS, or http://host:port")
     metrics_grpc_exporter_header: str = f.password("headers for it, as name:value,name:value", key="metricsGrpcExporterHeader")

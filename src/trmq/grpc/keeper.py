@@ -59,7 +59,6 @@ class Keeper:
         self._consumed: dict[str, None] = {}
         self._denied: dict[str, None] = {}
         self._loans: dict[Loan, None] = {}  # those of which their broker has not heard the latest
-        self._told_until = 0.0
         self._tells_life, self._news = False, Signal()
 
     @property
@@ -71,7 +70,7 @@ class Keeper:
     def names(self, group: str, topic: str | None = None) -> None:
         """The client has named its group, and a topic that it may read."""
         if group != self.group:
-            self.group, self._consumed, self._denied, self._told_until = group, {}, {}, 0.0
+            self.group, self._consumed, self._denied = group, {}, {}
             self.tick()
         if topic is not None and topic not in self._consumed:
             if len(self._consumed) >= ITEMS_MAX:
@@ -91,10 +90,16 @@ class Keeper:
         self._news.set()
 
     def tick(self) -> None:
-        """Call it at intervals that are well below a client's lifetime."""
-        if self._may_hold and self._leases.alive_until > self._told_until:
+        """Call it at intervals that are well below a client's lifetime. A new master knows nothing of earlier news."""
+        if self._may_hold and self._leases.alive_ms():
             self._tells_life = True
             self._news.set()
+
+    def end_held_pops(self) -> None:
+        """For a stop. Apache's broker refuses this, and ends them at their time."""
+        fields = KeepLeases(self.group, self.holder, self._leases.alive_ms(), stops=True)
+        for conn in self._links.connections():
+            conn.request_then(RequestCode.TRMQ_KEEP_LEASES, fields, b"", lambda answer: None)
 
     # --- its task
 
@@ -164,7 +169,7 @@ class Keeper:
                 self._leases.renewed.pop(key, None)
 
     def _tell_all(self, *, leaves: bool) -> Flow[None]:
-        group, denied, self._denied, self._told_until = self.group, list(self._denied), {}, self._leases.alive_until
+        group, denied, self._denied = self.group, list(self._denied), {}
         topics = [topic for name in (*self._consumed, *denied) if (topic := self._topics.known.get(name)) is not None]
         if not topics:  # it has sent this endpoint only heartbeats. A broker makes this topic at a group's first pop.
             topics = [(yield from self._topics.get(retry_topic(group), fresh=True))]

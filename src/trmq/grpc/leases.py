@@ -27,7 +27,7 @@ from trmq.wire.headers.admin import QueryConsumeQueue
 from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse
 from trmq.wire.headers.pull import ViewMessage
 from trmq.wire.headers.send import ConsumerSendMsgBack
-from trmq.wire.keeping import ALIVE_MS_MAX, KEPT_MS_MAX, Lent
+from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX, Lent
 from trmq.wire.pop import real_topic
 
 from .flow import Flow, Resume, quietly, run
@@ -38,10 +38,12 @@ from .schema import Code
 from .status import Refused, code_of
 
 T = TypeVar("T")
-LEASE_MS = ALIVE_MS_MAX
+LEASE_MS = ALIVE_MS
 """The invisible time of a push consumer's pop."""
-ALIVE_S = ALIVE_MS_MAX / 1000 - 1
+ALIVE_S = ALIVE_MS / 1000 - 1
 """After its last call. The second that is left is for the way of its messages to the next consumer."""
+ALIVE_S_OF = {"RUST": 65.0}
+"""The other clients have a heartbeat every 10 s. Rust's has one every 30 s, and makes no other call while its listeners work."""
 RENEW_BEFORE_S = 15.0
 """Before a lease ends."""
 RENEWED_MAX = 50_000

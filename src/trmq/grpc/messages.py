@@ -38,6 +38,7 @@ _TYPED = frozenset({names.TRAN_MSG, names.SHARDING_KEY, names.LITE_TOPIC, names.
 _TOLERATED = frozenset(
     {names.SHARDING_KEY, TRACE_CONTEXT, CHECK_IMMUNITY, CHECK_TIMES, TRANSACTION_ID, names.CHECKER, *RELEASED}
     | {names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_SINCE, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
+    | {"TRAN_PREPARED_QUEUE_OFFSET", "POP_CK_OFFSET", "__CRC32#"}
 )
 """Apache's proxy takes these as user properties, and shows them to consumers, which pass them on. The first three stand in for a field."""
 _has_control = re.compile(r"[\x00-\x1f\x7f-\x9f]").search

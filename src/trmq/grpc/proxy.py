@@ -30,7 +30,8 @@ from .session import Shared
 from .topics import Topics
 
 NOTICE_S, DRAIN_S, HAND_OVER_S = 1.0, 8.0, 1.0
-"""At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the brokers to take the last leases."""
+"""At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the least time that is left
+for the brokers to take the last leases."""
 
 
 class Port(trio.abc.Listener[trio.abc.Stream]):
@@ -97,11 +98,12 @@ class Proxy:
         """Call this before `run` is cancelled. New calls go elsewhere, held ones end, and begun ones get their responses."""
         self._accepting.cancel()
         self._stop.set()
-        with trio.move_on_after(DRAIN_S):
+        deadline = trio.current_time() + DRAIN_S
+        with trio.move_on_at(deadline):
             await self._port_closed.wait()
             while self._channels:
                 await self._channel_ended.wait()
-        with trio.move_on_after(HAND_OVER_S):
+        with trio.move_on_at(deadline + HAND_OVER_S):
             async with trio.open_nursery() as nursery:
                 async for session in paced(list(self.service.sessions.values())):
                     nursery.start_soon(session.hand_over)

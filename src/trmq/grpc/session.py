@@ -9,6 +9,7 @@ Source: ref:grpc#3.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeVar
 
 import attrs
 import trio
@@ -23,7 +24,7 @@ from trmq.host import Address, Host
 from trmq.message import tags_code
 from trmq.message_filter import ALL_TAGS, SQL92, TAG, split_tags
 from trmq.remoting import Limits, RemotingClient
-from trmq.signals import Signal, paced
+from trmq.signals import Broadcast, Signal, paced
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, ProducerData, SubscriptionData
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -39,12 +40,13 @@ from .broker_requests import BrokerRequests
 from .flow import Flow, Tasks, quietly, run
 from .http2 import Call
 from .keeper import Keeper, holder_of
-from .leases import ALIVE_S, Leases
+from .leases import ALIVE_S, ALIVE_S_OF, Leases
 from .links import Caller, Links
 from .meter import Meter
 from .status import check_count
 from .topics import Topics
 
+T = TypeVar("T")
 TICK_S = 5.0
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
@@ -82,6 +84,8 @@ class Session:
         """For each broker group: whether it makes the dead letters itself."""
         self.leaving = self._is_asked = False
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
+        self._alive_s = ALIVE_S_OF.get(self.language, ALIVE_S)
+        self._at_work, self._work_ended = 0, Broadcast()
         self._groups: dict[tuple[str, str], SubscriptionGroupConfig] = {}
         self._changed = Signal()
         config, instance = shared.config, shared.instance
@@ -91,7 +95,7 @@ class Session:
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)
         self.links = Links(instance, shared.tasks, remoting, self._changed.set)
         self.leases = Leases(self.links)
-        self.leases.alive_until = self.heard + ALIVE_S
+        self.leases.alive_until = self.heard + self._alive_s
         self.keeper = Keeper(holder_of(user, self.client_id), shared.topics, self.links, self.leases)
 
     # --- what the calls show
@@ -128,6 +132,15 @@ class Session:
             self.transactional[topic] = None
             self._changed.set()
 
+    def work(self, flow: Flow[T]) -> Flow[T]:
+        """For a flow that has messages in its hands, or may get some. The session and a stop of the endpoint wait for its end."""
+        self._at_work += 1
+        try:
+            return (yield from flow)
+        finally:
+            self._at_work -= 1
+            self._work_ended.notify_all()
+
     def leave(self) -> None:
         self.leaving = True
         self._changed.set()
@@ -155,8 +168,8 @@ class Session:
 
     def _is_gone(self, now: float) -> bool:
         """An open Telemetry stream is enough to stay: a balancer may give all other calls of the client to other endpoints."""
-        silence_max = ALIVE_S if self.channel.closed else self.shared.config.server_channel_max_idle_time_seconds
-        return self.leaving or (not self._listens and now > self.heard + silence_max)
+        silence_max = self._alive_s if self.channel.closed else self.shared.config.server_channel_max_idle_time_seconds
+        return self.leaving or (not self._listens and not self._at_work and now > self.heard + silence_max)
 
     async def _follow_client(self) -> None:
         tick = self.heard + TICK_S
@@ -165,7 +178,7 @@ class Session:
                 await self._changed.wait()
                 await trio.sleep(LAST_ANSWERS_S)  # this also joins changes
             now = trio.current_time()
-            self.leases.alive_until = self.heard + ALIVE_S
+            self.leases.alive_until = self.heard + self._alive_s
             if self._is_gone(now):
                 return
             self.links.drop_replaced()
@@ -199,9 +212,14 @@ class Session:
                 conn.request_then(RequestCode.UNREGISTER_CLIENT, UnregisterClient(self.client_id, topic), b"", lambda answer: None)
 
     async def hand_over(self) -> None:
-        """For a stop of this endpoint: the brokers learn all that they need to keep the client's leases."""
-        self.leases.alive_until = self.heard + ALIVE_S
+        """For a stop of this endpoint: the brokers learn all that they need to keep the client's leases. They get back what they
+        have lent to receives that were cut short: else these messages would wait, and lose an attempt."""
+        self.leases.alive_until = self.heard + self._alive_s
+        if self._at_work:
+            self.keeper.end_held_pops()
         await self.keeper.finish(leaves=False)
+        while self._at_work:
+            await self._work_ended.wait()
 
     async def aclose(self) -> None:
         """A client that has vanished may still work on its messages, so only one that has left gives them back."""

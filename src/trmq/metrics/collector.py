@@ -41,7 +41,8 @@ class Collector:
         self.sources = sources
         self.started = False
         self._series_max = max(1, config.metrics_otel_cardinality_limit)
-        labels = pairs("metricsLabel", config.metrics_label, r"(?!le$)[a-zA-Z][a-zA-Z0-9_.-]*")
+        valid = r"(?!le$)[a-zA-Z][a-zA-Z0-9_.-]*"
+        labels = pairs("metricsLabel", config.metrics_label, valid) | pairs("metricsLabelExtra", config.metrics_label_extra, valid)
         self._labels = {re.sub("[.-]", "_", name): value for name, value in labels.items()}
 
     def problem(self) -> str:

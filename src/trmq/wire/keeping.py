@@ -7,8 +7,8 @@ from msgspec import field
 from trmq.wire.bodies.base import Body
 from trmq.wire.headers.base import Header, Int32, Int64
 
-ALIVE_MS_MAX = 30_000
-"""A client counts as alive for this long after its last call."""
+ALIVE_MS, ALIVE_MS_MAX = 30_000, 300_000
+"""How long a client counts as alive after its last call: as a rule, and at most."""
 KEPT_MS_MAX = 3 * 3_600_000
 """A lease ends this long after its pop, also if its holder lives. The limit is that of Apache's proxy."""
 
@@ -19,6 +19,8 @@ class KeepLeases(Header):
     consumer_group: str
     holder: Int64
     alive_ms: Int32
+    stops: bool | None = None
+    """The endpoint is stopping. The broker ends the held pops of this connection, so that no message goes to a process that is gone."""
 
 
 class Lent(Body):

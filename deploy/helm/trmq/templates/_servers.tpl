@@ -69,7 +69,7 @@ spec:
             - --metrics-port=5557
             {{- $config := deepCopy (.own.config | default dict) }}
             {{- $release := printf "trmq_release:%s" (include "trmq.release" .root) }}
-            {{- range $key, $value := set $config "metricsLabel" (list $config.metricsLabel $release | compact | join ",") }}
+            {{- range $key, $value := set $config "metricsLabelExtra" $release }}
             {{- /* Without toJson, Helm writes a large number as 1e+06. */}}
             - {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | replace "$" "$$" | quote }}
             {{- end }}

@@ -4,7 +4,7 @@ Such a client names no invisible time and renews nothing, and each of its calls 
 
 1. The endpoint's pop names the client as the *holder*. The lease is an ordinary one so far, because the response may get lost.
 2. The endpoint confirms that the response has arrived. Now the lease is *kept*: it lasts while its holder lives, under the same handle.
-3. Each endpoint that hears from the client says so, and that counts as a sign of life for `ALIVE_MS_MAX` at most.
+3. Each endpoint that hears from the client says so, and for how long that counts as a sign of life.
 
 The journal has the holder of each lease. The signs of life are only in memory.
 """
@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 
-from trmq.wire.keeping import ALIVE_MS_MAX, KEPT_MS_MAX
+from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX
 
 FORGOTTEN_A_CALL = 2
 """More than a call adds, so the table shrinks to the holders that live."""
@@ -26,10 +26,13 @@ class Holders:
     def __init__(self) -> None:
         self._alive_until: OrderedDict[tuple[str, int], float] = OrderedDict()
         self._inherited_until = -math.inf
+        self.log_may_lack_acks = False
+        """This master's log may have lost its end, as after a power cut. It then keeps no lease of its journal: if the lost part had
+        the ack, the holder has dropped the message, and an orderly queue would stand still for hours."""
 
     def inherit(self, now: float) -> None:
         """A new master has heard from no endpoint yet. For one lifetime, all holders in its journal count as alive."""
-        self._inherited_until = now + ALIVE_MS_MAX / 1000
+        self._inherited_until = now + ALIVE_MS / 1000
 
     def may_hold(self, group: str, holder: int, now: float) -> bool:
         return (group, holder) in self._alive_until or now < self._inherited_until

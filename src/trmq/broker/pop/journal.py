@@ -65,8 +65,8 @@ class InFlight(msgspec.Struct, array_like=True, gc=False):
         left_ms = int((lease.until - now) * 1000) + 1
         return cls(offsets, lease.pop_ms, left_ms, lease.times, lease.attempt, lease.free, lease.holder, lease.kept)
 
-    def lease(self, until: float) -> Lease:
-        return Lease(self.pop_ms, until, self.times, self.attempt, self.free, holder=self.holder, kept=self.kept)
+    def lease(self, until: float, *, may_be_kept: bool) -> Lease:
+        return Lease(self.pop_ms, until, self.times, self.attempt, self.free, holder=self.holder, kept=self.kept and may_be_kept)
 
 
 class Span(msgspec.Struct, array_like=True, gc=False):
@@ -148,8 +148,9 @@ class Journal:
 class Replay:
     """The reading end: builds the `Progress` of all groups from the journal and the consumer offsets."""
 
-    def __init__(self, store: Store, offsets: OffsetTable, deleted: DeletedTopics, now_ms: Callable[[], int]) -> None:
-        self._store, self._offsets, self._deleted = store, offsets, deleted
+    def __init__(self, store: Store, offsets: OffsetTable, deleted: DeletedTopics, now_ms: Callable[[], int], keeps: bool = True) -> None:
+        """Without `keeps`, all leases are ordinary ones."""
+        self._store, self._offsets, self._deleted, self._keeps = store, offsets, deleted, keeps
         self._now, self._now_ms = trio.current_time(), now_ms()
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
@@ -201,7 +202,8 @@ class Replay:
             leases.pop(offset, None)
         passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
         for lent in one.lent:
-            leases.update(dict.fromkeys(lent.offsets, lent.lease(self._now + (lent.left_ms - passed_ms) / 1000)))
+            lease = lent.lease(self._now + (lent.left_ms - passed_ms) / 1000, may_be_kept=self._keeps)
+            leases.update(dict.fromkeys(lent.offsets, lease))
         progress.next = max(progress.next, one.end)
 
     def _complete(self, progress: Progress) -> None:

@@ -222,7 +222,8 @@ class Pops(Feature):
         lowered = self._lowered = set()
         await self.journal.open()
         self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
-        found = await Replay(self.store, self.offsets, self.deleted, self.now_ms).read(self.topic, self.journal.end)
+        replay = Replay(self.store, self.offsets, self.deleted, self.now_ms, not self.broker.holders.log_may_lack_acks)
+        found = await replay.read(self.topic, self.journal.end)
         for place, progress in found.items():
             queue = self.store.find_queue(place.topic, place.queue_id)
             if place in lowered and (offset := self.offsets.query(*place)) is not None:

@@ -35,15 +35,17 @@ def without_control(properties: Mapping[str, str], topic: str) -> Mapping[str, s
     """The properties for a new message of `topic`. A message for a retry or dead-letter topic keeps its origin.
 
     Of all properties of a received message, only the application's stay. An application that has removed the id has chosen among them, so
-    a priority, a lite topic and a timer that it added stay too.
+    a priority and a lite topic stay too.
     """
     stamped = not STAMPS.isdisjoint(properties)
     if names.UNIQ_KEY in properties and (stamped or names.WAIT in properties):  # a message of an inner batch has no stamps
-        dropped = SYSTEM | CONTROL
+        dropped, by_hand = SYSTEM | CONTROL, names.TIMER_PROPERTIES - {names.TIMER_DELIVER_MS}  # a time in the past is stored as it is
     elif stamped:
-        dropped = CONTROL | OF_A_RETRY | (names.TIMER_PROPERTIES if names.TIMER_OUT_MS in properties else frozenset())
+        dropped, by_hand = CONTROL | OF_A_RETRY | names.TIMER_PROPERTIES, names.TIMER_PROPERTIES
     else:
         return properties
+    if names.TIMER_OUT_MS not in properties:  # no broker has used the timer, so the application has added it by hand
+        dropped -= by_hand
     if topic.startswith((names.RETRY_PREFIX, names.DLQ_PREFIX)):
         dropped -= OF_A_RETRY
     return {name: value for name, value in properties.items() if name not in dropped}

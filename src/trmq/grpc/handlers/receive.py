@@ -58,6 +58,10 @@ _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCod
 
 
 def receive_message(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
+    return session.work(_receive(session, call, topic, request))
+
+
+def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
     if len(session.leases.renewed) >= RENEWED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {RENEWED_MAX} messages: finish some first")
     if (found := (yield from Search(session, call, topic, request).run())) is None:
@@ -98,7 +102,7 @@ class Search:
             if not live:
                 return (yield from self._pop(named, self._call, self._until))
             found = yield from self._round(live, min(self._until, trio.current_time() + ROUND_S) if number else 0)
-            if found or trio.current_time() >= self._until:
+            if found or trio.current_time() >= self._until or not self._call.open:
                 return found
         return None
 
@@ -188,7 +192,8 @@ class Receive:
     def _attempt(self, until: float) -> Flow[Command]:
         """After a lost answer, an orderly pop with the same attempt id gets the same messages."""
         session, asked = self._session, self._asked
-        asked.poll_time = max(0, int((until - trio.current_time()) * 1000))  # no born time: Apache would compare it with its own clock
+        left_s = until - trio.current_time() if self._call.open else 0
+        asked.poll_time = max(0, int(left_s * 1000))  # no born time: Apache would compare it with its own clock
         if not self._lite:
             return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
         yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)
@@ -204,7 +209,7 @@ class Receive:
         """An orderly pop that the client has repeated has the same messages as its repetition, which may be at work on them."""
         if not (self._asked.order and self._loan is not None and self._loan.repeated):
             for message in self._messages(answer):
-                run(self._session.leases.give_back(self.lease(message)))
+                run(self._session.work(self._session.leases.give_back(self.lease(message))))
 
     def _is_due(self, message: Delivery) -> bool:
         """A broker compares only the hash of a tag, and Apache's leaves the last attempt to its proxy. The clients check neither."""

@@ -48,6 +48,7 @@ from trmq.wire.headers.admin import (
     QueryTopicsByConsumer,
 )
 from trmq.wire.headers.pull import ResetConsumerClientOffset
+from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
 
 REPORTED_MAX = 200_000
@@ -110,7 +111,9 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Ha
         topics = _consumed(broker, group, [header.topic])
     else:
         with_offsets, known = (yield from broker.offsets.topics_of(group)), broker.clients.consumers.get(group)
-        popped = known.subscriptions if known is not None and known.consume_type == "CONSUME_POP" else ()  # no offset before a message
+        is_lite = (settings := broker.groups.get(group)) is not None and BIND_TOPIC in settings.attributes  # it never has offsets
+        pops = known is not None and known.consume_type == "CONSUME_POP" and not is_lite
+        popped = known.subscriptions if known is not None and pops else ()  # no offset before a message
         topics = _consumed(broker, group, dict.fromkeys((*with_offsets, *popped)))
     stats, looks, pace = ConsumeStats(), count(1), Pace()
     for topic in list(topics):

@@ -34,6 +34,8 @@ def keep_leases(broker: BrokerState, conn: Connection, command: Command) -> Hand
     body = (yield from decode_in_steps(command.body, KeptBody)) if command.body else KeptBody()
     if not header.holder or not 0 <= header.alive_ms <= ALIVE_MS_MAX:
         raise RemoteProtocolError(f"give the holder of the pops, and an aliveMs of 0 to {ALIVE_MS_MAX}", ResponseCode.INVALID_PARAMETER)
+    if header.stops:
+        yield partial(broker.holds.end_all, conn)
     broker.pops.check()
     keeping = Keeping(broker, header)
     if keeping.may_hold():
