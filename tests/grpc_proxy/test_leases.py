@@ -273,3 +273,27 @@ async def test_an_ack_waits_for_the_renewal_that_is_under_way(autojump_clock, se
         assert lease.line is not None
         await worker.ack("g", job)
         assert leases.renewed == {}
+
+
+async def test_an_abandoned_receive_does_not_take_the_messages_of_its_repetition(autojump_clock, seed):
+    """Java's client keeps its attempt id until it gets messages. Its first endpoint reaches the broker only after the second."""
+    async with running(seed) as rig:
+        await rig.add_proxy("other")
+        await rig.admin.create_topic("Jobs", queues=1)
+        await rig.admin.create_group("g", consumeMessageOrderly=True)
+        first, second, rival = rig.client("worker", alive=False), rig.client("worker", alive=False, at="other"), rig.client("rival")
+        await rival.send("Jobs", b"job", message_group="k")
+        await first.call("Heartbeat")
+        session = rig.proxy.service.sessions["", b"worker"]
+        group_config = session.group_config
+
+        def slow_group_config(*arguments):
+            yield from session.shared.tasks.wait(partial(trio.sleep, 2))
+            return (yield from group_config(*arguments))
+
+        session.group_config = slow_group_config
+        with trio.move_on_after(1):
+            await first.receive("Jobs", "g", invisible=None, attempt_id="same")
+        (job,) = await second.receive("Jobs", "g", invisible=None, attempt_id="same")
+        assert await comes_again(rival, 5) == []
+        await second.ack("g", job)

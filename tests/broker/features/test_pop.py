@@ -321,3 +321,20 @@ async def test_the_offsets_of_one_answer_are_close(autojump_clock: MockClock, mo
                 await ack(client, one)
         await trio.sleep(11)
         assert [seen(await pop(client)) for _ in range(3)] == [[(0, 1), (1, 1)], [(5, 1)], [(9, 0)]]
+
+
+async def test_of_two_held_pops_with_one_attempt_id_only_the_later_gets_the_messages(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, found = await lab.client(), {}
+        await fill(client, 1)
+        await ack(client, *await pop(client, order="true"))
+
+        async def hold(name: str) -> None:
+            found[name] = seen(await pop(await lab.client(), order="true", attemptId="a", pollTime=10_000))
+
+        async with trio.open_nursery() as nursery:
+            for name in "abandoned", "later":
+                nursery.start_soon(hold, name)
+                await trio.sleep(1)
+            await fill(client, 1)
+        assert found == {"abandoned": [], "later": [(1, 0)]}

@@ -11,6 +11,8 @@ from collections import deque
 from collections.abc import Iterable
 from functools import partial
 from itertools import takewhile
+from typing import Any
+from weakref import WeakValueDictionary
 
 import msgspec
 import trio
@@ -65,6 +67,8 @@ class Pops(Feature):
         self.journal = Journal(self.store, self.topic, self.now_ms)
         self.table = LeaseTable()
         """The queues that have leases, or were used lately."""
+        self.attempts: WeakValueDictionary[object, Any] = WeakValueDictionary()
+        """The newest orderly pop of each group, queue and attempt id, while it is held."""
         self.dry: set[object] = set()
         """The searches that found nothing since `SuspendedPulls.marks` had the value `dry_at`. Equal held pops need not repeat them."""
         self.dry_at = 0

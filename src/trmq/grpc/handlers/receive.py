@@ -192,8 +192,9 @@ class Receive:
     def _attempt(self, until: float) -> Flow[Command]:
         """After a lost answer, an orderly pop with the same attempt id gets the same messages."""
         session, asked = self._session, self._asked
-        left_s = until - trio.current_time() if self._call.open else 0
-        asked.poll_time = max(0, int(left_s * 1000))  # no born time: Apache would compare it with its own clock
+        if not self._call.open:  # the client may have repeated its attempt elsewhere, and this pop would take those messages away
+            raise RemoteRefused(ResponseCode.POLLING_TIMEOUT, "the receive has ended")
+        asked.poll_time = max(0, int((until - trio.current_time()) * 1000))  # no born time: Apache would compare it with its own clock
         if not self._lite:
             return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
         yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)

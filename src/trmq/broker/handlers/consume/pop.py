@@ -130,6 +130,9 @@ class Poll:
     header: PopMessage
     loads: int = 0
     """How often it has waited for the disk while it was held."""
+    superseded: bool = False
+    """A later pop has its attempt id, so nobody waits for this one. It would get that pop's messages a second time, and void their
+    handles. That happens when a client's first endpoint has stopped or its receive has timed out."""
 
     @property
     def key(self) -> tuple[str, int]:
@@ -196,6 +199,11 @@ class Poll:
         broker, header, config, terms = self.broker, self.header, self.broker.config, self.terms()
         if terms.invisible_ms is not None:
             broker.offsets.begin(header.consumer_group, header.topic)
+            if terms.attempt:
+                attempt = header.consumer_group, self.key, terms.attempt
+                if (former := broker.pops.attempts.get(attempt)) is not None and former is not self:
+                    former.superseded = True
+                broker.pops.attempts[attempt] = self
             if not broker.topics.full:  # Apache's tools find a group's brokers by this topic
                 broker.topics.create(retry_topic(header.consumer_group), 1)
         search = self.search(terms)
@@ -253,6 +261,8 @@ class Poll:
 
     def _again(self, *, final: bool) -> bytes | None:
         broker, header, pops = self.broker, self.header, self.broker.pops
+        if self.superseded:
+            return self.answer(Search(pops, self.terms()))
         if pops.dry_at != broker.holds.holds.marks:
             pops.dry, pops.dry_at = set(), broker.holds.holds.marks
         alike = header.consumer_group, self.key, header.order
