@@ -142,7 +142,8 @@ async def test_rusts_client_lives_on_with_a_heartbeat_every_30_s(autojump_clock,
             await worker.call("Heartbeat", group="g")
 
 
-async def test_a_promoted_slave_keeps_no_lease_whose_ack_it_may_lack(autojump_clock, seed):
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_promoted_slave_keeps_no_lease_whose_ack_it_may_lack(autojump_clock, seed, restarts):
     """The client has dropped that message, and its orderly queue would stand still."""
     async with running(seed, slaves=1) as rig:
         worker, rival, job = await one_job(rig, "orderly")
@@ -154,6 +155,8 @@ async def test_a_promoted_slave_keeps_no_lease_whose_ack_it_may_lack(autojump_cl
         await rig.cluster.restart("a-1")
         await rig.cluster.promote("a-1")
         await trio.sleep(5)
+        if restarts:
+            await rig.restart("a-1")
         assert await comes_again(rival, 35) == [2]
 
 

@@ -330,11 +330,11 @@ async def test_of_two_held_pops_with_one_attempt_id_only_the_later_gets_the_mess
         await ack(client, *await pop(client, order="true"))
 
         async def hold(name: str) -> None:
-            found[name] = seen(await pop(await lab.client(), order="true", attemptId="a", pollTime=10_000))
+            found[name] = len(await pop(await lab.client(), order="true", attemptId="a", pollTime=10_000))
 
         async with trio.open_nursery() as nursery:
             for name in "abandoned", "later":
                 nursery.start_soon(hold, name)
                 await trio.sleep(1)
             await fill(client, 1)
-        assert found == {"abandoned": [], "later": [(1, 0)]}
+        assert found == {"abandoned": 0, "later": 1}

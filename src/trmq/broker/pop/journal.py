@@ -152,6 +152,7 @@ class Replay:
         """Without `keeps`, all leases are ordinary ones."""
         self._store, self._offsets, self._deleted, self._keeps = store, offsets, deleted, keeps
         self._now, self._now_ms = trio.current_time(), now_ms()
+        self.dropped_kept = False
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
 
@@ -202,6 +203,7 @@ class Replay:
             leases.pop(offset, None)
         passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
         for lent in one.lent:
+            self.dropped_kept |= lent.kept and not self._keeps
             lease = lent.lease(self._now + (lent.left_ms - passed_ms) / 1000, may_be_kept=self._keeps)
             leases.update(dict.fromkeys(lent.offsets, lease))
         progress.next = max(progress.next, one.end)

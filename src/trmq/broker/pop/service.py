@@ -236,6 +236,8 @@ class Pops(Feature):
                 progress.number, progress.committed = queue.number, progress.floor
                 self._add(progress)
             await trio.lowlevel.checkpoint()
+        if replay.dropped_kept:  # else a second restart would read them as kept again
+            self._urgent.set()
 
     async def _expire(self) -> None:
         while True:
