@@ -75,7 +75,8 @@ def is_stale(made: Path, source: Path) -> bool:
 class Driver:
     """One process with any number of clients. Their logs go to `home`. Any thread may use it."""
 
-    def __init__(self, language: str, home: Path) -> None:
+    def __init__(self, language: str, home: Path, command: list[str] | None = None) -> None:
+        command = command or program(language)
         self.language, self.home = language, home
         self.heard: dict[str, list[Message]] = defaultdict(list)
         self._answers: dict[int, Future[Any]] = {}
@@ -83,7 +84,7 @@ class Driver:
         home.mkdir(exist_ok=True)
         env, pipe = dict(os.environ, HOME=str(home), LC_ALL="C.UTF-8"), subprocess.PIPE
         with open(home / "driver.log", "ab") as log:
-            self.process = subprocess.Popen(program(language), stdin=pipe, stdout=pipe, stderr=log, cwd=home, env=env, encoding="utf-8")
+            self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, cwd=home, env=env, encoding="utf-8")
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import shutil
 from functools import cache
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
@@ -36,5 +35,4 @@ def program(name: str) -> list[str]:
 
 
 def start(name: str, home: Path, *arguments: str) -> drivers.Driver:
-    with mock.patch.object(drivers, "program", return_value=[*program(name), *arguments]):
-        return drivers.Driver(name, home)
+    return drivers.Driver(name, home, [*program(name), *arguments])
