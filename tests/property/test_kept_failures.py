@@ -277,3 +277,39 @@ def test_a_failed_write_leaves_a_record_without_the_end_of_its_properties():
     state.hinder(how="sync-fails", node="a0")
     state.lose_an_ack(count=1, master_dies=False)
     state.teardown()
+
+
+def test_a_promoted_member_has_the_first_of_two_acknowledged_messages():
+    """The operator promotes a member that lacks the second. The checker judged it by the place of the first."""
+    state = SyncMaster()
+    state.start(window=True, seed=147, flush="ASYNC_FLUSH", quorum="a pair, never alone", consumer=True)
+    state.crash(during_a_send=True, node="a0")
+    state.promote()
+    state.crash(during_a_send=True, node="a1")
+    state.promote()
+    faults_0 = state.partition(how="one-way", link=("a0", "a1"))
+    state.restart(node="a1")
+    state.lose_an_ack(count=2, master_dies=True)
+    state.restart(node="a0")
+    state.mend(fault=faults_0)
+    state.send(count=1)
+    state.cut_the_power(during_a_send=True, node="a0")
+    state.promote()
+    faults_1 = state.partition(how="cut", link=("a1", "producer"))
+    state.send(count=3)
+    state.crash(during_a_send=False, node="a1")
+    state.promote()
+    state.restart(node="a1")
+    state.mend(fault=faults_1)
+    state.lose_an_ack(count=1, master_dies=False)
+    state.teardown()
+
+
+def test_a_slave_serves_records_that_its_master_has_lost_at_once():
+    """No look at the master's disk had shown them before its power cut."""
+    state = SyncMaster()
+    state.start(seed=414, window=False, quorum="a pair, never alone", consumer=True, flush="ASYNC_FLUSH")
+    state.cut_the_power(during_a_send=True, node="a0")
+    state.restart(node="a0")
+    state.cut_the_power(during_a_send=False, node="a1")
+    state.teardown()

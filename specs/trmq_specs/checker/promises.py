@@ -13,17 +13,20 @@ from .queues import Queue
 
 
 class Cohort:
-    """The messages that one master answered with SEND_OK between two faults. They differ only in age, and older ones are safer."""
+    """The messages that one master answered with SEND_OK between two faults. They differ only in age and place, and older ones are
+    safer."""
 
-    __slots__ = ("debt", "ids", "index", "times")
+    __slots__ = ("debt", "ends", "ids", "index", "times")
 
     def __init__(self, debt: Owed, index: int) -> None:
         self.debt, self.index = debt, index
         self.times: list[float] = []
         self.ids: list[str] = []
+        self.ends: dict[float, int] = {}
+        """For each of the `times`, where its last record ends in the log."""
 
     def at(self, at: float) -> Owed:
-        return replace(self.debt, told=replace(self.debt.told, at=at))
+        return replace(self.debt, told=replace(self.debt.told, at=at, end=self.ends[at]))
 
     def stands(self, at: float, faults: list[tuple[Fault, str]]) -> bool:
         return promise(self.at(at), faults[self.index :])
@@ -60,6 +63,7 @@ class Promises:
             if index is None and not copies:
                 self.current[master.node, waited] = cohort
         cohort.times.append(told.at)
+        cohort.ends[told.at] = max(told.end, cohort.ends.get(told.at, 0))
         cohort.ids.append(told.id)
         self.debts[told.id, master.group] = (cohort, told.at)
 
