@@ -17,7 +17,7 @@ from trmq.signals import Signal, paced
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.keeping import KeepLeases, KeptBody, Lent
-from trmq.wire.names import retry_topic
+from trmq.wire.names import RETRY_TOPIC_BYTES_MAX, retry_topic
 from trmq.wire.pop import real_topic
 
 from .flow import Flow, quietly, run, together
@@ -68,11 +68,11 @@ class Keeper:
     # --- what the calls show
 
     def names(self, group: str, topic: str | None = None) -> None:
-        """The client has named its group, and a topic that it may read."""
+        """The client has named its group, and a topic that it may read. The topic's name is not checked yet."""
         if group != self.group:
             self.group, self._consumed, self._denied = group, {}, {}
             self.tick()
-        if topic is not None and topic not in self._consumed:
+        if topic is not None and topic not in self._consumed and len(topic) <= RETRY_TOPIC_BYTES_MAX:
             if len(self._consumed) >= ITEMS_MAX:
                 del self._consumed[next(iter(self._consumed))]
             self._consumed[topic] = None
@@ -81,7 +81,7 @@ class Keeper:
     def denied(self, topic: str) -> None:
         """The client can acknowledge no message of this topic any more, but it lives on."""
         self._consumed.pop(topic, None)
-        if len(self._denied) < ITEMS_MAX:
+        if len(self._denied) < ITEMS_MAX and len(topic) <= RETRY_TOPIC_BYTES_MAX:
             self._denied[topic] = None
 
     def report(self, loan: Loan) -> None:
@@ -130,17 +130,17 @@ class Keeper:
 
     async def _confirmations(self) -> list[Flow[None]]:
         ready: dict[tuple[str, str], list[Loan]] = defaultdict(list)
-        async for loan in paced(list(self._loans)):
-            del self._loans[loan]
+        loans, self._loans = self._loans, {}
+        async for loan in paced(loans):
             has_news = loan.confirmed if loan.repeated else self._unconfirmed(loan)
             if has_news and loan.arrived:
                 ready[loan.group, loan.broker].append(loan)
             elif has_news:  # the sign that it has arrived may still come
                 self.report(loan)
         return [
-            self._confirm(loans[first : first + LOANS_A_REQUEST])
-            for loans in ready.values()
-            for first in range(0, len(loans), LOANS_A_REQUEST)
+            self._confirm(alike[first : first + LOANS_A_REQUEST])
+            for alike in ready.values()
+            for first in range(0, len(alike), LOANS_A_REQUEST)
         ]
 
     def _unconfirmed(self, loan: Loan) -> list[Lease]:
