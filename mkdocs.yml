@@ -61,6 +61,7 @@ nav:
   - Internals:
       - internals/client.md
       - internals/features.md
+      - internals/grpc.md
       - internals/replication.md
       - internals/elections.md
       - internals/controller.md

@@ -37,7 +37,7 @@ def a_master_ignores_the_pop_journal(patch: pytest.MonkeyPatch) -> None:
 @mutant("P-POP-4")
 def attempts_have_no_limit(patch: pytest.MonkeyPatch) -> None:
     expire = Progress.expire
-    patch.setattr(Progress, "expire", lambda progress, now, _, count_max: expire(progress, now, 1 << 31, count_max))
+    patch.setattr(Progress, "expire", lambda progress, now, _, *more: expire(progress, now, 1 << 31, *more))
 
 
 @mutant("P-POP-5")
