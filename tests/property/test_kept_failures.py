@@ -313,3 +313,15 @@ def test_a_slave_serves_records_that_its_master_has_lost_at_once():
     state.restart(node="a0")
     state.cut_the_power(during_a_send=False, node="a1")
     state.teardown()
+
+
+def test_a_disk_is_lost_while_its_log_is_torn():
+    """A look at the disks must leave out a node that has not recovered from its power cut."""
+    state = SyncMaster()
+    state.start(flush="ASYNC_FLUSH", consumer=True, window=True, seed=41790, quorum="a pair")
+    state.stop(node="a0")
+    state.restart(node="a0")
+    state.send(count=3)
+    state.cut_the_power(during_a_send=True, node="a0")
+    state.lose_a_disk(during_a_send=True, node="a0")
+    state.teardown()

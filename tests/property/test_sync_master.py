@@ -173,7 +173,7 @@ class SyncMaster(SimulatedMachine):
         if during_a_send:
             self.begin_sends(2)
             self.run(trio.sleep, self.cluster.random.random() * 0.0008)
-            self.cluster.look()  # the fault may destroy records that a slave goes on serving
+            self.cluster.look(self.group.running)  # the fault may destroy records that a slave goes on serving
 
     def history(self):
         self.cluster.look(self.group.running)

@@ -13,11 +13,12 @@ from functools import partial
 import trio
 
 from trmq.errors import RemoteRefused, TrmqError
+from trmq.message import RETRY_TOPIC_BYTES_MAX
 from trmq.signals import Signal, paced
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.keeping import KeepLeases, KeptBody, Lent
-from trmq.wire.names import RETRY_TOPIC_BYTES_MAX, retry_topic
+from trmq.wire.names import retry_topic
 from trmq.wire.pop import real_topic
 
 from .flow import Flow, quietly, run, together
