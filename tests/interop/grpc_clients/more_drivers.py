@@ -16,6 +16,8 @@ from interop import jvm
 from . import drivers
 
 JAVA = "java", "-Xmx512m", *jvm.QUICK, "-Duser.home=."
+RUST_BUILD = Path.home() / ".cache" / "trmq-grpc-rust"
+"""All clones share it, like Go's cache of builds: the client's dependencies take minutes to compile."""
 
 
 @cache
@@ -29,7 +31,7 @@ def program(name: str) -> list[str]:
         return drivers.program(name)
     if shutil.which("cargo") is None:
         pytest.skip("Cargo is needed for this test")
-    manifest, target = drivers.HERE / "rust" / "Cargo.toml", jvm.CACHE / "grpc-rust"
+    manifest, target = drivers.HERE / "rust" / "Cargo.toml", RUST_BUILD
     jvm.run("cargo", "build", "--quiet", "--locked", "--manifest-path", str(manifest), "--target-dir", str(target))
     return [str(target / "debug" / "grpc-driver")]
 
