@@ -292,7 +292,7 @@ class Channel:
         method = self._methods.get(path) or (self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN)
         call = self._calls[number] = Call(self, number, method, metadata, CALL_BYTES + size)
         self._call_bytes += call.size
-        if not method.bytes_max:
+        if not method.bytes_max:  # `_UNKNOWN`, or the method under `OTHER`
             call.fail(GrpcStatus.UNIMPLEMENTED, f"there is no method {path[:200].decode('latin-1')}: use a client for RocketMQ 5")
         elif timeout is not None:
             if len(timeout) < 20 and (digits := timeout[:-1]).isdigit() and (unit := _UNITS.get(timeout[-1])):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from trmq import kernel
 from trmq import message as names
-from trmq.client.values.forwarding import BORN_HOST, SYSTEM, TRACE_CONTEXT
+from trmq.client.values.forwarding import BORN_HOST, OF_APACHES_BROKER, SYSTEM, TRACE_CONTEXT
 from trmq.client.values.messages import Received, host_text
 from trmq.message import KEYS_MAX
 from trmq.wire.lite import check_lite_topic
@@ -38,7 +38,7 @@ _TYPED = frozenset({names.TRAN_MSG, names.SHARDING_KEY, names.LITE_TOPIC, names.
 _TOLERATED = frozenset(
     {names.SHARDING_KEY, TRACE_CONTEXT, CHECK_IMMUNITY, CHECK_TIMES, TRANSACTION_ID, names.CHECKER, *RELEASED}
     | {names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_SINCE, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
-    | {"TRAN_PREPARED_QUEUE_OFFSET", "POP_CK_OFFSET", "__CRC32#"}
+    | OF_APACHES_BROKER
 )
 """Apache's proxy takes these as user properties, and shows them to consumers, which pass them on. The first three stand in for a field."""
 _has_control = re.compile(r"[\x00-\x1f\x7f-\x9f]").search

@@ -12,7 +12,7 @@ A command has `call` (a number), `client` (a name) and `verb`. Its answer has `c
     close
 
 A listener or a transaction checker writes `client` and `message`. The listener fails as often as the message's property `failures` says.
-With the property `seconds` it first (not in Node) works for so long.
+Before that it works for as long as the property `seconds` says, except in Node.
 The checker commits if the property `check` is "commit", and otherwise rolls back.
 """
 

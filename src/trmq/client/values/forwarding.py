@@ -14,12 +14,13 @@ from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, RELEASED, TRANSAC
 STAMPS = frozenset({names.CLUSTER, names.MSG_REGION})
 """Brokers add these to each message. Properties without them are the application's own work, and stay as they are."""
 OF_A_RETRY = frozenset({names.RETRY_TOPIC, names.ORIGIN_MESSAGE_ID, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES})
+OF_APACHES_BROKER = frozenset({"TRAN_PREPARED_QUEUE_OFFSET", "POP_CK_OFFSET", "__CRC32#"})
 CONTROL = frozenset(
     {*STAMPS, names.DELAY, names.TRACE_ON, names.REAL_TOPIC, names.REAL_QID, names.MIN_OFFSET, names.MAX_OFFSET, "CONSUME_START_TIME"}
     | {names.TRAN_MSG, names.PRODUCER_GROUP, TRANSACTION_ID, CHECK_TIMES, CHECK_IMMUNITY, names.CHECKER, *RELEASED}
     | {names.POP_CK, "1ST_POP_TIME", names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
     | {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
-    | {"TRAN_PREPARED_QUEUE_OFFSET", "POP_CK_OFFSET", "__CRC32#"}  # Apache's broker sets these
+    | OF_APACHES_BROKER
 )
 RESERVED = frozenset({names.KEYS, names.TAGS, names.WAIT, names.DELAY, names.UNIQ_KEY, names.SHARDING_KEY})
 """Properties that have an argument of their own; a user property may not shadow them."""

@@ -38,10 +38,11 @@ from trmq.wire.command import Command
 from trmq.wire.headers.pop import FROM_LAST, PopMessage, PopMessageResponse
 from trmq.wire.lite import BIND_TOPIC, PopLiteMessage
 from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, PLAIN
+from trmq.wire.retry_policy import grpc_delay_ms
 
 from .lite import restore_subscriptions
 from .routes import ANY_QUEUE
-from .settle import invisible_ms_of, retry_delay_ms
+from .settle import invisible_ms_of
 
 log = logging.getLogger("trmq.grpc")
 
@@ -169,7 +170,7 @@ class Receive:
         self._loan: Loan | None = None
         if request.auto_renew:
             self._loan = Loan(group.group_name, self._topic, broker, attempt_id, call.channel.now)
-            if (lost := session.leases.begin(self._loan, self._asked.queue_id)) is not None:
+            if (lost := session.leases.begin(self._loan, self._asked.queue_id)) is not None and lost.confirmed:
                 session.keeper.report(lost)
 
     def pop(self, caller: Caller, until: float) -> Flow[Command | None]:
@@ -273,7 +274,8 @@ class Receive:
     def _renew(self, receipt: str, lease: Lease, retries: int) -> None:
         if self._call.open and self._loan is not None:
             self._call.when_in_time(self._loan.arrive)
-            lease.until, lease.retry_ms = trio.current_time() + LEASE_MS / 1000, retry_delay_ms(self._group, retries)
+            lease.until = trio.current_time() + LEASE_MS / 1000
+            lease.retry_ms = grpc_delay_ms(self._group.group_retry_policy, retries)
             self._session.leases.renewed[key := (lease.group, lease.topic, receipt)] = lease
             self._loan.keys.append(key)
             self._session.keeper.report(self._loan)

@@ -17,8 +17,6 @@ from trmq.grpc.schema import Code
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
-from trmq.wire.bodies.group import SubscriptionGroupConfig
-from trmq.wire.retry_policy import grpc_delay_ms
 
 INVISIBLE_MS_MAX = 12 * 3_600_000
 
@@ -31,10 +29,6 @@ def invisible_ms_of(time: pb.Time, least_ms: int) -> int:
     if ms > INVISIBLE_MS_MAX:
         raise Refused(Code.ILLEGAL_INVISIBLE_TIME, "the invisibleTime is too large: give at most 12 hours")
     return ms
-
-
-def retry_delay_ms(group: SubscriptionGroupConfig, retries: int) -> int:
-    return grpc_delay_ms(group.group_retry_policy, retries)
 
 
 def ack_message(session: Session, call: Call, topic: Topic, request: pb.AckMessageRequest) -> Flow[pb.AckMessageResponse]:

@@ -20,9 +20,9 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.lite import NAME_CHARS_MAX
 from trmq.wire.names import check_group
 from trmq.wire.pop import MESSAGES_MAX
+from trmq.wire.retry_policy import grpc_delay_ms
 
 from .lite import QUOTA
-from .settle import retry_delay_ms
 
 PUSH_WAIT_MS = 5_000
 """How long a push consumer's receive is held. Its `close` waits for that."""
@@ -89,7 +89,7 @@ def _for_consumer(settings: pb.Settings, language: str, group: SubscriptionGroup
     wish.lite_subscription_quota, wish.max_lite_topic_size = QUOTA, NAME_CHARS_MAX
     if settings.client_type in PUSH_TYPES or not wish.HasField("long_polling_timeout"):
         wish.long_polling_timeout.CopyFrom(time_of(PUSH_WAIT_MS))
-    delays = [time_of(retry_delay_ms(group, retries)) for retries in range(len(DELAY_LEVELS_MS))]
+    delays = [time_of(grpc_delay_ms(group.group_retry_policy, retries)) for retries in range(len(DELAY_LEVELS_MS))]
     policy = pb.RetryPolicy(max_attempts=min(max(0, group.retry_max_times), 1 << 30) + 1)
     if language == "NODE_JS":  # it ignores a policy with a list, and then has one attempt
         policy.exponential_backoff.CopyFrom(pb.ExponentialBackoff(initial=delays[0], max=delays[-1], multiplier=2))
