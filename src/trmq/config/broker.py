@@ -68,6 +68,10 @@ class BrokerConfig(ServerConfig):
     grpc_auto_create_topic: bool = f.flag(False, "with autoCreateTopicEnable, each topic that a gRPC client names is created")
     max_delay_time_mills: int = f.whole(86_400_000, "longest delay over gRPC, 0 for any; timerMaxDelaySec applies too", 0, f.LONG_MAX)
     min_invisible_time_mills_for_recv: int = f.whole(10_000, "shortest invisible time in a gRPC client's receive", 1)
+    # --- the proxy for remoting clients
+    remoting_listen_port: int = f.whole(-1, "port that remoting clients take for their name server; -1: none", -1, 65535)
+    remoting_access_addr: str = f.text("", "host or host:port at which clients reach that port; empty: the address that they dialled")
+    send_proxy_protocol: bool = f.flag(False, "tell the brokers each client's address; they need proxyProtocolTrustedAddresses")
     # --- store
     store_path_root_dir: str = f.path("", "folder of the store; empty: ~/.trmq/store")
     store_path_commit_log: str = f.path("", "folder of the commit log; empty: `commitlog` in storePathRootDir")
