@@ -72,6 +72,7 @@ class BrokerConfig(ServerConfig):
     remoting_listen_port: int = f.whole(-1, "port that remoting clients take for their name server; -1: none", -1, 65535)
     remoting_access_addr: str = f.text("", "host or host:port at which clients reach that port; empty: the address that they dialled")
     send_proxy_protocol: bool = f.flag(False, "tell the brokers each client's address; they need proxyProtocolTrustedAddresses")
+    proxy_protocol_trusted_addresses: str = f.networks("addresses and networks of proxies and balancers that may name a client's address")
     # --- store
     store_path_root_dir: str = f.path("", "folder of the store; empty: ~/.trmq/store")
     store_path_commit_log: str = f.path("", "folder of the commit log; empty: `commitlog` in storePathRootDir")
@@ -227,6 +228,10 @@ class BrokerConfig(ServerConfig):
     @property
     def ha_trusted_ips(self) -> frozenset[str]:
         return f.parse_ips(self.ha_trusted_addresses)
+
+    @property
+    def proxy_protocol_trusted(self) -> tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...]:
+        return f.parse_networks(self.proxy_protocol_trusted_addresses)
 
     def needs_ha_token(self, ip: str) -> bool:
         """Whether a peer at this address must show a token at the HA port."""

@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Callable
 from functools import cache
-from ipaddress import ip_address
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import TYPE_CHECKING, Any, NewType
 
 import attrs
@@ -154,6 +154,16 @@ def parse_ips(value: str) -> frozenset[str]:
 
 def ips(doc: str) -> Any:
     return _field("", doc, str, "IP addresses without a port, separated by ';'", lambda _, __, value: parse_ips(value))
+
+
+def parse_networks(value: str) -> tuple[IPv4Network | IPv6Network, ...]:
+    """The networks in a list separated by ";" (or ","). An address is a network of its own. Raises `ValueError`."""
+    return tuple(ip_network(part.strip()) for part in re.split("[;,]", value) if part.strip())
+
+
+def networks(doc: str) -> Any:
+    expects = "IP addresses, or networks such as 10.0.0.0/8 with no bits set after the prefix, separated by ';'"
+    return _field("", doc, str, expects, lambda _, __, value: parse_networks(value))
 
 
 def parse_delay_levels(value: str) -> tuple[int, ...]:

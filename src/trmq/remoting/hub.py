@@ -19,6 +19,7 @@ from trmq.remoting.delay_histogram import LoopDelay
 from trmq.remoting.limits import Limits
 from trmq.remoting.service import Answer, Deferred, HandlerSteps
 from trmq.signals import Signal
+from trmq.tls import Refusals
 from trmq.wire.frame import FrameDecoder
 
 ENDS_AT_ONCE = 16
@@ -52,6 +53,7 @@ class Hub:
         self.connections: dict[Connection, None] = {}  # an ordered set
         self.delay: LoopDelay | None = None
         """Measures the current round. Only servers have it."""
+        self.refusals = Refusals()
         self._unfinished = 0
         self._marked: list[Connection] = []
         self._any_marked = Signal()

@@ -12,6 +12,7 @@ Source: ref:protocol#4; org.apache.rocketmq.remoting.netty.NettyRemotingAbstract
 
 from __future__ import annotations
 
+import logging
 from types import GeneratorType
 
 import trio
@@ -26,6 +27,7 @@ from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, 
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import SendRun, in_turn
+from trmq.wire.proxy_protocol import NOT_TRUSTED
 
 FREE_JOB_BYTES = 8 * 1024
 """The budget ignores this much of a job's request. Else a consumer that always has a pull waiting for the disk would seem stalled."""
@@ -84,7 +86,7 @@ class ConnectionReader:
                 conn.request_bytes = 0
             del commands
             if decoder.failed is not None:
-                conn.close_soon(str(decoder.failed))
+                self._refuse(str(decoder.failed))
                 return
             if decoder.pending:
                 if not conn.partial_since:
@@ -96,6 +98,14 @@ class ConnectionReader:
             elif conn.counted:
                 budget.waits_for_peer(conn)
                 conn.account()
+
+    def _refuse(self, reason: str) -> None:
+        conn = self._conn
+        if reason == NOT_TRUSTED:  # a balancer does this with each connection and each health check
+            self._hub.refusals.add(conn.peer[0], conn.local[1], reason)
+            conn.close_soon(reason, logging.DEBUG)
+        else:
+            conn.close_soon(reason)
 
     async def _handle(self, commands: list[Command]) -> None:
         """Answer the commands of one read. This is a function of its own, so that an idle connection keeps no bodies and answers."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 
@@ -19,10 +19,17 @@ from trmq.remoting.limits import Limits
 from trmq.remoting.meter import RequestMeter, metered
 from trmq.remoting.reader import ConnectionReader
 from trmq.remoting.service import Service
+from trmq.tls import when_proxied
 
 log = logging.getLogger("trmq.remoting")
 
-T = TypeVar("T")
+
+class HasEnds(Protocol):
+    local: Address
+    peer: Address
+
+
+T = TypeVar("T", bound=HasEnds)
 OWN_CONNECTIONS = 64
 """File descriptors reserved for slaves, and for connections to name servers and brokers."""
 UNCOUNTED_SHARE = 8
@@ -41,8 +48,13 @@ class Admission:
     def __init__(self, host: Host, budget: Budget[Any], port: int) -> None:
         self._host, self._budget, self._port, self._refusing = host, budget, port, False
 
-    def admit(self, stream: trio.abc.Stream, make: Callable[[trio.abc.Stream, Address, Address], T]) -> T | None:
-        """The connection that `make` builds from the stream and its two ends. After None, the caller closes the stream."""
+    def admit(
+        self, stream: trio.abc.Stream, make: Callable[[trio.abc.Stream, Address, Address], T], proxied: Callable[[T], None] | None = None
+    ) -> T | None:
+        """The connection that `make` builds from the stream and its two ends. After None, the caller closes the stream.
+
+        A header of the PROXY protocol changes the connection's ends in its first read. Then `proxied` is called.
+        """
         budget, logged = self._budget, self._refusing
         self._refusing = budget.full
         if self._refusing:
@@ -54,6 +66,13 @@ class Admission:
         except (OSError, ConnectionLost):
             return None  # the peer has already disconnected
         conn = make(stream, local, peer)
+
+        def take_ends(local: Address, peer: Address) -> None:
+            conn.local, conn.peer = local, peer
+            if proxied is not None:
+                proxied(conn)
+
+        when_proxied(stream, take_ends)
         for silent in budget.enter(conn):
             silent.close_soon(f"there are {budget.connections_max} connections, the limit, and it has sent no request yet")
         return conn
@@ -82,7 +101,7 @@ async def serve_remoting(
     admission = Admission(host, budget, bound[1])
 
     async def serve_one(stream: trio.abc.Stream) -> None:
-        if (conn := admission.admit(stream, hub.connection)) is not None:
+        if (conn := admission.admit(stream, hub.connection, service.opened)) is not None:
             name_task_after(ConnectionReader.run)
             await ConnectionReader(hub, conn, service).run()
 

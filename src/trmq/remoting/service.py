@@ -63,7 +63,9 @@ class Service(Protocol):
         """The disk failed during a request. The requester gets an error answer, and a server must stop."""
         ...
 
-    def opened(self, conn: Connection, /) -> None: ...
+    def opened(self, conn: Connection, /) -> None:
+        """Called before the first request, and once more if a header of the PROXY protocol then changes the connection's ends."""
+
     def closed(self, conn: Connection, /) -> None: ...
 
 

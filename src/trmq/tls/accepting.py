@@ -12,7 +12,6 @@ Source: ref:features#5.3; `NettyRemotingServer.TlsModeHandler`.
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
@@ -20,11 +19,11 @@ from contextlib import suppress
 import trio
 
 from trmq.host import Buffer, Host, close_and_take
+from trmq.wire.proxy_protocol import NOT_TRUSTED, begins_header
 
 from .contexts import Contexts
+from .refusals import Refusals
 from .stream import HandshakeFailed, TlsStream
-
-log = logging.getLogger("trmq.tls")
 
 HANDSHAKE_RECORD = 0x16
 """No frame, offset or token begins with this byte."""
@@ -36,7 +35,6 @@ HANDSHAKE_S = 10.0
 HANDSHAKES_MAX = 512
 LINGER_S = 1.0
 """A refused peer has this time to read the alert. A close with unread data is a reset, which may overtake it."""
-LOG_EVERY_S = 60.0
 
 
 class Acceptor:
@@ -44,15 +42,14 @@ class Acceptor:
 
     def __init__(self, host: Host, contexts: Contexts, *, enforcing: bool) -> None:
         self.host = host
-        self.refused = 0
+        self.refusals = Refusals()
         self._contexts, self._enforcing = contexts, enforcing
         self._begun: dict[trio.CancelScope, str] = {}  # with the peer's ip, the oldest first
         self._newcomers, self._steps, self._wasteful = trio.Lock(), trio.Lock(), trio.Lock()
-        self._logged_at: dict[str, float] = {}  # by reason; no reason has text from the peer
 
     async def open(self, below: trio.abc.Stream, first: bytes, plain_ips: Collection[str]) -> TlsStream | None:
         """The TLS stream, or None for a plain connection. Raises `trio.BrokenResourceError` for a refused one."""
-        if first[0] != HANDSHAKE_RECORD and not self._enforcing:
+        if first[0] != HANDSHAKE_RECORD and not self._enforcing and not begins_header(first):
             return None
         try:
             (_, port), (ip, _) = self.host.ends(below)
@@ -63,12 +60,14 @@ class Acceptor:
                 return await self._shake_hands(below, first, ip)
             except HandshakeFailed as error:
                 reason = str(error)
+        elif begins_header(first):
+            reason = NOT_TRUSTED
         elif ip in plain_ips:
             return None
         else:
             self.host.send_now(below, TLS_ONLY)
             reason = NOT_TLS
-        self._refuse(ip, port, reason)
+        self.refusals.add(ip, port, reason)
         with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
             while await below.receive_some(FIRST_READ_BYTES):
                 pass
@@ -101,13 +100,6 @@ class Acceptor:
             oldest = next(scope for scope, ip in self._begun.items() if ip == most)
             del self._begun[oldest]
             oldest.cancel()
-
-    def _refuse(self, ip: str, port: int, reason: str) -> None:
-        self.refused += 1
-        now = trio.current_time()
-        if now - self._logged_at.get(reason, now - LOG_EVERY_S) >= LOG_EVERY_S:
-            self._logged_at[reason] = now
-            log.warning("port %d refuses a connection from %s (%d refused so far), because %s", port, ip, self.refused, reason)
 
 
 class Accepted(trio.abc.Stream):

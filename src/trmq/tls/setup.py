@@ -1,4 +1,4 @@
-"""Puts the TLS layer around a host, if the settings ask for it. Each function raises `ConfigError` for settings that cannot work."""
+"""Puts the layers around a host that the settings ask for. Each function raises `ConfigError` for settings that cannot work."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
 
+from .proxied import ProxiedHost
 from .settings import Tls
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ def server_host(host: Host, config: TlsConfig, plain_slaves: Collection[str] = (
         raise ConfigError(config.tls_problem)
     for warning in config.tls_warnings:
         log.warning("%s", warning)
+    host = _proxied(host, config)
     if not config.accepts_tls:
         return configured_host(host, config)
     from .accepting import Acceptor
@@ -57,7 +59,7 @@ def server_host(host: Host, config: TlsConfig, plain_slaves: Collection[str] = (
 
 def grpc_host(host: Host, config: TlsConfig) -> Host:
     """For the gRPC port. It takes TLS also if the server has no certificate."""
-    host = without_tls(host)
+    host = _proxied(without_tls(host), config)
     if config.tls_problem is not None:
         raise ConfigError(config.tls_problem)
     if config.tls_mode == "disabled":
@@ -70,6 +72,11 @@ def grpc_host(host: Host, config: TlsConfig) -> Host:
     return TlsHost(host, None, Acceptor(host, contexts, enforcing=config.tls_mode == "enforcing"))
 
 
+def _proxied(host: Host, config: TlsConfig) -> Host:
+    trusted = getattr(config, "proxy_protocol_trusted", ())  # name servers and controllers have no such key
+    return ProxiedHost(host, trusted) if trusted else host
+
+
 def _accepting(config: TlsConfig, alpn: str = "") -> Contexts:
     from .contexts import SERVER_KEYS, Contexts
 
@@ -80,8 +87,10 @@ def _accepting(config: TlsConfig, alpn: str = "") -> Contexts:
 
 
 def without_tls(host: Host) -> Host:
-    """The host below the layer. The layer can use its streams too."""
-    return getattr(host, "below", host)
+    """The host below all layers. The layers can use its streams too."""
+    while hasattr(host, "below"):
+        host = host.below
+    return host
 
 
 def expect_name(host: Host, address: Address, name: str) -> None:

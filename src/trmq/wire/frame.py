@@ -18,6 +18,7 @@ from trmq.host import Buffer
 
 from .codes import JSON, ROCKETMQ, ResponseCode
 from .command import Command, decode_binary_header, decode_header, decode_odd_header
+from .proxy_protocol import NOT_TRUSTED, begins_header
 
 if TYPE_CHECKING:
     from trmq._kernel import SendAnswers, Sends
@@ -156,6 +157,8 @@ class FrameDecoder:
         if start[:2] == b"\x16\x03":
             text = "this is a TLS handshake on a plain-text port: switch TLS off in the client, or set tls.server.certPath"
             text += f"; {TO_GRPC}"
+        elif begins_header(start):
+            text = NOT_TRUSTED
         elif start[:4] == b"PRI ":
             text = f"this is HTTP/2: {TO_GRPC}"
         elif start[:2] == b"\x15\x03":

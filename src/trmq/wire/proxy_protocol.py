@@ -22,8 +22,8 @@ LOCAL, PROXY = 0x20, 0x21
 """Version 2 with its command. LOCAL is a connection of the balancer itself, such as a health check."""
 TCP4, TCP6 = 0x11, 0x21
 NOT_TRUSTED = (
-    "it sends a PROXY protocol header that this port does not expect: list the address of the proxy or balancer in the broker's "
-    "proxyProtocolTrustedAddresses, or switch the header off there"
+    "it sends a PROXY protocol header, which only a broker's or a proxy's ports for clients take, and only from "
+    "proxyProtocolTrustedAddresses: list its address in that key, or switch the header off there"
 )
 
 _V2_HEAD = struct.Struct(">12sBBH")

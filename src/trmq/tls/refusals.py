@@ -1,0 +1,26 @@
+"""`Refusals`: the log of connections that are refused at their first bytes. Such a peer usually tries again at once."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+log = logging.getLogger("trmq.tls")
+
+LOG_EVERY_S = 60.0
+
+
+class Refusals:
+    """Logs each reason once in `LOG_EVERY_S`. No reason may have text from the peer."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._logged_at: dict[str, float] = {}
+
+    def add(self, ip: str, port: int, reason: str) -> None:
+        self.count += 1
+        now = trio.current_time()
+        if now - self._logged_at.get(reason, now - LOG_EVERY_S) >= LOG_EVERY_S:
+            self._logged_at[reason] = now
+            log.warning("port %d refuses a connection from %s (%d refused so far), because %s", port, ip, self.count, reason)
