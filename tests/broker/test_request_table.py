@@ -12,6 +12,7 @@ from trmq.broker.server.ports import VIP_PORT_STEP
 from trmq.broker.server.requests import REQUESTS, TABLE
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.hand_over import NOT_MASTER, master_is_changing
 
 READING = {"Get", "List"}
 
@@ -55,5 +56,13 @@ async def test_a_slave_refuses_the_lines_for_a_master(autojump_clock: MockClock)
     async with running(broker_role="SLAVE", broker_id=1) as lab:
         client = await lab.client()
         for code, request in REQUESTS.items():
-            remark = (await client.ask(code)).remark or ""
-            assert ("is a slave" in remark or "no master available" in remark) == (request.role == "master"), request
+            answer = await client.ask(code)
+            remark, refused = answer.remark or "", request.role == "master"
+            assert ("is a slave" in remark or "no master available" in remark) == refused, request
+            assert (NOT_MASTER in answer.ext) == refused or request.code.name.startswith("AUTH_"), request
+
+
+def test_the_words_of_an_older_broker_count_like_the_field() -> None:
+    assert master_is_changing(14, "service not available now: this broker is stopping or changing its role", {})
+    assert master_is_changing(14, "any words", {NOT_MASTER: "true"})
+    assert not master_is_changing(14, "service not available now, nothing was stored: the disk is full", {})

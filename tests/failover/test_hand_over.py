@@ -48,8 +48,9 @@ async def test_sends_pause_for_at_most_300_ms_and_all_get_two_copies(autojump_cl
 @pytest.mark.parametrize("key", [None, "k"])
 @pytest.mark.parametrize("how", ["stop", "drain", "transfer"])
 @pytest.mark.parametrize("mode", MODES)
-async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mode, how, key, seed):
+async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mode, how, key, seed, monkeypatch):
     """A send with a key has one try. After a stop without `drain`, it fails if that try is under way when the connection ends."""
+    monkeypatch.setattr("trmq.wire.hand_over.NOT_THE_MASTER", ())  # the field of the answer must be enough
     async with group(mode, seed=seed) as made, made.lab.connect() as mq, mq.producer(group="p") as producer:
         old, failures = await made.master(), []
         await producer.send("T", b"first")

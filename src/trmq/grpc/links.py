@@ -15,11 +15,10 @@ import trio
 from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER
-from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
+from trmq.errors import ConnectionLost, TrmqError
 from trmq.remoting import Connection, RemotingClient
-from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.hand_over import NOT_THE_MASTER
+from trmq.wire.hand_over import NotTheMaster, refusal_of
 from trmq.wire.headers import Header
 
 from .flow import Flow, Tasks
@@ -31,7 +30,6 @@ PATIENCE_S = 60.0
 """For a call with a later deadline, or none."""
 BROKER, HEARD = "broker", "heard"
 """Keys in a connection's `state`: the name of its broker group, and its count of reads at the last look."""
-_NOT_NOW = (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.NO_PERMISSION, ResponseCode.SLAVE_NOT_AVAILABLE)
 
 
 class Caller(Protocol):
@@ -50,9 +48,7 @@ class Own(NamedTuple):
 
 def is_passing(error: TrmqError, *, repeatable: bool) -> bool:
     """Whether a request may be sent again, to this master or the next."""
-    if isinstance(error, RemoteRefused):
-        return error.code in _NOT_NOW and any(words in (error.remark or "") for words in NOT_THE_MASTER)
-    return isinstance(error, NO_ANSWER) and (repeatable or error.definite)
+    return isinstance(error, NotTheMaster) or (isinstance(error, NO_ANSWER) and (repeatable or error.definite))
 
 
 class Links:
@@ -89,7 +85,7 @@ class Links:
         conn = self.connected(topic, broker) or (yield from self.connect(topic, broker))
         answer: Command = yield partial(conn.request_then, code, fields, body)
         if answer.code:
-            raise RemoteRefused(answer.code, answer.remark)
+            raise refusal_of(answer)
         return answer
 
     def connected(self, topic: str, broker: str) -> Connection | None:

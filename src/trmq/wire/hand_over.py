@@ -2,15 +2,50 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from trmq.errors import RemoteProtocolError, RemoteRefused
+
 from .codes import ResponseCode
+from .command import Command, encode_response
 
 OWN_LANGUAGE = "PYTHON"
 """In the requests of trmq's client. Apache's client for Python says CPP."""
+NOT_MASTER = "trmqNotMaster"
+"""A field of a refusal. The broker has done nothing, because it is giving up the master's role or does not have it."""
 NOT_THE_MASTER = ("is handing over", "is no longer the master", "is stopping or changing its role", "is a slave", "was replaced")
-"""A code 14 with these words in its remark (trmq) means that the group is changing its master, or has done so. Released brokers send only
-the words, and a rolling upgrade hands over from such a broker."""
+"""Older brokers send no such field, and older clients read none. For them, these words in the remark say the same."""
+_CODES_WITH_WORDS = (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.NO_PERMISSION, ResponseCode.SLAVE_NOT_AVAILABLE)
 
 
-def master_is_changing(code: int, remark: str | None) -> bool:
-    """Whether a send was refused only because the broker is giving up the master's role, or does not have it."""
-    return code == ResponseCode.SERVICE_NOT_AVAILABLE and any(words in (remark or "") for words in NOT_THE_MASTER)
+class NeedsMaster(RemoteProtocolError):
+    """A broker's handler raises this to refuse a request with the field `NOT_MASTER`."""
+
+    def answer(self, command: Command) -> bytes | None:
+        return not_master_answer(command, self.response_code, str(self))
+
+
+class NotTheMaster(RemoteRefused):
+    """A client has got such a refusal. It may send the request again, to the next master."""
+
+
+def not_master_answer(command: Command, code: int, remark: str) -> bytes | None:
+    """None for a one-way request."""
+    return None if command.is_oneway else encode_response(command, code, {NOT_MASTER: "true"}, remark=remark)
+
+
+def _says_not_master(code: int, remark: str | None, fields: Mapping[str, str] | None) -> bool:
+    if fields is not None and NOT_MASTER in fields:
+        return True
+    return code in _CODES_WITH_WORDS and any(words in (remark or "") for words in NOT_THE_MASTER)
+
+
+def master_is_changing(code: int, remark: str | None, fields: Mapping[str, str] | None = None) -> bool:
+    """Whether a send was refused only because the broker is giving up the master's role, or does not have it. `fields` are the answer's."""
+    return code == ResponseCode.SERVICE_NOT_AVAILABLE and _says_not_master(code, remark, fields)
+
+
+def refusal_of(answer: Command) -> RemoteRefused:
+    """The error for an answer whose code is not SUCCESS."""
+    kind = NotTheMaster if _says_not_master(answer.code, answer.remark, answer.ext) else RemoteRefused
+    return kind(answer.code, answer.remark)

@@ -137,7 +137,7 @@ class Forwarder:
         try:
             answer = await master.request(command.code, dict(command.ext), command.body, timeout=answer_s)
             frame = encode_response(command, answer.code, answer.ext, remark=answer.remark, body=answer.body)
-            again = lost = master_is_changing(answer.code, answer.remark)
+            again = lost = master_is_changing(answer.code, answer.remark, answer.ext)
         except (ConnectionLost, RequestTimeout) as error:
             frame, again, lost = failure(command, error), error.definite, True
         except (TrmqError, ValueError) as error:  # a field cannot be encoded

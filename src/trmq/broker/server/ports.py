@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from functools import partial
+from types import GeneratorType
 
 import trio
 
@@ -20,10 +21,11 @@ from trmq.broker.write.pending_acks import RunAnswer, SendAnswer, Stored
 from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
 from trmq.message import encode_host
-from trmq.remoting import Answer, Connection, Deferred, Service, close_by_turns, serve_remoting, server_budget
+from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Job, Service, close_by_turns, serve_remoting, server_budget
 from trmq.signals import paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.hand_over import NeedsMaster
 
 from .declined import not_supported
 from .gate import Gate, admin_codes
@@ -32,6 +34,7 @@ from .requests import REQUESTS
 from .send_runs import SendRuns
 
 VIP_PORT_STEP = 2
+_UNFINISHED = (GeneratorType, Job)
 
 
 class MainPort:
@@ -55,10 +58,13 @@ class MainPort:
         if handler is None:
             return _not_supported(command)
         try:
-            return handler(broker, conn, command)
+            answer = handler(broker, conn, command)
+        except NeedsMaster as error:
+            return error.answer(command)
         except DiskFull as error:
             broker.disk_full.refused(error)
             raise
+        return _later(command, answer) if type(answer) in _UNFINISHED else answer
 
     def disk_failed(self, error: DiskFailed) -> None:
         """The client gets an error answer, and the broker stops."""
@@ -89,6 +95,27 @@ class VipPort(MainPort):
         if command.code in REQUESTS and REQUESTS[command.code].port == "main":
             return _not_supported(command)
         return super().handle(conn, command)
+
+
+def _later(command: Command, answer: Answer) -> Answer:
+    """A handler may also raise `NeedsMaster` in a later step, or in its job."""
+
+    def in_steps(steps: HandlerSteps) -> HandlerSteps:
+        try:
+            last = yield from steps
+        except NeedsMaster as error:
+            return error.answer(command)
+        return Job(partial(as_job, last)) if isinstance(last, Job) else last
+
+    async def as_job(job: Job) -> bytes | None:
+        try:
+            return await job.run()
+        except NeedsMaster as error:
+            return error.answer(command)
+
+    if isinstance(answer, Job):
+        return Job(partial(as_job, answer))
+    return in_steps(answer) if isinstance(answer, GeneratorType) else answer
 
 
 def _not_supported(command: Command) -> bytes:

@@ -6,7 +6,8 @@ from trmq.broker.handlers.admin import access
 from trmq.broker.state import BrokerState, Handler
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.command import Command
+from trmq.wire.hand_over import not_master_answer
 
 from .requests import Request, in_steps
 
@@ -32,7 +33,7 @@ def while_leaving(request: Request) -> Handler:
 
 def _refused(broker: BrokerState, command: Command, code: ResponseCode, remark: str) -> Answer:
     broker.stats.put_failed += code != ResponseCode.NO_PERMISSION
-    return None if command.is_oneway else encode_response(command, code, remark=remark)
+    return not_master_answer(command, code, remark)
 
 
 def _refuse_write(broker: BrokerState, conn: Connection, command: Command) -> Answer:

@@ -266,7 +266,7 @@ class Sender:
             return
         send.problem = RemoteRefused(answer.code, answer.remark, definite=is_definite(answer.code, answer.remark))
         if verdict is Verdict.TRY_ANOTHER:
-            if master_is_changing(answer.code, answer.remark) and (conn := self.instance.remoting.connected(address)) is not None:
+            if master_is_changing(answer.code, answer.remark, answer.ext) and (conn := self.instance.remoting.connected(address)):
                 conn.state[HANDS_OVER] = True
             if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
                 send.tries.master_changed()
@@ -278,7 +278,7 @@ class Sender:
 
     async def _waited_for_successor(self, send: Send, answer: Command) -> bool:
         """A hand-over lasts longer than all tries of a send. So a send that can go nowhere else waits for its end."""
-        if not master_is_changing(answer.code, answer.remark):
+        if not master_is_changing(answer.code, answer.remark, answer.ext):
             return False
         if send.tries.left and self.routes.has_other_group(send.message.topic, send.tries.avoid):
             return False

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from trmq import kernel
-from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
+from trmq.errors import ConnectionLost, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import Call, Requests, framed
 from trmq.grpc.leases import Lease
@@ -25,6 +25,7 @@ from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import HEADER_END, Command
 from trmq.wire.frame import SendRun
+from trmq.wire.hand_over import refusal_of
 from trmq.wire.headers.send import SendMessageResponse
 from trmq.wire.pop import ORDERLY, SPREAD_MAX, BatchAck, BatchAckBody, Handle
 
@@ -103,7 +104,7 @@ class Sends:
             if not isinstance(answer, Command):
                 raise answer
             if answer.code:
-                raise RemoteRefused(answer.code, answer.remark)
+                raise refusal_of(answer)
             self.stored([answer.opaque], [answer.header(SendMessageResponse).queue_offset])
         except TrmqError as error:
             number = self._waiting.pop(answer.opaque if isinstance(answer, Command) else next(iter(self._waiting)))

@@ -72,6 +72,7 @@ from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import FLAG_ONEWAY, VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.names import check_topic
 
@@ -104,6 +105,17 @@ def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> 
 
 def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
     return len(keys) > FEW_KEYS or len(unique) + sum(map(len, keys)) > FEW_KEY_CHARS
+
+
+def check_replicas(broker: BrokerState) -> None:
+    """Raises like `Replication.check`, and `NeedsMaster` if the cause is that an elected master gives up its role."""
+    try:
+        broker.replication.check()
+    except RemoteProtocolError as error:
+        rule = None if broker.failover is None else broker.failover.serving.rule
+        if rule is not None and (rule.over or rule.transferring):
+            raise NeedsMaster(str(error), error.response_code) from None
+        raise
 
 
 def wait_for_index(broker: BrokerState) -> None:
@@ -190,7 +202,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.fast_path and header.reconsume_times):
         return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
     if broker.replication.policy.gated and own.waits:
-        broker.replication.check()
+        check_replicas(broker)
     if text and text[-1] != "\x02":
         text += "\x02"
     if not unique:
@@ -282,7 +294,7 @@ def _send_rare(
         raise _not_inner()
     properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
     if properties.get(WAIT) != "false":
-        broker.replication.check()
+        check_replicas(broker)
     if PRIORITY in properties:
         queue_id = by_priority(properties, config, queue_id)
     if topic.startswith(RETRY_PREFIX):
@@ -379,7 +391,7 @@ def _inner_in_steps(
     if summary.slow:
         wait_for_index(broker)
     if summary.waits:
-        broker.replication.check()
+        check_replicas(broker)
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     properties = {name: value for name, value in decode_properties(text).items() if name not in broker.put_hooks.rare}
@@ -400,7 +412,7 @@ def _batch_in_steps(
         raise RemoteProtocolError("a batch cannot be sent to a retry topic", ResponseCode.MESSAGE_ILLEGAL)
     common, waits = _common_properties(broker, header)
     if waits:
-        broker.replication.check()
+        check_replicas(broker)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born_host = conn.state["born_host"]
     batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)

@@ -55,7 +55,7 @@ from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.retry_policy import BY_POLICY, level_for, policy_delay_ms, with_reason
 
-from .send import slow_to_index, wait_for_index
+from .send import check_replicas, slow_to_index, wait_for_index
 
 DEAD_LETTER_QUEUES = 1
 AT_ONCE_BYTES_MAX = 8 << 10
@@ -80,7 +80,7 @@ def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_on
     group = _allowed_group(broker, header)
     if group.retry_queue_nums <= 0:
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    broker.replication.check()
+    check_replicas(broker)
     _create_retry_topic(broker, header, group.retry_queue_nums)
     view = read_nowait(broker.host.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub", group=header.group))
     if view is None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from trmq.broker.dedup.recent_keys import key_hash
+from trmq.broker.handlers.produce.send import check_replicas
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import QUEUE
 from trmq.broker.write.pending_acks import Stored
@@ -42,7 +43,7 @@ class RecallAnswer(Stored, gc=False, eq=False):
 def recall(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """Store a record that cancels the timer when it is due. SUCCESS does not say that there is such a timer."""
     handle = _checked_handle(broker, command.header(RecallMessage))
-    broker.replication.check()
+    check_replicas(broker)
     key = f"{handle.topic}+{handle.unique_key}" if broker.config.append_topic_for_timer_delete_key else handle.unique_key
     properties = {TAGS: RECALL_TAG, TIMER_DEL_UNIQKEY: key, UNIQ_KEY: handle.unique_key}
     properties |= {TIMER_DELIVER_MS: str(handle.out_ms + 1), TIMER_OUT_MS: str(handle.out_ms)}
