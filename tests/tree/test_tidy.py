@@ -65,7 +65,7 @@ ARROWS: dict[str, set[str]] = {
 ARROWS["broker"] |= {"sql92"}
 ARROWS["client"] |= {"sql92"}
 ARROWS["cli"] |= {"testing", "plain_text"}
-ARROWS["metrics"] = VALUES | {"wire", "remoting", "log", "route", "broker", "controller", "real_host"}
+ARROWS["metrics"] = VALUES | {"wire", "remoting", "log", "replica", "route", "broker", "controller", "real_host"}
 ARROWS["cli"] |= {"metrics"}
 ARROWS["tls"] = {"host", "errors", "config", "wire"}
 ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "route", "broker", "cli", "testing", "entry", "__init__")}
@@ -74,6 +74,8 @@ ARROWS |= {room: ARROWS[room] | {"grpc"} for room in ("cli", "testing")}
 ARROWS["survey"] = VALUES | {"wire", "client", "real_host", "plain_text"}
 ARROWS["console"] = VALUES | WAITING | {"client", "survey", "plain_text"}
 ARROWS["cli"] |= {"survey", "console"}
+ARROWS["relay"] = VALUES | WAITING | {"wire", "remoting", "tls", "route", "client"}
+ARROWS["cli"] |= {"relay"}
 ARROWS["remoting"] |= {"tls"}
 ARROWS = {room: arrows | {"kernel", "installation"} for room, arrows in ARROWS.items()} | {"kernel": set(), "installation": set()}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
@@ -95,6 +97,13 @@ SHELL_MODULES = {
     "log/service.py",
     "log/durability/checkpoint.py",
     "log/base/config_file.py",
+    "relay/broker_ports.py",
+    "relay/copying.py",
+    "relay/links.py",
+    "relay/name_port.py",
+    "relay/numbering.py",
+    "relay/service.py",
+    "relay/watch.py",
     "raft/group.py",
     "raft/journal.py",
     "raft/node.py",

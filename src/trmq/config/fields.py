@@ -147,6 +147,22 @@ def endpoint(default: str, doc: str) -> Any:
     return _field(default, doc, Endpoints, "one host:port", _gives(lambda value: ";" not in value))
 
 
+def parse_group_endpoints(value: str) -> dict[str, str]:
+    """The `host:port` of each broker group in a list such as `a=host:port;b=host:port`. Raises `ValueError`."""
+    found: dict[str, str] = {}
+    for entry in filter(str.strip, re.split("[;,]", value)):
+        group, _, address = map(str.strip, entry.partition("="))
+        if not group or not parse_endpoints(address) or group in found or address in found.values():
+            raise ValueError(entry)
+        found[group] = address
+    return found
+
+
+def group_endpoints(doc: str) -> Any:
+    expects = "brokerName=host:port, several separated by ';', with each name and each address only once"
+    return _field("", doc, str, expects, lambda _, __, value: parse_group_endpoints(value))
+
+
 def parse_ips(value: str) -> frozenset[str]:
     """The addresses in a list separated by ";" (or ","), spelled as a socket does. Raises `ValueError`."""
     return frozenset(str(ip_address(part.strip())) for part in re.split("[;,]", value) if part.strip())

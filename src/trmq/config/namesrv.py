@@ -17,6 +17,7 @@ class NamesrvConfig(ControllerConfig):
     order_message_enable: bool = f.flag(False, "put orderTopicConf into route answers")
     return_order_topic_config_to_broker: bool = f.flag(True, "tell brokers which topics are ordered")
     support_acting_master: bool = f.flag(False, "show the lowest slave as the master if a group has none")
+    balancer_addresses: str = f.group_endpoints("routes name these balancers in place of a group's brokers: a=host:port;b=host:port")
     notify_min_broker_id_changed: bool = f.flag(False, "tell a group when its lowest broker id changes")
     enable_all_topic_list: bool = f.flag(True, "answer the list of all topics")
     enable_topic_list: bool = f.flag(True, "answer the other topic lists")
@@ -26,3 +27,8 @@ class NamesrvConfig(ControllerConfig):
     config_black_list: str = f.text("configBlackList;configStorePath;kvConfigPath", "keys no admin command may change, separated by ';'")
     broker_timeout_ms: int = f.whole(120_000, "heartbeat timeout in ms for brokers that do not send their own", 1, f.LONG_MAX)
     enable_controller_in_namesrv: bool = f.flag(False, "run a controller in this process, with the keys of a controller")
+
+    @property
+    def balancers(self) -> dict[str, str]:
+        """The address of each group's balancer, by brokerName."""
+        return f.parse_group_endpoints(self.balancer_addresses)

@@ -1,6 +1,6 @@
 """Metrics and probes of the servers.
 
-    broker, namesrv, controller, proxy: a `Source` each ─▶ collector ─┬─▶ text ─▶ endpoint: /metrics, /healthz, /readyz
+    broker, namesrv, controller, proxy: a `Source` each ─▶ collector ─┬─▶ text ─▶ endpoint: /metrics, /healthz, /readyz, /master
                                                                       └─▶ otlp
 
 A source reads its server's state only when it is asked, and in steps. `rocketmq_*` are Apache's names and labels; `trmq_*` are ours.

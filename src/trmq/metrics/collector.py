@@ -12,7 +12,7 @@ import trio
 from trmq.config.metrics import MetricsConfig
 from trmq.pacing import Pace
 
-from .family import Family, Point, Points, Source
+from .family import Family, Member, Point, Points, Source
 from .process import process_points
 
 logger = logging.getLogger("trmq.metrics")
@@ -47,6 +47,11 @@ class Collector:
 
     def problem(self) -> str:
         return next(filter(None, (source.problem() for source in self.sources)), "") if self.started else STARTING
+
+    def why_not_master(self) -> str:
+        if not self.started:
+            return STARTING
+        return next((source.why_not_master() for source in self.sources if isinstance(source, Member)), "this server is no broker")
 
     async def collect(self, writer_for: Callable[[Mapping[str, str]], Callable[[Point], None]]) -> None:
         """`writer_for` gets the labels of a source, and returns the function for its points."""

@@ -1,9 +1,9 @@
-"""The HTTP port: `/metrics`, `/healthz` and `/readyz`. Each connection gets one answer."""
+"""The HTTP port: `/metrics`, and the probes `/healthz`, `/readyz` and `/master`. Each connection gets one answer."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from http import HTTPStatus
 
@@ -28,6 +28,11 @@ ANSWER_S = 30.0
 class Endpoint:
     def __init__(self, host: Host, collector: Collector) -> None:
         self._host, self._collector = host, collector
+        self._probes: dict[bytes, Callable[[], str]] = {
+            b"/healthz": lambda: "",
+            b"/readyz": collector.problem,
+            b"/master": collector.why_not_master,
+        }
         self._open: list[trio.CancelScope] = []
         self._scrapes = trio.CapacityLimiter(SCRAPES_MAX)
 
@@ -52,10 +57,10 @@ class Endpoint:
         if (request := await exchange.read()) is None:
             return await exchange.say(HTTPStatus.BAD_REQUEST, "this is the metrics port, which speaks plain HTTP: GET /metrics")
         path = request.target.partition(b"?")[0]
-        if request.method not in (b"GET", b"HEAD") or path not in (b"/metrics", b"/healthz", b"/readyz"):
-            return await exchange.say(HTTPStatus.NOT_FOUND, "this port has only GET /metrics, /healthz and /readyz")
+        if request.method not in (b"GET", b"HEAD") or path not in (b"/metrics", *self._probes):
+            return await exchange.say(HTTPStatus.NOT_FOUND, "this port has only GET /metrics, /healthz, /readyz and /master")
         if path != b"/metrics":
-            problem = self._collector.problem() if path == b"/readyz" else ""
+            problem = self._probes[path]()
             return await exchange.say(HTTPStatus.SERVICE_UNAVAILABLE if problem else HTTPStatus.OK, problem or "ok")
         async with self._scrapes:
             text = Text()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol, TypeAlias, runtime_checkable
 
 import attrs
 
@@ -37,3 +37,10 @@ class Source(Protocol):
         """Why the server cannot serve its role now, or ""."""
 
     def points(self) -> Points: ...
+
+
+@runtime_checkable
+class Member(Protocol):
+    """A source that may be the master of a broker group."""
+
+    def why_not_master(self) -> str: ...

@@ -6,6 +6,7 @@ then asks for its routes. So a lost notice costs time, and nothing else.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import islice
 
 import msgspec
@@ -21,16 +22,17 @@ PAUSE_S = 0.05
 
 
 class MasterNotices:
-    """`run` must be running."""
+    """`run` must be running. A notice names the address that the routes name, which is the group's balancer if it has one."""
 
-    def __init__(self) -> None:
+    def __init__(self, balancers: Mapping[str, str]) -> None:
+        self._balancers = balancers
         self.clients: dict[Connection, None] = {}
         self._masters: dict[str, str] = {}
         self._changed = Signal()
 
     def tell(self, broker_name: str, address: str) -> None:
         if self.clients and len(self._masters) < GROUPS_MAX:
-            self._masters[broker_name] = address
+            self._masters[broker_name] = self._balancers.get(broker_name, address)
             self._changed.set()
 
     async def run(self) -> None:

@@ -20,6 +20,7 @@ through it (Java: the first), and liveness is checked at the deadline instead of
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from functools import cached_property
 from itertools import islice
 
 import attrs
@@ -43,7 +44,7 @@ from trmq.wire.fastjson import Steps, run, step
 from .lists import TOPICS_A_STEP, add_sorted, first_brokers, system_topics
 from .queue_table import QueueTable
 from .values import BrokerMember, Key, LiveBroker, Notice, Registered, RegistryStatistics, group_bytes
-from .views import MASTER_ID, show_acting_masters
+from .views import MASTER_ID, show_acting_masters, show_balancers
 
 ALWAYS_THERE = SELF_TEST_TOPIC
 """Every broker has this topic. So a registration without it is incremental."""
@@ -308,6 +309,11 @@ class Registry:
             self.queues.drop(topic, name)
 
     # ------------------------------------------------------------------------------------------------------ routes
+    @cached_property
+    def balancers(self) -> dict[str, str]:
+        """Read once: the key cannot change while the server runs."""
+        return self.config.balancers
+
     def route(self, topic: str) -> TopicRouteData | None:
         """The route of `topic`, or None. The answer shares no mutable part with the tables."""
         queues = self.queues.topics.get(topic)
@@ -321,8 +327,10 @@ class Registry:
             order_topic_conf=order,
             topic_queue_mapping_by_broker=self.queues.mappings.get(topic),
         )
-        if self.config.support_acting_master and not topic.startswith(MEMBER_TOPIC_PREFIX):
-            show_acting_masters(found)
+        if not topic.startswith(MEMBER_TOPIC_PREFIX):  # Apache's brokers read their group's members in that route
+            if self.config.support_acting_master:
+                show_acting_masters(found)
+            show_balancers(found, self.balancers)
         return found
 
     def answer(self, topic: str, *, quoted_keys: bool) -> bytes | None:

@@ -63,7 +63,7 @@ class NameServer:
         self._configuration = ConfigRequests(host.disk, self.registry, folder, origins)
         self._notifier = Notifier(host)
         self._watch = LivenessWatch(self.registry, self._notifier.tell)
-        self._masters = MasterNotices()
+        self._masters = MasterNotices(self.registry.balancers)
         self._brokers = BrokerRequests(
             self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS), self._masters.tell
         )

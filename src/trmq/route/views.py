@@ -1,6 +1,8 @@
-"""Variants of a route: with acting masters shown as masters, or limited to one zone."""
+"""Variants of a route: with acting masters shown as masters, with balancers in place of brokers, or limited to one zone."""
 
 from __future__ import annotations
+
+from collections.abc import Mapping
 
 import msgspec
 
@@ -17,6 +19,14 @@ def show_acting_masters(found: TopicRouteData) -> None:
         masterless = group.broker_addrs and MASTER_ID not in group.broker_addrs
         if masterless and group.enable_acting_master and not perms.get(group.broker_name, WRITE) & WRITE:
             group.broker_addrs[MASTER_ID] = group.broker_addrs.pop(min(group.broker_addrs))
+
+
+def show_balancers(found: TopicRouteData, balancers: Mapping[str, str]) -> None:
+    """Show each group's balancer as its only broker, also during an election: a producer that polls then would else fail until its next
+    poll. Brokers find each other in the cluster's list, which keeps their own addresses."""
+    for group in found.broker_datas:
+        if group.broker_name in balancers:
+            group.broker_addrs = {MASTER_ID: balancers[group.broker_name]}
 
 
 def keep_zone(found: TopicRouteData, zone: str) -> TopicRouteData:

@@ -9,6 +9,7 @@ from trmq.broker.state import BrokerState
 from trmq.config.fields import peer_entries
 from trmq.log import Store
 from trmq.metrics.family import Family, Points
+from trmq.replica.commit import DEPOSED, HANDING_OVER
 
 from .storage import age_ms, read_number
 
@@ -33,6 +34,26 @@ def problem_of(broker: BrokerState) -> str:
         return problem
     if (links := broker.registration.links) and not any(link.registered for link in links):
         return "the broker is registered at no name server, so clients cannot find it"
+    return ""
+
+
+def why_not_master(broker: BrokerState) -> str:
+    """Why a balancer must not lead the group's clients here, or "". A master that refuses sends, as with a full disk, still serves its
+    consumers, and no other broker could."""
+    if broker.rounds.stopping.is_set():
+        return "the broker is stopping"
+    if not broker.rounds.serving:
+        return "the broker is changing its role, or repairing its store"
+    if broker.is_slave:
+        return "the broker is a slave"
+    if broker.replication.newer:
+        return f"the master at {broker.replication.newer} has replaced this one"
+    if broker.failover is not None:
+        rule = broker.failover.serving.rule
+        if rule is None or rule.over:
+            return DEPOSED
+        if rule.transferring:
+            return HANDING_OVER
     return ""
 
 

@@ -14,7 +14,7 @@ from trmq.remoting.meter import RequestMeter
 
 from .clients import client_points
 from .lag import Lag
-from .replication import problem_of, replication_points
+from .replication import problem_of, replication_points, why_not_master
 from .storage import DiskForecast, storage_points
 from .traffic import feature_points, table_points, traffic_points
 
@@ -35,6 +35,9 @@ class BrokerSource:
 
     def problem(self) -> str:
         return problem_of(self._broker)
+
+    def why_not_master(self) -> str:
+        return why_not_master(self._broker)
 
     def points(self) -> Points:
         broker = self._broker
