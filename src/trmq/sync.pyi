@@ -231,7 +231,7 @@ class Admin:
         """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
 
     def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
-        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+        """Change keys of a running broker, and with trmq's brokers of its whole group. Raises `RemoteRefused` if that is not allowed."""
 
     def topics(self) -> list[str]:
         """The names of all topics, sorted. System topics are included."""

@@ -74,8 +74,7 @@ class Broker(BrokerState):
         check_own_name(self.config)
         step_clock.set(self.host.step_clock)
         self._task_status: trio.TaskStatus[Address] = task_status
-        for key, update in self.config_updates.items():
-            logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)
+        self._log_updates()
         if warning := self.config.election_warning:
             logger.warning("%s", warning)
         try:
@@ -92,6 +91,14 @@ class Broker(BrokerState):
         except BaseExceptionGroup as group:
             raise self.rounds.failure or first_cause(group) from None
         await trio.lowlevel.checkpoint_if_cancelled()
+
+    def _log_updates(self) -> None:
+        overridden = self.updates.overridden()
+        for key, update in self.updates.table.items():
+            if key in overridden:
+                logger.info("the configuration was edited after an admin command set %s=%s, so the edit counts", key, update.value)
+            elif update.value != update.instead:
+                logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)
 
     async def _stop_when_cancelled(self) -> None:
         try:

@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import attrs
-import msgspec
 import trio
 from msgspec.structs import astuple
 
-from trmq.config import BrokerConfig, Loaded, read_updates, updated, updates
+from trmq.config import BrokerConfig, Loaded, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Address, Host, WouldBlock
@@ -55,6 +54,7 @@ from .access import users
 from .access.guard import Guard
 from .base.settings import store_config
 from .base.transitions import Transitions
+from .base.version import next_version
 from .clients.holders import Holders
 from .clients.holds import HoldDriver, SuspendedPulls
 from .clients.housekeeping import ClientHousekeeping
@@ -89,6 +89,7 @@ from .tables.offsets import OffsetTable
 from .tables.spare_offsets import make_room
 from .tables.table import Tables
 from .tables.topics import TopicTable
+from .tables.updates import UpdateTable
 from .timers.service import TimerService
 from .transactions.service import Transactions
 from .write.ack_service import AckService
@@ -113,21 +114,22 @@ class BrokerState:
     nursery: trio.Nursery
     """For tasks that end with the round."""
 
-    def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None) -> None:
-        """`origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known."""
+    def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:
+        """`origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known. `zone` is ROCKETMQ_ZONE."""
         if (problem := config.role_problem or config.access_problem) is not None:
             raise ConfigError(problem)
         self.host = server_host(host, config, config.ha_trusted_ips)
+        self.zone = zone
         self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 else None
         """For the gRPC proxy of this process."""
         self.budget: Budget[Connection] | None = None
         """The limits for connections and buffers, if they are shared with other servers in this process."""
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())
         """The configuration from file, environment and flags, without the updates by admin commands."""
-        loaded, self.config_updates = updated(self.configured, read_updates(load_json_text(host.disk, updates.PATH)))
-        if loaded.config.role_problem is not None:
-            raise ConfigError(f"{loaded.config.role_problem}. {ROLE_FROM_UPDATE}")
-        self.config = config = loaded.config.resolved(host.name, host.local_ip())
+        self.updates = UpdateTable(self.configured, load_json_text(host.disk, updates.PATH), self.now_ms, self._updates_changed)
+        if (problem := self.updates.config_at_start.role_problem) is not None:
+            raise ConfigError(f"{problem}. {ROLE_FROM_UPDATE}")
+        self.config = config = self.updates.config_at_start.resolved(host.name, host.local_ip())
         self.address: Address = (config.bind_address, config.listen_port)
         """Where the broker listens; with port 0 the real one is known once it runs."""
         self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
@@ -145,6 +147,7 @@ class BrokerState:
     def _make_tables(self, config: BrokerConfig) -> None:
         self.metadata = Metadata(self.host.disk, lambda: self.store_service.flush())
         self.tables = Tables(self.metadata)
+        self.tables.add(self.updates)  # a slave copies it first, because the tables of progress may wait long for the log
         self.users = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
         self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed))
         auto, made_max = config.auto_create_subscription_group, config.auto_create_subscription_group_max
@@ -160,7 +163,6 @@ class BrokerState:
         self.guard = Guard(self.host, config, self.users)
         self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)
         self.metadata.register(deletion.PATH, self.deleted.encode)
-        self.metadata.register(updates.PATH, lambda: [msgspec.json.encode(self.config_updates)])
         self.metadata.mark(updates.PATH)  # some updates may no longer apply
         self.config_version = DataVersion(counter=0, state_version=0, timestamp=self.now_ms())
 
@@ -226,11 +228,15 @@ class BrokerState:
         features = self.features
         waiting = {one.waiting: one.needed_from for one in features if one.waiting}
         cleaner.needs += waiting.values()
-        cleaner.kept_from, cleaner.on_pressure = features.kept_from, features.disk_is_filling
+        cleaner.kept_from, cleaner.on_pressure = self._kept_from, features.disk_is_filling
         self.group_file = GroupFile(self.store)
         parts = self.store, self.offsets, self.topics, self.group_file
         self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
         cleaner.may_remove, cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
+
+    async def _kept_from(self, wanted: int) -> int:
+        self.log_start.note_plan()
+        return await self.features.kept_from(wanted)
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""
@@ -265,11 +271,24 @@ class BrokerState:
 
     def reconfigure(self, config: BrokerConfig) -> None:
         """Apply `config`. It may differ only in keys that can change at run time."""
+        former = self.config
         self.use_config(config)
+        self.config_version = next_version(self.config_version, self.now_ms())
         self.groups.auto_create = config.auto_create_subscription_group
-        self.topics.reconfigure(config)
-        self.registration.use_name_servers(config.namesrv_addresses)
+        if (config.broker_permission, config.auto_create_topic_enable) != (former.broker_permission, former.auto_create_topic_enable):
+            self.topics.reconfigure(config)
+        if config.namesrv_addr != former.namesrv_addr:
+            self.registration.use_name_servers(config.namesrv_addresses)
         self.store.config = store_config(config, self.store.config.store_host)
+
+    @property
+    def config_updates(self) -> dict[str, updates.Update]:
+        """The changes by admin commands. A change of role notes itself here."""
+        return self.updates.table
+
+    @config_updates.setter
+    def config_updates(self, table: dict[str, updates.Update]) -> None:
+        self.updates.table = table
 
     def use_config(self, config: BrokerConfig) -> None:
         self.config = config
@@ -379,6 +398,11 @@ class BrokerState:
             self.lite.dispatched()
         if topic in self.system_queues:
             self.system_queues[topic](queue_id, max_offset)
+
+    def _updates_changed(self, values: dict[str, Any]) -> None:
+        self.metadata.mark(updates.PATH)
+        if (config := attrs.evolve(self.config, **values)) != self.config:
+            self.reconfigure(config)
 
     def _topics_changed(self, names: Iterable[str]) -> None:
         if self.topics.had_mappings:  # before the topics: without its mapping, a new static topic would be an ordinary one

@@ -9,6 +9,8 @@ A name server keeps its own in `updated-config.json` in its folder.
 **The last change wins.** An update overrides file, environment and flags as long as they stay the same for its key. If they later give the
 key another value, or the value comes from another of these sources, the update is dropped. A start under elections drops a
 saved role, or it would return with the manual mode and choose a former master.
+
+The updates of `GROUP_KEYS` belong to the broker's group: `broker/tables/updates.py` replicates them.
 """
 
 from __future__ import annotations
@@ -25,14 +27,53 @@ from .fields import in_java
 from .load import C, Loaded, Setting, attributes, read_value
 
 PATH = "trmq/updated-config.json"
+GROUP_KEYS = frozenset(
+    {
+        "brokerPermission",
+        "autoCreateTopicEnable",
+        "autoCreateSubscriptionGroup",
+        "notifyConsumerIdsChangedEnable",
+        "enablePropertyFilter",
+        "strictSubscriptions",
+        "slaveReadEnable",
+        "longPollingEnable",
+        "shortPollingTimeMills",
+        "holdMsMax",
+        "maxTransferBytesOnMessageInMemory",
+        "maxTransferCountOnMessageInMemory",
+        "defaultQueryMaxNum",
+        "maxMsgsNumBatch",
+        "flushConsumerOffsetInterval",
+        "flushDelayOffsetInterval",
+        "timerMaxDelaySec",
+        "timerPendingMax",
+        "recallMessageEnable",
+        "transactionTimeOut",
+        "transactionCheckInterval",
+        "transactionCheckMax",
+        "rejectTransactionMessage",
+        "fileReservedTime",
+        "deleteWhen",
+        "diskMaxUsedSpaceRatio",
+        "diskSpaceCleanForciblyRatio",
+        "diskSpaceWarningLevelRatio",
+        "cleanFileForciblyEnable",
+        "cleanResourceInterval",
+    }
+)
+"""The keys that an admin command changes for all brokers of a group."""
+UPDATABLE = GROUP_KEYS | {"namesrvAddr"}
+"""The keys that take effect at once in a running broker."""
 
 
-class Update(msgspec.Struct, frozen=True):
+class Update(msgspec.Struct, frozen=True, omit_defaults=True):
     """The `value` that an admin command set. `instead` is the configured value that it replaced, and `source` is the origin of that."""
 
     value: str
     instead: str
     source: str = msgspec.field(name="from")
+    stamp: int = 0
+    """Tells one change of a group's setting from the next. 0 for an update that only this server has."""
 
 
 Updates = Mapping[str, Update]
@@ -49,25 +90,33 @@ def read_updates(text: bytes | None, path: str = PATH) -> dict[str, Update]:
 
 
 def noted(updates: Updates, loaded: Loaded[C], done: Mapping[str, str]) -> dict[str, Update]:
-    """Add the changes `done` by one command to `updates`. A value that equals the configured one is left out."""
-    found = {**updates, **{key: Update(value, *_configured(loaded, key)) for key, value in done.items()}}
-    return {key: update for key, update in found.items() if update.value != update.instead}
+    """Add the changes `done` by one command to `updates`. A value that equals the configured one is left out.
+
+    A group's setting stays even then, because another broker's file may differ."""
+    found = {**updates, **{key: Update(value, *configured(loaded, key)) for key, value in done.items()}}
+    return {key: update for key, update in found.items() if update.stamp or update.value != update.instead}
+
+
+def in_effect(loaded: Loaded[C], key: str, update: Update) -> bool:
+    """False if the key was edited in file, environment or flags after the update."""
+    return configured(loaded, key) == (update.instead, update.source)
 
 
 def updated(loaded: Loaded[C], updates: Updates, path: str = PATH) -> tuple[Loaded[C], dict[str, Update]]:
     """Apply the updates that are still valid. Returns the configuration and these updates. Raises `ConfigError` for a bad value."""
     elected = ("brokerRole", "brokerId") if isinstance(loaded.config, BrokerConfig) and loaded.config.elects else ()
     known = {key: update for key, update in updates.items() if key in loaded.origins and key not in elected}
-    valid = {key: update for key, update in known.items() if _configured(loaded, key) == (update.instead, update.source)}
+    valid = {key: update for key, update in known.items() if in_effect(loaded, key, update)}
     values, origins = {}, dict(loaded.origins)
     for key, update in valid.items():
         attribute = attributes(type(loaded.config))[key]
         values[attribute.name] = read_value(attribute, Setting(key, update.value, f"{path} in the store"))
-        origins[key] = f"admin command, instead of {update.instead} ({loaded.origins[key]})"
+        if update.value != update.instead:
+            origins[key] = f"admin command, instead of {update.instead} ({loaded.origins[key]})"
     return attrs.evolve(loaded, config=attrs.evolve(loaded.config, **values), origins=origins), valid
 
 
-def _configured(loaded: Loaded[C], key: str) -> tuple[str, str]:
+def configured(loaded: Loaded[C], key: str) -> tuple[str, str]:
     """A key's value and source: default, file, environment or flag. The line number is left out, because lines may move."""
     origin = loaded.origins[key]
     kind = origin if origin in ("default", "flag") else "environment" if origin.startswith("environment ") else "file"

@@ -13,6 +13,7 @@ from trmq.wire.bodies.report import HARuntimeInfo
 from .disks import describe_deletions, disk_problem
 from .elections import controller_problems, describe_controller, voter_problems
 from .reports import BrokerReport
+from .settings import setup_warnings
 
 SILENT_MS = 20_000
 """A link counts as broken after this long without data. Masters send a heartbeat every 5 s (haSendHeartbeatInterval)."""
@@ -31,6 +32,8 @@ def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str
         disks = [(report.info, disk_problem(report.runtime, report.config)) for report in mine]
         problems += [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
+        if warnings := setup_warnings(mine):
+            group["warnings"] = warnings
         if controllers and name in controllers:
             group["controller"] = describe_controller(name, controllers[name])
             problems += controller_problems(name, group["controller"], {report.info.address: report.config for report in mine})

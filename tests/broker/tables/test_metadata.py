@@ -14,7 +14,7 @@ from trmq.broker.base.turns import PIECE_BYTES
 from trmq.broker.service import Broker
 from trmq.broker.tables import deletion, mappings
 from trmq.broker.tables.metadata import Metadata
-from trmq.config import BrokerConfig, updates
+from trmq.config import BrokerConfig
 from trmq.log.base.config_file import load_json_text
 from trmq.sim.disk import SimDisk
 from trmq.sim.world import World
@@ -25,8 +25,8 @@ NEVER_BY_ITSELF = 3_600_000
 """flushIntervalCommitLog, ms: the log becomes durable only on request."""
 
 
-OWN = {updates.PATH, deletion.PATH, mappings.PATH}
-"""Files that slaves do not copy: each broker has its own configuration, and deletions and mappings come with the topics."""
+OWN = {deletion.PATH, mappings.PATH}
+"""Files that slaves do not copy: deletions and mappings come with the topics."""
 
 
 async def test_every_table_of_a_master_is_copied_by_its_slaves() -> None:

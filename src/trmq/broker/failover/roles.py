@@ -68,6 +68,7 @@ class ElectedRoles:
                 self._nursery.start_soon(give_up, failover, assignment.rule, error)
                 assignment = RoleAssignment(assignment.epoch)
         failover.serving = assignment
+        broker.log_start.settings_pending = assignment.rule is not None
         _use_role(broker, 0 if assignment.rule is not None else failover.own_id or 1)
 
     async def fit_tables(self) -> None:
@@ -78,6 +79,7 @@ class ElectedRoles:
             await changes.apply(broker.store.max_phy, DeletionCopy(broker).forget)
             if broker.offsets.log_end is not None:
                 broker.offsets.log_end = max(broker.offsets.log_end, changes.applied_end)
+        broker.log_start.settings_pending = False
 
     async def save(self) -> None:
         """Call this before the store is closed."""

@@ -86,6 +86,7 @@ class MasterRole:
         broker, config = self._broker, self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
+        broker.updates.publish()
         if broker.group_file.lacks_from is None:
             for feature in broker.features:
                 feature.start(nursery)

@@ -284,7 +284,8 @@ class SlaveRole:
             await finished(table.replace((await self._source.ask(self._tables[path])).body))
         elif not self._joining.apache:
             await finished(table.replace((await self._source.ask(self._tables[path], {"path": path})).body))
-            await self._broker.metadata.confirmed()
+            if not self._broker.metadata.is_saved(path):
+                await self._broker.metadata.confirmed()
 
     async def clean_unused(self) -> None:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""

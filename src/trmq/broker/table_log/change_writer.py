@@ -316,11 +316,14 @@ class ChangeWriter:
             texts.append(msgspec.json.encode(deletions[-1]))
             room -= len(texts[-1])
         while self._taken and room > 0:
+            alone = next(reversed(self._taken))[0].needs_own_record
+            if alone and texts:
+                break
             key, parts = self._taken.popitem()
             if parts:
                 entries.append((key, parts.pop()))
                 texts.append(self._text(*entries[-1]))
-                room -= len(texts[-1])
+                room = 0 if alone else room - len(texts[-1])
             if parts:
                 self._taken[key] = parts
         return deletions, entries, texts

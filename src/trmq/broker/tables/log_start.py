@@ -3,6 +3,9 @@
 **The master decides for its group.** Any slave may be the next master, so it deletes only the files that its master has deleted. A master
 deletes a file only after it has copied the file's pending timers, and none while it lacks older records (`group_file`).
 
+**Only the group's retention deletes.** An elected master's log may have a newer retention than its tables. So it deletes nothing until it
+has applied that log, and a round of the cleaner ends when the retention changes.
+
 An election writes a few bytes. So if all disks of a group are completely full, it gets no master that could decide. A broker without a
 master and without room for these bytes therefore deletes one file by itself, after a while.
 """
@@ -66,6 +69,9 @@ class LogStart:
         """The kinds of messages that waited in the files of this round."""
         self._deletions, self._last, self._last_ms = 0, "", 0
         self.unread_deleted = 0
+        self.settings_pending = False
+        """This broker is elected, and has not applied the changes in its log yet."""
+        self._planned_by = store.config
 
     @contextmanager
     def following(self, masters_start: Callable[[], Awaitable[int | None]]) -> Iterator[None]:
@@ -77,14 +83,27 @@ class LogStart:
             self._masters_start = None
             self._asking.cancel()
 
+    def note_plan(self) -> None:
+        """The cleaner has chosen the files of this round by the present settings."""
+        self._planned_by = self._store.config
+
     async def may_remove(self, end: int) -> bool:
         """Whether the log below `end` may go."""
-        if not await self._is_spare(end):
+        if not await self._is_spare(end) or not self._plan_holds():
             return False
         for kind, needed_from in self._waiting.items():
             if await loaded(self._store.disk, needed_from) < end:
                 self._waited_below.setdefault(kind, end)
         return True
+
+    def _plan_holds(self) -> bool:
+        if self.settings_pending and self._has_room():  # without room, applying the log may wait for this deletion
+            return False
+        return self._planned_by == self._store.config
+
+    def _has_room(self) -> bool:
+        total, free = self._store.disk.space(self._store.config.commit_log_path)
+        return not total or free >= ELECTION_BYTES
 
     async def _is_spare(self, end: int) -> bool:
         if not self._is_slave():
@@ -100,8 +119,7 @@ class LogStart:
 
     def _blocks_elections(self) -> bool:
         config, now, (first, last) = self._store.config, trio.current_time(), self._blocked
-        total, free = self._store.disk.space(config.commit_log_path)
-        if not total or free >= ELECTION_BYTES or first == inf:
+        if self._has_room() or first == inf:
             return False
         self._blocked = first if now < last + config.clean_interval_s + MASTERLESS_S else now, now
         if now < self._blocked[0] + MASTERLESS_S:

@@ -57,6 +57,7 @@ class Metadata:
         self._marked = Signal()
         self._writing = trio.Lock()
         self._marks = 0
+        self._last_mark: dict[str, int] = {}
         self._saved = Watermark()
         """The number of marks whose changes are durable."""
         self.full = False
@@ -97,10 +98,14 @@ class Metadata:
         assert path in self._encoders, f"{path} was never registered"
         self._unused.discard(path)
         self._dirty[path] = None
-        self._marks += 1
+        self._last_mark[path] = self._marks = self._marks + 1
         self._marked.set()
         if self.on_mark is not None:
             self.on_mark(path)
+
+    def is_saved(self, path: str) -> bool:
+        """Whether all marked changes of this table are durable."""
+        return self._saved.value >= self._last_mark.get(path, 0)
 
     async def saved(self) -> None:
         """Wait until all marked changes are durable, but at most 2 s, because the disk may be full."""

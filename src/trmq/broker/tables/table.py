@@ -23,6 +23,9 @@ class Entry(msgspec.Struct, array_like=True, frozen=True):
 
     name: str
 
+    needs_own_record: ClassVar[bool] = False
+    """True for a kind that an earlier release lacks. Its brokers skip the whole record, so that must have no other kind."""
+
     @classmethod
     def read(cls, table: Any, name: str, part: Any) -> Self:
         raise NotImplementedError

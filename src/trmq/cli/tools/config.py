@@ -1,4 +1,4 @@
-"""`trmq config`: check a file, show the effective configuration, and list all keys."""
+"""`trmq config`: check a file, show the effective configuration, list all keys, and change running brokers."""
 
 from __future__ import annotations
 
@@ -21,6 +21,8 @@ from trmq.config import BrokerConfig, Loaded, NamesrvConfig, load_namesrv, pairs
 from trmq.config.load import attributes
 from trmq.log.base.config_file import load_json_text
 from trmq.real_host import RealDisk, RealHost
+
+from .config_set import set_config as set_config
 
 
 def show_config(

@@ -34,6 +34,7 @@ def status_ha(
     *,
     broker: Annotated[str | None, Parameter(name=["--broker", "-b"])] = None,
     check: bool = False,
+    strict: bool = False,
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
@@ -48,6 +49,8 @@ def status_ha(
         Only this broker group (brokerName).
     check
         Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk.
+    strict
+        Like --check, and a warning gives exit code 1 too: keys that differ within a group, or voters that share one zone.
     """
 
     async def work(mq: Client) -> int:
@@ -56,7 +59,8 @@ def status_ha(
             show_groups(groups)
         else:
             show(groups, output)
-        return EXIT_FAILED if check and (not groups or any(group["problems"] for group in groups)) else 0
+        failed = not groups or any(group["problems"] or (strict and "warnings" in group) for group in groups)
+        return EXIT_FAILED if failed and (check or strict) else 0
 
     return with_client(work, namesrv)
 
@@ -229,6 +233,8 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
     for group in groups:
         for problem in group["problems"]:
             print(f"{group['broker']}: {problem}")
+        for warning in group.get("warnings", ()):
+            print(f"{group['broker']}: warning: {warning}")
         for member in group["members"]:
             if member["last_refusal"]:
                 print(f"{group['broker']}: member {member['id']} refused {member['refused']} so far, the last: {member['last_refusal']}")

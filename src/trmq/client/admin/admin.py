@@ -49,7 +49,7 @@ from trmq.wire.names import check_group, check_topic
 from trmq.wire.retry_policy import listed_policy
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
-from .access import Access
+from .access import CHANGE_S, Access
 from .dead_letters import DeadLetters, Selection
 from .elections import Elections
 from .key_query import QUERY_TIMEOUT, KeyQuery
@@ -164,9 +164,11 @@ class Admin:
         await change_role(self._instance, address, role, broker_id)
 
     async def update_broker_config(self, address: str, values: Mapping[str, str]) -> None:
-        """Change keys of a running broker. Raises `RemoteRefused` if the broker does not allow that."""
+        """Change keys of a running broker, and with trmq's brokers of its whole group. Raises `RemoteRefused` if that is not allowed."""
         body = "".join(f"{name}={value}\n" for name, value in values.items()).encode()
-        await self._instance.ask(address, RequestCode.UPDATE_BROKER_CONFIG, {}, body)
+        answer = await self._instance.ask(address, RequestCode.UPDATE_BROKER_CONFIG, {}, body, timeout=CHANGE_S)
+        if answer.remark:
+            logger.warning("%s: %s", address, answer.remark)
 
     # --- topics
 

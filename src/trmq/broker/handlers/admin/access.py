@@ -18,9 +18,8 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from trmq.broker.access.guard import NOT_AUTHORIZING
-from trmq.broker.access.policy import SUPER, Entry, Need, checked_entry, checked_resource, invalid, is_default_type, one_of, without_effect
+from trmq.broker.access.policy import SUPER, Entry, checked_entry, checked_resource, invalid, is_default_type, one_of, without_effect
 from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
-from trmq.broker.cluster.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
 from trmq.pacing import Pace
@@ -33,15 +32,13 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.access import DeleteAcl, ListAcls, ListUsers, OneAcl, OneUser
 from trmq.wire.signature import GRPC_SIGNATURE, GRPC_TIME, GRPC_VALID, is_grpc_signature
 
+from .replicated import ON_BEHALF_OF, check_first_caller, replicated, request_to_master
+
 logger = logging.getLogger("trmq.access")
 
 NAME = re.compile(r"[\w.@%|+-]{1,128}")
 PASSWORD_BYTES_MAX = 1_024
-ON_BEHALF_OF = "onBehalfOf"
-"""The user whose request a slave passes on."""
 PASSED_ON = ("username", "subject", "policyType", "resource")
-NOT_COPIED = "a slave does not have this change yet: if you promote it before it has caught up, make the change again"
-MASTER_S = 20.0
 
 
 def create_user(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
@@ -126,13 +123,10 @@ def pass_on(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         raise invalid(f"the broker at {broker.public_address} is a slave, and follows no trmq master now: ask the master of its group")
     _check_size(command)
     fields = {name: command.ext[name][:1_000] for name in PASSED_ON if name in command.ext}
-    caller = broker.guard.caller(command)
-    name = "" if caller is None else caller.user.name
-    fields[ON_BEHALF_OF] = command.ext.get(ON_BEHALF_OF, name)[:200] if caller is not None and caller.user.is_super else name
-    body = command.body
+    request = request_to_master(broker, master.name, command, fields, command.body)
 
     async def ask() -> bytes:
-        answer = await broker.remoting.request(master.name, command.code, fields, body, timeout=MASTER_S)
+        answer = await request()
         return encode_response(command, answer.code, remark=answer.remark)
 
     return Job(ask)
@@ -167,10 +161,7 @@ def _changeable(broker: BrokerState, conn: Connection, command: Command, name: s
     """The present user of that name. Raises `RemoteProtocolError` if this request may not change it."""
     if not broker.users.can_seal:
         raise RemoteProtocolError("this broker keeps no users: set innerClientAuthenticationCredentials", ResponseCode.SYSTEM_ERROR)
-    if ON_BEHALF_OF in command.ext and broker.guard.caller(command) is not None:  # the slave may check less than this broker
-        first, need = broker.users.account(command.ext[ON_BEHALF_OF]), Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")
-        if first is None or broker.guard.authorizes:
-            broker.guard.require(conn, command, first, need)
+    check_first_caller(broker, conn, command)
     if (user := broker.users.get(name)) is not None and user.is_super:
         _require_super(broker, conn, command)
     if name in broker.users.configured:
@@ -203,13 +194,7 @@ def _when_safe(broker: BrokerState, conn: Connection, command: Command, name: st
     logger.info("request %d from %s (%s) changed the user %r", command.code, conn.peer[0], caller and caller.user.name, name[:128])
 
     async def answer() -> bytes:
-        if broker.changes is not None:
-            await broker.changes.answer(None)
-        await broker.metadata.confirmed()
-        replication, config = broker.replication, broker.config
-        copies = await replication.tables_copied((PATH,), TELL_S if config.elects else config.slave_timeout / 1000)
-        slaves = max(len(replication.joined), len(replication.policy.registered), config.broker_role == "SYNC_MASTER")
-        if (remark := "; ".join(filter(None, (warning, None if config.elects or copies >= slaves else NOT_COPIED))) or None) is not None:
+        if (remark := "; ".join(filter(None, (warning, await replicated(broker, PATH)))) or None) is not None:
             logger.warning("user %r: %s", name[:128], remark)
         return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=remark)
 

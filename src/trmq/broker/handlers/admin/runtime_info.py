@@ -37,6 +37,8 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
         table |= broker.failover.report() | late_log.report(broker)
     if broker.duplicates is not None:
         table |= broker.duplicates.report()
+    if broker.zone:
+        table["trmqZone"] = broker.zone
     if not broker.is_slave:
         table["haReign"] = str(broker.topics.version.state_version)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable(dict(sorted(table.items())))))

@@ -1,65 +1,38 @@
 """Admin requests about the broker: configuration, copies of its tables, cleaning, and statistics.
 
-UPDATE_BROKER_CONFIG changes only the keys in `UPDATABLE`. `config/updates.py` explains how long a change lasts.
+UPDATE_BROKER_CONFIG changes only the keys in `UPDATABLE`. The master changes those in `GROUP_KEYS` for its group, so a slave passes them
+on. `config/updates.py` explains how long a change lasts.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor`.
 """
 
 from __future__ import annotations
 
+import logging
+
 import attrs
 
 from trmq.broker.base.turns import joined_in_steps
-from trmq.broker.base.version import next_version
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.offsets import MAX_PHY, WITH_RESETS
-from trmq.config import changed, noted, properties_text, updates
-from trmq.errors import ConfigError, RemoteProtocolError
+from trmq.broker.tables.updates import as_words
+from trmq.config import changed, properties_text
+from trmq.config.properties import format_properties
+from trmq.config.updates import GROUP_KEYS, PATH, UPDATABLE
+from trmq.errors import ConfigError, ConnectionLost, RemoteProtocolError, RequestTimeout
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.access import REPLICATED
 from trmq.wire.bodies.report import BrokerStatsData, BrokerStatsItem
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import GetBrokerConfigResponse, ViewBrokerStatsData
 
+from .replicated import ON_BEHALF_OF, check_first_caller, replicated, request_to_master
 from .static_topic import drop_expired_parts
 
-UPDATABLE = frozenset(
-    {
-        "namesrvAddr",
-        "brokerPermission",
-        "autoCreateTopicEnable",
-        "autoCreateSubscriptionGroup",
-        "notifyConsumerIdsChangedEnable",
-        "enablePropertyFilter",
-        "strictSubscriptions",
-        "slaveReadEnable",
-        "longPollingEnable",
-        "shortPollingTimeMills",
-        "holdMsMax",
-        "maxTransferBytesOnMessageInMemory",
-        "maxTransferCountOnMessageInMemory",
-        "defaultQueryMaxNum",
-        "maxMsgsNumBatch",
-        "flushConsumerOffsetInterval",
-        "flushDelayOffsetInterval",
-        "timerMaxDelaySec",
-        "timerPendingMax",
-        "recallMessageEnable",
-        "transactionTimeOut",
-        "transactionCheckInterval",
-        "transactionCheckMax",
-        "rejectTransactionMessage",
-        "fileReservedTime",
-        "deleteWhen",
-        "diskMaxUsedSpaceRatio",
-        "diskSpaceCleanForciblyRatio",
-        "diskSpaceWarningLevelRatio",
-        "cleanFileForciblyEnable",
-        "cleanResourceInterval",
-    }
-)
-"""Keys that take effect at once in a running broker."""
+logger = logging.getLogger("trmq.broker")
+
 CORES = "clientCallbackExecutorThreads=1\n"
 """`mqadmin exportMetrics` reports this key as the number of cores that the broker uses."""
 
@@ -73,6 +46,31 @@ def get_config(broker: BrokerState, conn: Connection, command: Command) -> Answe
 
 def update_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """Apply `key=value` lines: all of them or, if one is refused, none."""
+    values = _checked_values(broker, command)
+    shared = {key: value for key, value in values.items() if key in GROUP_KEYS}
+    own = {key: value for key, value in values.items() if key not in shared}
+    check_first_caller(broker, conn, command)
+    if not shared:
+        return _set_own(broker, command, own)
+    if broker.is_slave:
+        return _pass_on(broker, command, shared, own)
+    if newer := broker.replication.newer:
+        remark = f"nothing was changed, because this broker was replaced: ask the master of {broker.config.broker_name} at {newer}"
+        raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
+    logger.info("an admin command from %s sets %s", conn.peer[0], as_words(values))
+    broker.updates.set_for_group(shared)
+    broker.updates.set_own(own)
+
+    async def answer() -> bytes:
+        if (warning := await replicated(broker, PATH)) is not None:
+            logger.warning("%s: %s", as_words(shared), warning)
+        return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=warning)
+
+    return Job(answer)
+
+
+def _checked_values(broker: BrokerState, command: Command) -> dict[str, str]:
+    """Raises `RemoteProtocolError` if a key or a value is refused."""
     try:
         text = command.body.decode()
     except UnicodeDecodeError:
@@ -90,17 +88,47 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
     if len(lists) > 1 and ("" in lists or broker.registration.with_own_name_server):
         remark = "a running broker cannot get its first name server, lose its last, or leave its own: set namesrvAddr and restart"
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
-    if config != broker.config:
-        broker.reconfigure(config)
-        broker.config_version = next_version(broker.config_version, broker.now_ms())
-    broker.config_updates = noted(broker.config_updates, broker.configured, done)
-    broker.metadata.mark(updates.PATH)
+    return done
+
+
+def _set_own(broker: BrokerState, command: Command, values: dict[str, str]) -> Job:
+    broker.updates.set_own(values)
 
     async def answer() -> bytes:
         await broker.metadata.saved()
         return encode_response(command, ResponseCode.SUCCESS)
 
     return Job(answer)
+
+
+def _pass_on(broker: BrokerState, command: Command, shared: dict[str, str], own: dict[str, str]) -> Job:
+    """A slave without a master refuses, because the next master's settings would undo the change."""
+    master = None if broker.replication.slave is None else broker.replication.slave.master
+    if master is None or ON_BEHALF_OF in command.ext:  # during a failover, two brokers may take each other for the master
+        remark = (
+            f"nothing was changed: {', '.join(shared)} belongs to the group {broker.config.broker_name}, and the slave at "
+            f"{broker.public_address} follows no master now; repeat the request when the group has one"
+        )
+        raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
+    if master.token is None:  # Apache's master gives no token, and shares no settings
+        return _set_own(broker, command, shared | own)
+    request = request_to_master(broker, master.name, command, {}, format_properties(shared.items()).encode())
+
+    async def ask() -> bytes | None:
+        try:
+            answer = await request()
+        except (ConnectionLost, RequestTimeout) as error:
+            remark = f"the master at {master.name} may not have made the change: {error}; repeat the request"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR) from None
+        if answer.code != ResponseCode.SUCCESS:
+            return encode_response(command, answer.code, remark=answer.remark)
+        if REPLICATED not in answer.ext:  # a master of an earlier release has changed only itself
+            return await _set_own(broker, command, shared | own).run()
+        if own:
+            await _set_own(broker, command, own).run()
+        return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=answer.remark)
+
+    return Job(ask)
 
 
 def all_consumer_offsets(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:

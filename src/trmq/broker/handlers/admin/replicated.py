@@ -1,0 +1,50 @@
+"""Changes of users and of settings: any broker of a group takes them, its master makes them, and the answer waits for the slaves."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+from trmq.broker.access.policy import Need
+from trmq.broker.cluster.replication import TELL_S
+from trmq.broker.state import BrokerState
+from trmq.host import Buffer
+from trmq.remoting import Connection
+from trmq.wire.command import Command
+
+ON_BEHALF_OF = "onBehalfOf"
+"""The user whose request a slave passes on."""
+NOT_COPIED = "a slave does not have this change yet: if you promote it before it has caught up, make the change again"
+MASTER_S = 20.0
+
+
+def request_to_master(
+    broker: BrokerState, master: str, command: Command, fields: Mapping[str, str], body: Buffer
+) -> Callable[[], Awaitable[Command]]:
+    """A slave passes a change on with this, in the name of its caller."""
+    caller = broker.guard.caller(command)
+    name = "" if caller is None else caller.user.name
+    first = command.ext.get(ON_BEHALF_OF, name)[:200] if caller is not None and caller.user.is_super else name
+    return partial(broker.remoting.request, master, command.code, {**fields, ON_BEHALF_OF: first}, body, timeout=MASTER_S)
+
+
+def check_first_caller(broker: BrokerState, conn: Connection, command: Command) -> None:
+    """Raises `RemoteProtocolError` if a slave passes on a change that its caller may not make. The slave may check less than its master."""
+    if ON_BEHALF_OF in command.ext and broker.guard.caller(command) is not None:
+        first, need = broker.users.account(command.ext[ON_BEHALF_OF]), Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")
+        if first is None or broker.guard.authorizes:
+            broker.guard.require(conn, command, first, need)
+
+
+async def replicated(broker: BrokerState, path: str) -> str | None:
+    """Wait until the changes of a table are on the disk, at the connected slaves, and under elections committed.
+
+    Returns a warning if a slave of a manual group lacks them. Raises `RemoteProtocolError`.
+    """
+    if broker.changes is not None:
+        await broker.changes.answer(None)
+    await broker.metadata.confirmed()
+    replication, config = broker.replication, broker.config
+    copies = await replication.tables_copied((path,), TELL_S if config.elects else config.slave_timeout / 1000)
+    slaves = max(len(replication.joined), len(replication.policy.registered), config.broker_role == "SYNC_MASTER")
+    return None if config.elects or copies >= slaves else NOT_COPIED

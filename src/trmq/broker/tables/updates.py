@@ -1,0 +1,157 @@
+"""The keys that admin commands have changed (`trmq.config.updates`), as a `Table`. No Trio.
+
+An update with a stamp is a *setting of the group*: a master has made it, and its slaves take it. The others are this broker's own: its
+role, its name servers, and what it was told under a master that replicates no settings.
+
+**The last change wins in the group too.** A later edit of a broker's file overrides a setting at that broker. The entry stays, so the next
+copy of the same setting changes nothing. When that broker becomes the master, its value becomes the group's (`publish`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Self
+
+import msgspec
+
+from trmq.config import BrokerConfig, Loaded
+from trmq.config.load import Setting, attributes, read_value
+from trmq.config.updates import GROUP_KEYS, PATH, Update, configured, in_effect, noted, read_updates, updated
+from trmq.errors import ConfigError, RemoteProtocolError
+from trmq.wire.fastjson import Steps
+
+from .table import WHOLE, Entry, Key, Table
+
+logger = logging.getLogger("trmq.broker")
+
+
+class SettingEntry(Entry, tag="setting", frozen=True):
+    """The group's value of the key `name`."""
+
+    value: str
+    stamp: int
+
+    needs_own_record = True
+
+    @classmethod
+    def read(cls, table: UpdateTable, name: str, part: None) -> Self:
+        return cls(name, table.table[name].value, table.table[name].stamp)
+
+    def apply(self, table: UpdateTable) -> None:
+        table.take(self.name, self.value, self.stamp)
+
+
+class UpdateTable(Table):
+    """`text` is the content of the file. `changed` is called after each change, with the present values of its keys by attribute name.
+
+    Raises `ConfigError` for an invalid file.
+    """
+
+    path, kinds = PATH, (SettingEntry,)
+
+    def __init__(
+        self, loaded: Loaded[BrokerConfig], text: bytes | None, now_ms: Callable[[], int], changed: Callable[[dict[str, Any]], None]
+    ) -> None:
+        self._loaded, self._now_ms, self._changed = loaded, now_ms, changed
+        found = read_updates(text)
+        at_start, valid = updated(loaded, found)
+        self.config_at_start = at_start.config
+        self.table = {key: update for key, update in found.items() if key in valid or (update.stamp and key in GROUP_KEYS)}
+
+    def files(self) -> dict[str, Callable[[bytes | None], None]]:
+        """The file was read before the store was opened, because retention needs its values from the first moment."""
+        return {}
+
+    def encode(self) -> Iterable[bytes]:
+        return [msgspec.json.encode(self.table)]
+
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        return (((SettingEntry, key), WHOLE) for key in self._group_keys())
+
+    def set_own(self, values: Mapping[str, str]) -> None:
+        """Change keys for this broker alone. The values must be valid."""
+        self.table = noted(self.table, self._loaded, values)
+        self._announce(values)
+
+    # --- the master
+
+    def set_for_group(self, values: Mapping[str, str]) -> None:
+        """The values must be valid. An unchanged one counts as a change too: it overrides the earlier edits of the slaves' files."""
+        for key, value in values.items():
+            stamp = max(self._now_ms(), self.table[key].stamp + 1 if key in self.table else 1)
+            self.table[key] = Update(value, *configured(self._loaded, key), stamp)
+            self.on_change(SettingEntry, key)
+        self._announce(values)
+
+    def publish(self) -> None:
+        """A new master gives the group its values of the keys that it has overridden, or has updated alone."""
+        keys = [key for key, update in self.table.items() if key in GROUP_KEYS and not (update.stamp and self._holds(key))]
+        if values := {key: self._text(key) for key in keys}:
+            logger.info("this master's values are now the settings of its group: %s", as_words(values))
+            self.set_for_group(values)
+
+    # --- a slave
+
+    def take(self, key: str, value: str, stamp: int) -> None:
+        """Take a setting of the group, unless this broker has it already."""
+        known = self.table.get(key)
+        if known is not None and (known.value, known.stamp) == (value, stamp):
+            return
+        if not _is_valid(key, value):  # the master runs a newer release
+            logger.warning("the group's setting %.60s=%.60r is left out: upgrade this broker to its master's release", key, value)
+            return
+        logger.info("%s=%s is a setting of this broker's group", key, value)
+        self.table[key] = Update(value, *configured(self._loaded, key), stamp)
+        self._announce([key])
+
+    def replace(self, text: bytes) -> Steps[None]:
+        try:
+            theirs = {key: update for key, update in read_updates(text).items() if update.stamp}
+        except ConfigError:
+            raise RemoteProtocolError("the master's settings have an unknown form") from None
+        for key in [key for key in self._group_keys() if key not in theirs]:  # a failover has undone the change
+            logger.warning("%s=%s is dropped, because the master does not have this setting", key, self.table.pop(key).value)
+            self._announce([key])
+        for key, update in theirs.items():
+            self.take(key, update.value, update.stamp)
+        yield from ()
+
+    # --- values
+
+    def overridden(self) -> list[str]:
+        """The keys whose setting of the group has given way to a later edit of this broker's configuration."""
+        return [key for key in self.table if not self._holds(key)]
+
+    def _group_keys(self) -> list[str]:
+        return [key for key, update in self.table.items() if update.stamp]
+
+    def _holds(self, key: str) -> bool:
+        return key in self.table and in_effect(self._loaded, key, self.table[key])
+
+    def _text(self, key: str) -> str:
+        return self.table[key].value if self._holds(key) else configured(self._loaded, key)[0]
+
+    def _announce(self, keys: Iterable[str]) -> None:
+        values = {}
+        for key in keys:
+            name = attributes(BrokerConfig)[key].name
+            values[name] = _value(key, self.table[key].value) if self._holds(key) else getattr(self._loaded.config, name)
+        self._changed(values)
+
+
+def as_words(values: Mapping[str, str]) -> str:
+    return " ".join(f"{key}={value}" for key, value in values.items())
+
+
+def _value(key: str, text: str) -> Any:
+    return read_value(attributes(BrokerConfig)[key], Setting(key, text, "admin command"))
+
+
+def _is_valid(key: str, text: str) -> bool:
+    if key in GROUP_KEYS:
+        with suppress(ConfigError):
+            _value(key, text)
+            return True
+    return False
