@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 import os
+import select
 import socket
 import time
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ import trio
 
 from trmq.host import Buffer
 
+from .joining import current_copier
 from .poller import BUSY_S, current_poller
 
 READ_SIZE_MIN, READ_SIZE_MAX = 16 * 1024, 256 * 1024
@@ -109,6 +111,12 @@ class RealStream(trio.abc.HalfCloseableStream):
         self.socket.close()  # wakes the tasks that wait on it
         self._fd = -1
         await trio.lowlevel.checkpoint()
+
+    if hasattr(select, "epoll"):
+
+        async def join(self, broker: RealStream) -> None:
+            """See `relay.copying.copy_both_ways`."""
+            await current_copier().join(self.socket, broker.socket)
 
     def mark_closed(self) -> None:
         """Call this after closing `socket` directly: the system may reuse its descriptor."""

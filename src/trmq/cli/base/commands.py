@@ -20,7 +20,7 @@ VERBS = {
     "serve": ("trmq.cli.servers.serve", "Run a broker until Ctrl-C, with a name server unless you name one."),
     "namesrv": ("trmq.cli.servers.namesrv", "Run a name server until Ctrl-C."),
     "controller": ("trmq.cli.servers.controller", "Run a controller until Ctrl-C. It elects the masters of broker groups."),
-    "proxy": ("trmq.cli.servers.proxy", "Serve the gRPC clients of RocketMQ 5 in front of any cluster, until Ctrl-C."),
+    "proxy": ("trmq.cli.servers.proxy", "Serve gRPC clients and remoting clients in front of any cluster, until Ctrl-C."),
     "console": ("trmq.cli.servers.console", "Serve a web console for any cluster, until Ctrl-C."),
     "testserver": (
         "trmq.cli.servers.testserver",

@@ -16,7 +16,7 @@ from trmq.cli.base.common import folder_of, pairs_of
 from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
 from trmq.cli.base.options import Settings, Switch
 from trmq.cli.servers.console_process import console_node
-from trmq.cli.servers.nodes import plan
+from trmq.cli.servers.nodes import RELAY, plan
 from trmq.cli.servers.own_console import checked_port
 from trmq.cli.servers.server_options import parse_options
 from trmq.cli.servers.supervisor import NodeProcess, Supervisor, choose_ports, take_folder
@@ -40,6 +40,7 @@ def dev(
     role: Literal["sync_master", "async_master"] = "sync_master",
     base_port: int | None = None,
     grpc_port: int | None = None,
+    remoting_port: int | None = None,
     console: bool = False,
     console_port: int | None = None,
     folder: Path | None = None,
@@ -69,6 +70,8 @@ def dev(
         Port of the name server; brokers take PORT+10, PORT+20, ... Default: free ports from 9876 and 10911 on.
     grpc_port
         Also run a proxy for the gRPC clients of RocketMQ 5 on this port, usually 8081.
+    remoting_port
+        Also run a proxy that remoting clients take for their name server, so that they notice no failover. Usually 9976.
     console
         Also run the web console, at http://127.0.0.1:8080.
     console_port
@@ -85,8 +88,9 @@ def dev(
     shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, flush, pairs_of(set), mode)
     if grpc_port is not None:
         check_installed()
-        if not 0 < grpc_port <= 65535:
-            raise ConfigError(f"--grpc-port {grpc_port}: give a port from 1 to 65535, which the proxy keeps when it is restarted")
+    for option, port in (("--grpc-port", grpc_port), ("--remoting-port", remoting_port)):
+        if port is not None and not 0 < port <= 65535:
+            raise ConfigError(f"{option} {port}: give a port from 1 to 65535, which the proxy keeps when it is restarted")
     web_port = checked_port(console, console_port)
     here = folder_of(folder or default_folder(mode))
     received: list[int] = []
@@ -94,7 +98,7 @@ def dev(
     async def main() -> None:
         ports = await choose_ports(shape, base_port)
         screen = Screen(here, sys.stdout.isatty())
-        nodes = plan(shape, here, ports, grpc_port)
+        nodes = plan(shape, here, ports, grpc_port, remoting_port)
         if web_port is not None:
             flags = parse_options("serve", next(node for node in nodes if node.is_broker).arguments[1:]).flags
             nodes.append(console_node(web_port, load_broker(environment=os.environ, flags=flags).config, nodes[0].address))
@@ -216,6 +220,7 @@ def hints(supervisor: Supervisor, folder: Path) -> list[str]:
     return [
         f"connect   name server {supervisor.name_server}; in a shell: export NAMESRV_ADDR={supervisor.name_server}",
         *(f"gRPC      endpoint {member.node.address}" for name, member in supervisor.members.items() if name == "proxy"),
+        *(f"proxy     name server {member.node.address}" for name, member in supervisor.members.items() if name == RELAY),
         *(f"console   http://{member.node.address}" for name, member in supervisor.members.items() if name == "console"),
         "try       kill -9 PID of any node; trmq ha status; trmq bench send",
         f"stop      Ctrl-C; stores and logs are in {folder}/NODE",

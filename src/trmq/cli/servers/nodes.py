@@ -13,6 +13,8 @@ from trmq.errors import ConfigError
 
 NAMESRV_PORT, BROKER_PORT, PORT_STEP = 9876, 10911, 10
 """The first ports to try, and the distance between brokers. A broker also uses the next port, for its slaves."""
+RELAY = "remoting"
+"""The name of the node that is the proxy for remoting clients."""
 ELECTION_PORT_STEP = 2
 """The controller's port is this far above the name server's, and a voter's port this far above its broker's."""
 
@@ -55,7 +57,9 @@ def wanted_ports(shape: ClusterShape, base: int | None) -> list[tuple[str, int, 
     return found
 
 
-def plan(shape: ClusterShape, folder: Path, ports: Mapping[str, int], grpc_port: int | None = None) -> list[NodePlan]:
+def plan(
+    shape: ClusterShape, folder: Path, ports: Mapping[str, int], grpc_port: int | None = None, remoting_port: int | None = None
+) -> list[NodePlan]:
     """Every node of the cluster, in the order in which they start."""
     end = ("--end-with", "stdin")
     namesrv_port = ports["namesrv"]
@@ -80,6 +84,10 @@ def plan(shape: ClusterShape, folder: Path, ports: Mapping[str, int], grpc_port:
         keys = [f"--set={key}={value}" for key, value in {"grpcAutoCreateTopic": "true", **shape.settings}.items()]
         arguments = ("proxy", "--namesrv", f"127.0.0.1:{namesrv_port}", "--grpc-port", str(grpc_port), "--bind", "127.0.0.1", *end, *keys)
         nodes.append(NodePlan("proxy", "gRPC proxy", grpc_port, 2, arguments))
+    if remoting_port is not None:
+        keys = [f"--set={key}={value}" for key, value in shape.settings.items()]
+        network = ("--namesrv", f"127.0.0.1:{namesrv_port}", "--remoting-port", str(remoting_port), "--bind", "127.0.0.1")
+        nodes.append(NodePlan(RELAY, "remoting proxy", remoting_port, 2, ("proxy", *network, *end, *keys)))
     metrics_keys = {key: value for key, value in shape.settings.items() if key.startswith("metrics")}
     if (listener := load_broker(flags=metrics_keys).config.metrics_listener) and listener[1]:
         for number, node in enumerate(node for node in list(nodes) if node.rank):

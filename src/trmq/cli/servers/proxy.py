@@ -1,9 +1,11 @@
-"""`trmq proxy`: runs the gRPC service in front of any cluster. It has the keys of a broker, so the brokers' file fits it too."""
+"""`trmq proxy`: serves gRPC and remoting clients in front of any cluster. It has the keys of a broker, so their file fits it too."""
 
 from __future__ import annotations
 
 import os
 from argparse import Namespace
+from functools import partial
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -12,45 +14,65 @@ from trmq.cli.base.common import text_of
 from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.errors import ConfigError
 from trmq.grpc import check_installed
+from trmq.host import Host
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.tls import configured_host
 
 from .garbage import settle_memory
 from .monitoring import Monitoring
-from .running import report_keys, run_until_signal, say_proxy
+from .own_relay import own_relay, relay_line
+from .running import grpc_line, report_keys, run_until_signal
+
+if TYPE_CHECKING:
+    from trmq.grpc.proxy import Proxy
 
 GRPC_PORT = 8081
 
 
 def proxy(options: Namespace) -> int:
-    check_installed()
-    from trmq.grpc.proxy import Proxy
-
     text, file = text_of(options.config, "broker.conf")
     if text.lstrip().startswith("{"):
         raise ConfigError(f"{file} is JSON, but the proxy reads a broker.conf: write its keys as lines, such as grpcServerPort=8081")
     loaded = load_broker(text, file, environment=os.environ, flags=options.flags)
+    if proxy_settings(loaded).grpc_server_port >= 0:
+        check_installed()
+    return run_until_signal(partial(_serve, loaded), options)
 
-    async def run(stop: trio.Event) -> None:
-        report_keys(loaded)
-        raise_file_limit()
-        host = RealHost(".")
-        config = proxy_settings(loaded).resolved(host.name, host.local_ip())
-        server = Proxy(configured_host(host, config), config)
-        async with trio.open_nursery() as nursery:
-            if (monitoring := Monitoring(config)).wanted:
-                from trmq.metrics.proxy import ProxySource
 
-                source = ProxySource(config.broker_cluster_name, host.name, server.problem, server.meter.requests, server.meter.refusals)
-                await monitoring.start(nursery, (config.bind_address, config.grpc_server_port), source)
-            say_proxy(await nursery.start(server.run))
-            monitoring.started()
-            settle_memory()
-            await stop.wait()
-            await server.drain()
-            nursery.cancel_scope.cancel()
+async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
+    report_keys(loaded)
+    raise_file_limit()
+    host = RealHost(".")
+    config = proxy_settings(loaded).resolved(host.name, host.local_ip())
+    grpc, relay = _grpc_server(host, config), own_relay(host, config)
 
-    return run_until_signal(run, options)
+    def problem() -> str:
+        return next((found for server in (grpc, relay) if server is not None and (found := server.problem())), "")
+
+    async with trio.open_nursery() as nursery:
+        if (monitoring := Monitoring(config)).wanted:
+            from trmq.metrics.proxy import ProxySource
+
+            counts = ({}, {}) if grpc is None else (grpc.meter.requests, grpc.meter.refusals)
+            address = config.bind_address, config.remoting_listen_port if grpc is None else config.grpc_server_port
+            await monitoring.start(nursery, address, ProxySource(config.broker_cluster_name, host.name, problem, *counts))
+        lines = [] if grpc is None else [grpc_line(await nursery.start(grpc.run))]
+        lines += [] if relay is None else [relay_line(await nursery.start(relay.run))]
+        print("\n".join(lines), flush=True)
+        monitoring.started()
+        settle_memory()
+        await stop.wait()
+        if grpc is not None:
+            await grpc.drain()
+        nursery.cancel_scope.cancel()
+
+
+def _grpc_server(host: Host, config: BrokerConfig) -> Proxy | None:
+    if config.grpc_server_port < 0:
+        return None
+    from trmq.grpc.proxy import Proxy
+
+    return Proxy(configured_host(host, config), config)
 
 
 def proxy_settings(loaded: Loaded[BrokerConfig]) -> BrokerConfig:
@@ -60,4 +82,5 @@ def proxy_settings(loaded: Loaded[BrokerConfig]) -> BrokerConfig:
         config = attrs.evolve(config, authentication_enabled=config.inner_credentials is not None)
     if origins["authorizationEnabled"] == "default":
         config = attrs.evolve(config, authorization_enabled=config.authentication_enabled)
-    return config if config.grpc_server_port >= 0 else attrs.evolve(config, grpc_server_port=GRPC_PORT)
+    has_a_port = config.grpc_server_port >= 0 or config.remoting_listen_port >= 0
+    return config if has_a_port else attrs.evolve(config, grpc_server_port=GRPC_PORT)

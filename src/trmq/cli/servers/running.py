@@ -96,8 +96,8 @@ def say_namesrv(address: tuple[str, int]) -> None:
     print(f"The Name Server boot success. serializeType=JSON, address {address_text(*address)}", flush=True)
 
 
-def say_proxy(address: tuple[str, int]) -> None:
-    print(f"The gRPC proxy boot success. endpoint {address_text(*address)}", flush=True)
+def grpc_line(address: tuple[str, int]) -> str:
+    return f"The gRPC proxy boot success. endpoint {address_text(*address)}"
 
 
 def address_text(ip: str, port: int) -> str:

@@ -20,7 +20,6 @@ from trmq.broker.operations.hand_over import drain
 from trmq.broker.service import Broker
 from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
 from trmq.config import BrokerConfig, Loaded
-from trmq.host import Address
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.remoting import parse_address, server_budget
 from trmq.tls import expect_name
@@ -30,7 +29,8 @@ from .garbage import collect_old, expect_objects, settle_memory
 from .monitoring import Monitoring
 from .own_console import own_console, run_console
 from .own_namesrv import own_name_server, start_name_server
-from .running import address_text, report_keys, run_until_signal, say_proxy
+from .own_relay import own_relay, relay_line
+from .running import address_text, grpc_line, report_keys, run_until_signal
 from .server_options import WITH_NAMESRV
 
 if TYPE_CHECKING:
@@ -94,14 +94,16 @@ async def _serve(
             await monitoring.start(outer, broker.address, BrokerSource(broker))
         async with trio.open_nursery() as inner:
             proxy = _proxy_of(broker)
+            relay = own_relay(RealHost(folder), config, with_own_name_server=broker.registration.with_own_name_server)
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, proxy, drains)
             if beside is not None:
                 inner.start_soon(beside, broker)
             _, port = await inner.start(broker.run)
             with trio.move_on_after(REGISTERED_S):  # a first send needs the route
                 await broker.registration.answered.wait()
-            grpc_address = None if proxy is None else await inner.start(proxy.run)
-            _say_broker(broker.config, port, folder, grpc_address)
+            proxy_lines = [] if proxy is None else [grpc_line(await inner.start(proxy.run))]
+            proxy_lines += [] if relay is None else [relay_line(await inner.start(relay.run))]
+            _say_broker(broker.config, port, folder, proxy_lines)
             monitoring.started()
             if console is not None:
                 inner.start_soon(run_console, console, config, config.namesrv_addr, namesrv_port is not None)
@@ -119,16 +121,14 @@ def _proxy_of(broker: Broker) -> Proxy | None:
     return Proxy(broker.host, broker.config, broker.local_port, broker.budget)
 
 
-def _say_broker(config: BrokerConfig, port: int, folder: Path, grpc_address: Address | None) -> None:
-    """A supervisor gets both boot lines in one read."""
+def _say_broker(config: BrokerConfig, port: int, folder: Path, proxy_lines: list[str]) -> None:
+    """A supervisor gets all boot lines in one read."""
     address = address_text(config.broker_ip1.strip("[]"), config.announced_port or port)
-    print(
+    line = (
         f"The broker[{config.broker_name}, {address}] boot success. "
         f"serializeType=JSON and name server is {config.namesrv_addr}, store {folder}, "
-        f"role {config.broker_role}, id {config.broker_id}, {kernel.describe()}",
-        flush=grpc_address is None,
+        f"role {config.broker_role}, id {config.broker_id}, {kernel.describe()}"
     )
-    if grpc_address is not None:
-        say_proxy(grpc_address)
+    print("\n".join([line, *proxy_lines]), flush=True)
     if sys.stdout.isatty():
         print(f"Clients connect to {config.namesrv_addr}. Stop with Ctrl-C.", flush=True)

@@ -1,7 +1,7 @@
 """`trmq serve --groups N`: runs a broker process for each of N groups, so that one command uses N cores.
 
-This process supervises them, writes their log, and runs the name server unless the user names one. It imports no broker code. Group 1 is
-the broker of a plain `trmq serve`, with its name, ports and store.
+This process supervises them, writes their log, and runs the name server unless the user names one, and the proxy for remoting
+clients. It imports no broker code. Group 1 is the broker of a plain `trmq serve`, with its name, ports and store.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import sys
 from argparse import Namespace
 from functools import partial
 
+import attrs
 import trio
 
 from trmq.cli.base.exit_codes import EXIT_FAILED, fail
@@ -27,6 +28,7 @@ from .garbage import settle_memory
 from .nodes import PORT_STEP, NodePlan
 from .own_console import own_console, run_console
 from .own_namesrv import own_name_server, start_name_server
+from .own_relay import own_relay, relay_line
 from .running import report_keys, run_until_signal
 from .server_options import WITH_NAMESRV, WITHOUT_NAMESRV
 from .siblings import CREATED
@@ -36,6 +38,8 @@ logger = logging.getLogger("trmq.cli")
 
 GROUPS_MAX = 64
 SENTENCE = "trmq: "
+GRPC, RELAY = "gRPC proxy", "remoting proxy"
+"""Keys of their boot lines. No broker's name has a space."""
 
 
 def serve_groups(options: Namespace) -> int:
@@ -93,6 +97,8 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
     for number in range(1, count + 1):
         name, ports = first_name if number == 1 else f"{first_name}-g{number}", ports_of(config, number)
         own: dict[str, object] = {"namesrvAddr": own_namesrv} if own_namesrv else {}
+        if config.remoting_listen_port >= 0:  # this process serves it
+            own |= {"remotingListenPort": -1, "remotingAccessAddr": ""}
         if number > 1:
             own |= {"brokerName": name, **ports, "storePathRootDir": store_of(config, number), "storePathCommitLog": log_of(config, number)}
         rank = min(number, 2)
@@ -125,6 +131,9 @@ class Groups:
             if namesrv_port is not None:
                 budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
                 own_namesrv = await start_name_server(nursery, config, folder, namesrv_port, budget)
+            named = attrs.evolve(config, namesrv_addr=own_namesrv or config.namesrv_addr)
+            if (relay := own_relay(RealHost(folder), named, with_own_name_server=own_namesrv is not None)) is not None:
+                self._boot_lines = {RELAY: relay_line(await nursery.start(relay.run))}
             self._supervisor = Supervisor(plan_groups(config, self._options, self._count, own_namesrv), folder, True, self._changed, self)
             async with self._supervisor.open():
                 await first_of(stop.wait, self._failed.wait, partial(self._start, own_namesrv or config.namesrv_addr, console))
@@ -136,7 +145,7 @@ class Groups:
         for rank in sorted({member.node.rank for member in supervisor.members.values()}):
             await supervisor.until(partial(_all_up, supervisor.begin(rank)))
         lines, self._boot_lines = self._boot_lines or {}, None
-        print("\n".join(lines[name] for name in (*supervisor.members, "") if name in lines), flush=True)
+        print("\n".join(lines[name] for name in (*supervisor.members, GRPC, RELAY) if name in lines), flush=True)
         if sys.stdout.isatty():
             print(f"Clients connect to {namesrv}. Stop with Ctrl-C.", flush=True)
         notify_started()
@@ -170,7 +179,7 @@ class Groups:
                 if other is not member:
                     other.tell(line)
         elif BOOTED in line and self._boot_lines is not None:
-            self._boot_lines[member.node.name if line.startswith("The broker") else ""] = line
+            self._boot_lines[member.node.name if line.startswith("The broker") else GRPC] = line
         elif line:
             logger.info("%s", line, extra={"group": member.node.name})
 

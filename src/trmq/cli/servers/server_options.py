@@ -43,6 +43,19 @@ WITH_NAMESRV, WITHOUT_NAMESRV = "with-namesrv", "without-namesrv"
 """The values of the hidden option `--supervised`, which `trmq serve --groups` gives to its brokers: whether it runs their name server."""
 BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
 METRICS = Option("--metrics-port PORT", "Serve /metrics, /healthz and /readyz here, usually 5557.", "metricsPort", int)
+RELAY = (
+    Option(
+        "--remoting-port PORT",
+        "Port that remoting clients take for their name server, so that they notice no failover.",
+        "remotingListenPort",
+        int,
+    ),
+    Option(
+        "--advertise HOST[:PORT]",
+        "Where clients reach that port, behind NAT. Default: the address that they dialled.",
+        "remotingAccessAddr",
+    ),
+)
 COMMON = (
     Option("--end-with", "Stop when standard input closes, so that the server ends with its parent process.", choices=_words("stdin")),
     Option("--log-level", "The lowest level that is logged. Default: info.", choices=_words(*get_args(Level))),
@@ -60,6 +73,7 @@ SERVERS = {
         Option("--listen-port PORT", "Port for clients. Default: 10911; 0 takes a free one.", "listenPort", int),
         Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 takes a free one.", type=int),
         Option("--grpc-port PORT", "Port for the gRPC clients of RocketMQ 5, usually 8081; 0 takes a free one.", "grpcServerPort", int),
+        *RELAY,
         Option("--broker-name NAME", "Name of the broker group: the same for a master and its slaves.", "brokerName"),
         Option("--broker-id ID", "0 for the master, 1 or more for a slave.", "brokerId", int),
         Option(
@@ -102,7 +116,13 @@ SERVERS = {
     "proxy": (
         Option("--config -c FILE", "A broker.conf, for its keys of TLS, access control and limits.", type=Path),
         Option("--namesrv -n ADDRESSES", "Name servers of the cluster as host:port;host:port.", "namesrvAddr"),
-        Option("--grpc-port --port -p PORT", "Port for clients. Default: 8081; 0 takes a free one.", "grpcServerPort", int),
+        Option(
+            "--grpc-port --port -p PORT",
+            "Port for gRPC clients; 0 takes a free one. Default: 8081, or none with --remoting-port.",
+            "grpcServerPort",
+            int,
+        ),
+        *RELAY,
         Option("--cluster NAME", "The cluster whose users and policies apply.", "brokerClusterName"),
         BIND,
         METRICS,

@@ -71,6 +71,11 @@ class NameServers:
             if self._current not in self.addresses:
                 self._current = self._host.random.choice(self.addresses)
 
+    async def present(self) -> list[Address]:
+        """The name servers that the host names stand for now."""
+        await self._look_up()
+        return self.addresses
+
     async def ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"", *, timeout: float = API_TIMEOUT) -> Command:
         """The first answer. Raises `RemoteRefused`, `ConfigError` for a broker's address, or `ConnectionLost` without an answer."""
         await self._look_up()

@@ -1,0 +1,35 @@
+"""The proxy for remoting clients in the process of `trmq proxy` or `trmq serve`. Without its port, its modules are not loaded."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+from trmq.host import Address, Host
+from trmq.remoting import parse_address
+from trmq.tls import expect_name
+
+from .running import address_text
+
+if TYPE_CHECKING:
+    from trmq.relay import Relay
+
+
+def own_relay(host: Host, config: BrokerConfig, *, with_own_name_server: bool = False) -> Relay | None:
+    """None if it has no port. Raises `ConfigError`."""
+    if config.remoting_listen_port < 0:
+        if config.remoting_access_addr:
+            raise ConfigError("--advertise (remotingAccessAddr) is the outer address of a port for remoting clients: give --remoting-port")
+        return None
+    from trmq.relay import Relay
+
+    config = config.resolved(host.name, host.local_ip())
+    relay = Relay(host, config)
+    if with_own_name_server:  # the certificate need not name loopback
+        expect_name(relay.host, parse_address(config.namesrv_addr), config.broker_ip1.strip("[]"))
+    return relay
+
+
+def relay_line(address: Address) -> str:
+    return f"The remoting proxy boot success. name server address {address_text(*address)}"

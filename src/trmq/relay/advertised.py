@@ -1,0 +1,44 @@
+"""`Advertised`: the address at which clients reach the proxy. Behind NAT it is not the one at which the proxy listens."""
+
+from __future__ import annotations
+
+import re
+from ipaddress import ip_address
+from typing import NamedTuple
+
+from trmq.errors import ConfigError
+from trmq.host import Address
+
+_HOST_AND_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[\w-]+(?:\.[\w-]+)*\.?))(?::(?P<port>[0-9]{1,5}))?", re.ASCII)
+
+
+class Advertised(NamedTuple):
+    """Of the name server port. An empty part is taken from the address that the client has dialled."""
+
+    host: str = ""
+    port: int = 0
+
+    @classmethod
+    def parse(cls, text: str) -> Advertised:
+        """Raises `ConfigError`."""
+        if not text:
+            return cls()
+        found = _HOST_AND_PORT.fullmatch(f"[{text}]" if _is_ip(text) and ":" in text else text)
+        if found and (found["name"] or _is_ip(found["ipv6"])) and 0 < int(found["port"] or 1) <= 65535:
+            host = found["name"] or found["ipv6"]
+            if not (_is_ip(host) and ip_address(host).is_unspecified):
+                return cls(host, int(found["port"] or 0))
+        raise ConfigError(f"--advertise (remotingAccessAddr) {text!r}: give the host or the host:port at which clients reach this proxy")
+
+    def address(self, dialled: Address, step: int) -> str:
+        """The address of the port that is `step` above the name server port."""
+        host, port = self.host or dialled[0], (self.port or dialled[1]) + step
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _is_ip(text: str) -> bool:
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,100 @@
+"""`BrokerPorts`: two listeners for each broker, its main port and its VIP port. They open and close as the directory changes."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+import attrs
+import trio
+
+from trmq.errors import ConfigError
+from trmq.host import Address, Host
+from trmq.signals import paced
+
+from .directory import Directory, Group
+from .links import Destination
+from .ports import VIP_STEP, port_step
+
+log = logging.getLogger("trmq.relay")
+
+Serve = Callable[[Destination, int, trio.abc.Stream], Awaitable[None]]
+"""Serves one connection. The number is how far below the broker's main port it leads."""
+
+
+@attrs.define
+class _Port:
+    destination: Destination
+    scope: trio.CancelScope
+    closed: trio.Event
+
+
+class BrokerPorts:
+    """`base` is the address of the proxy's name server port. The listeners and their connections run in `nursery`."""
+
+    def __init__(self, host: Host, base: Address, serve: Serve, nursery: trio.Nursery) -> None:
+        self._host, self._base, self._serve, self._nursery = host, base, serve, nursery
+        self._ports: dict[int, _Port] = {}
+        self._steps: dict[str, dict[int, int]] = {}
+        self._failed: set[int] = set()
+        self._following = trio.Lock()
+
+    def knows(self, name: str) -> bool:
+        """Whether the ports of this group are open, or have failed to open."""
+        return name in self._steps
+
+    def steps(self, name: str) -> Mapping[int, int]:
+        """For each broker id of a group that has open ports: their distance from the name server port."""
+        return self._steps.get(name, {})
+
+    async def follow(self, directory: Directory, numbers: Mapping[str, int]) -> None:
+        """Open, redirect and close ports."""
+        async with self._following:
+            for step, port in list(self._ports.items()):
+                number = numbers.get(port.destination.group)
+                if number is None or step != port_step(number, port.destination.broker_id):  # the group is gone, or has another number
+                    self._steps.pop(port.destination.group, None)
+                    del self._ports[step]
+                    port.scope.cancel()
+                    await port.closed.wait()
+            async for name, number in paced(numbers.items()):
+                if (group := directory.groups.get(name)) is not None:
+                    await self._follow_group(name, number, group)
+
+    async def _follow_group(self, name: str, number: int, group: Group) -> None:
+        now = trio.current_time()
+        steps: dict[int, int] = {}
+        for broker_id, address in group.addresses(now).items():
+            step = port_step(number, broker_id)
+            if step not in steps.values() and (port := self._ports.get(step) or await self._open(name, broker_id, step)):
+                port.destination.lead_to(address, group.patience(broker_id, now))
+                steps[broker_id] = step
+        self._steps[name] = steps
+
+    async def _open(self, name: str, broker_id: int, step: int) -> _Port | None:
+        """None if a port is busy. No route may name it then: it belongs to another program."""
+        ip, main = self._base[0], self._base[1] + step
+        listeners: dict[int, list[trio.abc.Listener[trio.abc.Stream]]] = {}
+        try:
+            for below in (0, VIP_STEP):
+                listeners[below] = list(await self._host.listen((ip, main - below), key="remotingListenPort"))
+        except ConfigError as error:
+            for listener in listeners.get(0, ()):
+                await trio.aclose_forcefully(listener)
+            if step not in self._failed:
+                ports = f"{main - VIP_STEP} and {main}"
+                log.error("clients cannot reach broker %d of %s, which needs the ports %s: %s", broker_id, name, ports, error)
+            self._failed.add(step)
+            return None
+        self._failed.discard(step)
+        port = self._ports[step] = _Port(Destination(name, broker_id, main), trio.CancelScope(), trio.Event())
+        self._nursery.start_soon(self._accept, port, listeners)
+        return port
+
+    async def _accept(self, port: _Port, listeners: Mapping[int, list[trio.abc.Listener[trio.abc.Stream]]]) -> None:
+        with port.scope:
+            async with trio.open_nursery() as nursery:
+                for below, some in listeners.items():
+                    nursery.start_soon(trio.serve_listeners, partial(self._serve, port.destination, below), some)
+        port.closed.set()

@@ -1,0 +1,164 @@
+"""Joins a client's connection to a broker. No frame is decoded, so TLS and signatures pass unchanged.
+
+Each link ends with a reset of both connections. Java 4 fails its open requests only at a reset; after a plain close they run into their
+timeout, and then no time is left for a retry. And a former master must not get a link's last bytes when a partition heals.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+import attrs
+import trio
+
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+from trmq.host import Address, Host
+from trmq.remoting import Budget, parse_address
+from trmq.remoting.server import Admission
+from trmq.tls import read_proxy_header
+from trmq.wire.proxy_protocol import BadHeader, Header, encode_header, parse_header
+
+from .copying import copy_both_ways
+from .directory import ELECTION_S, Patience
+
+log = logging.getLogger("trmq.relay")
+
+DIAL_AGAIN_S = 0.25
+WARN_EVERY_S = 60.0
+FIRST_READ_BYTES = 4096
+
+
+@attrs.define(eq=False)
+class Destination:
+    """The broker that a port leads to. `address` is "" while none is known."""
+
+    group: str
+    broker_id: int
+    port: int
+    address: str = ""
+    patience: Patience = Patience.NONE
+    _dialling: dict[trio.CancelScope, None] = attrs.Factory(dict)
+    _joined: dict[trio.CancelScope, None] = attrs.Factory(dict)
+
+    def lead_to(self, address: str, patience: Patience) -> None:
+        if (address, patience) == (self.address, self.patience):
+            return
+        moved = address != self.address
+        self.address, self.patience = address, patience
+        for scope in [*self._dialling, *(self._joined if moved else ())]:
+            scope.cancel()
+        if moved:
+            log.info("port %d leads to %s, broker %d of %s", self.port, address, self.broker_id, self.group)
+
+    @contextmanager
+    def until_changed(self, *, joined: bool) -> Iterator[None]:
+        """Any change cancels a wait or a dial. Only another address cancels a joined link: a master that hands over still serves it."""
+        scopes = self._joined if joined else self._dialling
+        with trio.CancelScope() as scope:
+            scopes[scope] = None
+            try:
+                yield
+            finally:
+                del scopes[scope]
+
+
+@attrs.define(eq=False)
+class Link:
+    """A client's connection, as `Budget` counts it."""
+
+    stream: trio.abc.Stream
+    local: Address
+    peer: Address
+    scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+
+    def close_soon(self, reason: str) -> None:
+        self.scope.cancel()
+
+
+class Links:
+    """`host` has no TLS. `failed(group, address)` is told of each dial that fails."""
+
+    def __init__(self, host: Host, config: BrokerConfig, budget: Budget[Link], port: int, failed: Callable[[str, str], None]) -> None:
+        self._host, self._config, self._budget, self._failed = host, config, budget, failed
+        self._admission = Admission(host, budget, port)
+        self._warned_at: dict[tuple[int, str], float] = {}
+
+    async def serve(self, destination: Destination, below: int, stream: trio.abc.Stream) -> None:
+        """Serve one connection to its end. It leads to the port that is `below` under the broker's main port."""
+        try:
+            if (link := self._admission.admit(stream, Link)) is not None:
+                try:
+                    with link.scope, suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+                        await self._serve(destination, below, link)
+                finally:
+                    self._budget.leave(link)
+        finally:
+            self._host.reset(stream)
+
+    async def _serve(self, destination: Destination, below: int, link: Link) -> None:
+        first = b""
+        with trio.move_on_after(self._config.server_channel_max_idle_time_seconds):
+            try:
+                first = await self._first_bytes(link)
+            except BadHeader as error:
+                self._warn(destination, "header", f"the PROXY protocol header from {link.peer[0]} is refused: {error}")
+        if not first:  # a balancer's health check, for example, which need not bother a broker
+            return
+        self._budget.spoke(link)
+        if (broker := await self._reach(destination, below)) is None:
+            return
+        try:
+            self._host.ends(link.stream)  # fails if the client has reset the connection during the wait: it has given its bytes up
+            with destination.until_changed(joined=True):
+                await broker.send_all((encode_header(link.peer, link.local) if self._config.send_proxy_protocol else b"") + first)
+                del first
+                await copy_both_ways(link.stream, broker)
+        finally:
+            self._host.reset(broker)
+
+    async def _first_bytes(self, link: Link) -> bytes:
+        """Take a balancer's header, and refuse any other: the brokers may trust this proxy, so a client could claim any address."""
+        link.peer, link.local, first = await read_proxy_header(self._host, link.stream, self._config.proxy_protocol_trusted)
+        first = first or bytes(await link.stream.receive_some(FIRST_READ_BYTES))
+        if first and parse_header(first) != Header(0):
+            raise BadHeader("list the balancer's address in this proxy's proxyProtocolTrustedAddresses, or switch the header off there")
+        return first
+
+    async def _reach(self, destination: Destination, below: int) -> trio.abc.Stream | None:
+        """A connection to the destination's present address, or None."""
+        deadline = trio.current_time() + ELECTION_S
+        while True:
+            with destination.until_changed(joined=False):
+                if destination.patience is Patience.FOR_ELECTION:
+                    await trio.sleep_forever()  # the directory limits this wait
+                address = destination.address
+                try:
+                    stream = await self._dial(address, below)
+                except (OSError, ConfigError) as error:
+                    self._failed(destination.group, address)
+                    if destination.patience is Patience.NONE or trio.current_time() >= deadline:
+                        self._warn(destination, "dial", f"{address or 'the master'} of {destination.group} cannot be reached: {error}")
+                        return None
+                    await trio.sleep(DIAL_AGAIN_S)
+                    continue
+                if address == destination.address:
+                    return stream
+                self._host.reset(stream)
+
+    async def _dial(self, address: str, below: int) -> trio.abc.Stream:
+        if not address:
+            raise OSError("no name server lists one")
+        ip, port = parse_address(address)
+        with trio.move_on_after(ELECTION_S):
+            return await self._host.connect((ip, port - below))
+        raise OSError(f"no connection within {ELECTION_S:g} s")
+
+    def _warn(self, destination: Destination, kind: str, cause: str) -> None:
+        now, key = trio.current_time(), (destination.port, kind)
+        if now >= self._warned_at.get(key, -math.inf) + WARN_EVERY_S:
+            self._warned_at[key] = now
+            log.warning("port %d closes a connection, because %s", destination.port, cause)

@@ -1,0 +1,140 @@
+"""`NamePort`: the port that clients take for their name server. It asks the real ones, and puts the proxy's addresses into the answers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
+from typing import Any
+
+from trmq.client.core.calls import API_TIMEOUT, call
+from trmq.client.core.name_servers import NameServers
+from trmq.client.core.parallel import ask_each
+from trmq.errors import DiskFailed, RemoteProtocolError
+from trmq.host import Address
+from trmq.remoting import Answer, Connection, Job, RemotingClient
+from trmq.route.answers import encode_route
+from trmq.route.views import keep_zone
+from trmq.wire.bodies import decode_body, encode_body
+from trmq.wire.bodies.route import BrokerMemberGroup, ClusterInfo, TopicList
+from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.route import GetRouteInfo
+
+from .routes import Served, any_master, cluster_for_client, members_for_client, route_for_client
+
+READS = (
+    RequestCode.GET_KV_CONFIG,
+    RequestCode.GET_KVLIST_BY_NAMESPACE,
+    RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
+    RequestCode.GET_TOPICS_BY_CLUSTER,
+    RequestCode.GET_UNIT_TOPIC_LIST,
+    RequestCode.GET_HAS_UNIT_SUB_TOPIC_LIST,
+    RequestCode.GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST,
+    RequestCode.GET_NAMESRV_CONFIG,
+)
+"""Any name server answers these, and the answers have no addresses."""
+CHANGES = (
+    RequestCode.PUT_KV_CONFIG,
+    RequestCode.DELETE_KV_CONFIG,
+    RequestCode.REGISTER_TOPIC_IN_NAMESRV,
+    RequestCode.DELETE_TOPIC_IN_NAMESRV,
+    RequestCode.WIPE_WRITE_PERM_OF_BROKER,
+    RequestCode.ADD_WRITE_PERM_OF_BROKER,
+    RequestCode.UNREGISTER_BROKER,
+    RequestCode.UPDATE_NAMESRV_CONFIG,
+)
+"""A tool sends these to each name server that it knows. It knows only the proxy, so the proxy sends them to all."""
+OF_BROKERS = frozenset({RequestCode.REGISTER_BROKER, RequestCode.QUERY_DATA_VERSION, RequestCode.BROKER_HEARTBEAT})
+NOT_FOR_BROKERS = "this is the port of `trmq proxy`, which serves only clients: give the broker the addresses of the name servers"
+
+Handler = Callable[[Connection, Command], Awaitable[bytes]]
+ServedGroups = Callable[[Address, Collection[str]], Awaitable[Mapping[str, Served]]]
+"""Takes the address that a client has dialled, and names of groups."""
+
+
+class NamePort:
+    """A `remoting.Service`."""
+
+    def __init__(self, remoting: RemotingClient, names: NameServers, served: ServedGroups, body_bytes_max: int) -> None:
+        self._remoting, self._names, self._served, self._body_bytes_max = remoting, names, served, body_bytes_max
+        self._handlers: dict[int, Handler] = {
+            **dict.fromkeys(READS, self._ask_one),
+            **dict.fromkeys(CHANGES, self._ask_all),
+            RequestCode.GET_ROUTEINFO_BY_TOPIC: self._route,
+            RequestCode.GET_BROKER_CLUSTER_INFO: self._cluster,
+            RequestCode.GET_BROKER_MEMBER_GROUP: self._members,
+            RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_NS: self._system_topics,
+        }
+
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        if command.code in OF_BROKERS:
+            raise RemoteProtocolError(NOT_FOR_BROKERS, ResponseCode.NO_PERMISSION)
+        if (handler := self._handlers.get(command.code)) is None:
+            raise RemoteProtocolError(f" request type {command.code} not supported", ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
+        if len(command.body) > self._body_bytes_max:
+            remark = f"the body has {len(command.body)} bytes, and may have {self._body_bytes_max} (requestBodyBytesMax)"
+            raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+        return Job(partial(handler, conn, command))
+
+    async def _route(self, conn: Connection, command: Command) -> bytes:
+        header = command.header(GetRouteInfo)
+        route = await self._names.route_data(header.topic)
+        if header.zone_mode and header.zone_name:
+            route = keep_zone(route, header.zone_name)
+        served = await self._served(conn.local, [group.broker_name for group in route.broker_datas if group.broker_addrs])
+        if not served:
+            raise RemoteProtocolError(f"the proxy has no port for a broker of the topic {header.topic}; its log says why")
+        standard = bool(header.accept_standard_json_only) or _reads_standard_json(command)
+        return _ok(command, encode_route(route_for_client(route, served), quoted_keys=standard))
+
+    async def _cluster(self, conn: Connection, command: Command) -> bytes:
+        cluster = decode_body((await self._names.ask(command.code, command.ext)).body, ClusterInfo)
+        served = await self._served(conn.local, [name for name, group in cluster.broker_addr_table.items() if group.broker_addrs])
+        return _ok(command, encode_body(cluster_for_client(cluster, served), quoted_keys=_reads_standard_json(command)))
+
+    async def _members(self, conn: Connection, command: Command) -> bytes:
+        found = decode_body((await self._names.ask(command.code, command.ext)).body, BrokerMemberGroup)
+        if (group := found.broker_member_group) is not None and group.broker_addrs:
+            served = await self._served(conn.local, [group.broker_name])
+            group.broker_addrs = members_for_client(group.broker_name, group.broker_addrs, served)
+        return _ok(command, encode_body(found, quoted_keys=_reads_standard_json(command)))
+
+    async def _system_topics(self, conn: Connection, command: Command) -> bytes:
+        """The answer names a broker that knows further system topics. Its list has the names of the groups."""
+        topics = decode_body((await self._names.ask(command.code, command.ext)).body, TopicList)
+        cluster = decode_body((await self._names.ask(RequestCode.GET_BROKER_CLUSTER_INFO)).body, ClusterInfo)
+        topics.broker_addr = any_master(await self._served(conn.local, cluster.broker_addr_table))
+        return _ok(command, encode_body(topics))
+
+    async def _ask_one(self, conn: Connection, command: Command) -> bytes:
+        return _passed_on(command, await self._names.ask(command.code, command.ext, command.body))
+
+    async def _ask_all(self, conn: Connection, command: Command) -> bytes:
+        async def ask(server: Address) -> Command:
+            return await call(self._remoting, server, command.code, command.ext, command.body, API_TIMEOUT)
+
+        answers, failures = await ask_each(await self._names.present(), ask)
+        for error in failures.values():
+            raise error
+        return _passed_on(command, next(iter(answers.values())))
+
+    def finish(self, conn: Connection, deferred: list[Any]) -> Iterable[bytes]:
+        raise AssertionError("the proxy defers nothing")
+
+    def disk_failed(self, error: DiskFailed) -> None:
+        raise AssertionError("the proxy uses no disk")
+
+    def opened(self, conn: Connection) -> None: ...
+    def closed(self, conn: Connection) -> None: ...
+
+
+def _reads_standard_json(command: Command) -> bool:
+    return command.version >= VERSION_STANDARD_JSON
+
+
+def _ok(command: Command, body: bytes) -> bytes:
+    return encode_response(command, ResponseCode.SUCCESS, body=body)
+
+
+def _passed_on(command: Command, answer: Command) -> bytes:
+    return encode_response(command, answer.code, answer.ext, remark=answer.remark, body=answer.body)

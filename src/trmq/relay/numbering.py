@@ -1,0 +1,88 @@
+"""`Numbering`: records the number of each group at the name servers, and reads what other proxies have recorded. See `ports`."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+import trio
+
+from trmq.client.core.calls import API_TIMEOUT, SOON, call
+from trmq.client.core.name_servers import NameServers
+from trmq.client.core.parallel import NO_ANSWER, ask_each
+from trmq.errors import RemoteRefused
+from trmq.host import Address
+from trmq.remoting import RemotingClient
+from trmq.signals import Signal
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import KVTable
+from trmq.wire.codes import RequestCode, ResponseCode
+
+from .directory import Directory
+from .ports import NAMESPACE, assign, recorded_numbers
+
+log = logging.getLogger("trmq.relay")
+
+COMPARE_S = 5.0
+"""How often the records are read. An operator may have changed one."""
+SETTLE_S = 0.05
+"""A new number is used only after it was read back this much later. Another proxy may have given it to another group at the same time."""
+
+
+class Numbering:
+    """`apply` is called after each change of `numbers`. `run` must be running."""
+
+    def __init__(self, remoting: RemotingClient, names: NameServers, directory: Directory, apply: Callable[[], Awaitable[None]]) -> None:
+        self.numbers: dict[str, int] = {}
+        self._remoting, self._names, self._directory, self._apply = remoting, names, directory, apply
+        self._due = Signal()
+        self._servers: set[Address] = set()
+        self._refusing: set[Address] = set()
+
+    def notice_changes(self) -> None:
+        """Compare at once if a group is new, or if a name server has returned: it may have lost its records."""
+        directory = self._directory
+        if not (directory.groups.keys() <= self.numbers.keys() and directory.servers <= self._servers):
+            self._due.set()
+        self._servers = set(directory.servers)
+
+    async def run(self) -> None:
+        while True:
+            with trio.move_on_after(COMPARE_S):
+                await self._due.wait()
+            if await self._compare():
+                self._due.set()
+            await trio.sleep(SETTLE_S)
+
+    async def _compare(self) -> bool:
+        """Returns whether a record was written."""
+        records, _ = await ask_each(await self._names.present(), self._read, patience=SOON)
+        recorded = recorded_numbers(records.values())
+        wanted = assign(self._directory.groups, recorded, self.numbers)
+        settled = {name: number for name, number in wanted.items() if number in (recorded.get(name), self.numbers.get(name))}
+        if settled != self.numbers:
+            self.numbers = settled
+            await self._apply()
+        behind = {server: record for server, record in records.items() if any(record.get(name) != str(wanted[name]) for name in wanted)}
+        written, failures = await ask_each(behind, partial(self._write, behind, wanted))
+        refusals = {server: error for server, error in failures.items() if not isinstance(error, NO_ANSWER)}
+        for server in refusals.keys() - self._refusing:
+            log.warning("name server %s:%d does not record the groups' ports in its KV configuration: %s", *server, refusals[server])
+        self._refusing = set(refusals)
+        return bool(written)
+
+    async def _read(self, server: Address) -> Mapping[str, str]:
+        try:
+            answer = await call(self._remoting, server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": NAMESPACE}, b"", API_TIMEOUT)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.QUERY_NOT_FOUND:
+                raise
+            return {}
+        return decode_body(answer.body, KVTable).table
+
+    async def _write(self, records: Mapping[Address, Mapping[str, str]], wanted: Mapping[str, int], server: Address) -> None:
+        for name, number in wanted.items():
+            if records[server].get(name) != str(number):
+                fields = {"namespace": NAMESPACE, "key": name, "value": str(number)}
+                await call(self._remoting, server, RequestCode.PUT_KV_CONFIG, fields, b"", API_TIMEOUT)

@@ -1,0 +1,50 @@
+"""The name servers' answers as the proxy's clients get them: with the proxy's addresses in place of the brokers'."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from trmq.message import WRITE
+from trmq.wire.bodies.route import BrokerData, ClusterInfo, TopicRouteData
+
+from .directory import MASTER_ID
+
+
+class Served(NamedTuple):
+    """A group at the proxy. `addresses` are the proxy's, by broker id."""
+
+    addresses: Mapping[int, str]
+    takes_sends: bool
+
+
+def route_for_client(route: TopicRouteData, served: Mapping[str, Served]) -> TopicRouteData:
+    """A route always names a master. A producer that polls during an election would else fail until its next poll, and a pop consumer asks
+    nobody else. A group without a master has no write permission instead, as with Apache's acting master."""
+    brokers = [_at(one, served[one.broker_name].addresses) for one in route.broker_datas if one.broker_name in served]
+    queues = [
+        one if served[one.broker_name].takes_sends else replace(one, perm=one.perm & ~WRITE)
+        for one in route.queue_datas
+        if one.broker_name in served
+    ]
+    return replace(route, broker_datas=brokers, queue_datas=queues, filter_server_table={})
+
+
+def cluster_for_client(cluster: ClusterInfo, served: Mapping[str, Served]) -> ClusterInfo:
+    """Tools read this, so it names a master only if there is one."""
+    groups = {name: _at(one, members_for_client(name, one.broker_addrs, served)) for name, one in cluster.broker_addr_table.items()}
+    return replace(cluster, broker_addr_table=groups)
+
+
+def members_for_client(name: str, members: Mapping[int, str], served: Mapping[str, Served]) -> dict[int, str]:
+    return {id: address for id, address in served[name].addresses.items() if id in members} if name in served else {}
+
+
+def any_master(served: Mapping[str, Served]) -> str | None:
+    return next((group.addresses[MASTER_ID] for group in served.values() if group.takes_sends), None)
+
+
+def _at(group: BrokerData, addresses: Mapping[int, str]) -> BrokerData:
+    return replace(group, broker_addrs=dict(addresses))

@@ -1,0 +1,110 @@
+"""`Relay`: the server of the proxy for remoting clients."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+from typing import Any
+
+import trio
+
+from trmq.client.core.name_servers import NameServers
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+from trmq.host import Address, Host
+from trmq.pacing import step_clock
+from trmq.remoting import Budget, Connection, Limits, RemotingClient, parse_address, serve_remoting, server_budget
+from trmq.signals import Broadcast
+from trmq.tls import server_host, without_tls
+from trmq.wire.command import Command
+
+from .advertised import Advertised
+from .broker_ports import BrokerPorts
+from .directory import ELECTION_S, MASTER_ID, Directory
+from .links import Links
+from .name_port import NamePort
+from .numbering import Numbering
+from .routes import Served
+from .watch import Watch
+
+DESCRIPTORS_A_LINK = 2
+
+
+class Relay:
+    """`host` is the machine without TLS. Raises `ConfigError`."""
+
+    def __init__(self, host: Host, config: BrokerConfig) -> None:
+        if not config.namesrv_addr:
+            raise ConfigError("the remoting port finds the brokers through their name servers: give --namesrv")
+        self.host = server_host(host, config)
+        self._config = config
+        self._advertised = Advertised.parse(config.remoting_access_addr)
+        self._directory = Directory()
+        self._applied = Broadcast()
+        self._address: Address = ("", 0)
+
+    async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled. Raises `ConfigError` for a busy port."""
+        config, host, plain_host = self._config, self.host, without_tls(self.host)
+        step_clock.set(host.step_clock)
+        budget = self._budget()
+        limits = Limits(
+            frame_bytes_max=config.frame_bytes_max,
+            outbox_bytes_max=config.outbox_bytes_max,
+            jobs_max=config.requests_in_flight_max,
+            idle_timeout=config.server_channel_max_idle_time_seconds,
+        )
+        async with trio.open_nursery() as nursery:
+            remoting = RemotingClient(host, nursery, on_request=self._notified, on_closed=self._name_server_closed)
+            self._names = names = NameServers(host, remoting, [parse_address(one) for one in config.namesrv_addresses], 0, lambda: False)
+            self._watch = Watch(remoting, names, self._directory, self._apply)
+            self._numbering = Numbering(remoting, names, self._directory, self._apply)
+            name_port = NamePort(remoting, names, self._served, config.request_body_bytes_max)
+            serve = partial(serve_remoting, key="remotingListenPort")
+            self._address = await nursery.start(serve, host, name_port, (config.bind_address, config.remoting_listen_port), limits, budget)
+            links = Links(plain_host, config, budget, self._address[1], self._dial_failed)
+            self._ports = BrokerPorts(plain_host, (config.bind_address, self._address[1]), links.serve, nursery)
+            nursery.start_soon(self._watch.run)
+            nursery.start_soon(self._numbering.run)
+            task_status.started(self._address)
+
+    def problem(self) -> str:
+        """Why a proxy that has started is not ready, or ""."""
+        return self._watch.problem()
+
+    def _budget(self) -> Budget[Any]:
+        config = self._config
+        budget = server_budget(self.host, connections_max=DESCRIPTORS_A_LINK * config.connections_max, bytes_max=config.buffer_bytes_max)
+        budget.connections_max = max(1, budget.connections_max // DESCRIPTORS_A_LINK)
+        return budget
+
+    def _notified(self, conn: Connection, command: Command) -> None:
+        """A name server's only request is the notice of a new master."""
+        self._watch.poll_now()
+
+    def _name_server_closed(self, address: Address) -> None:
+        """It may restart with an empty table."""
+        self._directory.server_lost(address)
+        self._names.disconnected(address)
+
+    def _dial_failed(self, group: str, address: str) -> None:
+        self._directory.unreachable(group, address, trio.current_time())
+        self._watch.poll_now()
+
+    async def _apply(self) -> None:
+        await self._ports.follow(self._directory, self._numbering.numbers)
+        self._numbering.notice_changes()
+        self._applied.notify_all()
+
+    async def _served(self, dialled: Address, names: Collection[str]) -> dict[str, Served]:
+        """Those of these groups that have ports. A name server has just named them, so a new one gets its ports in a moment."""
+        with trio.move_on_after(ELECTION_S):
+            while not all(self._ports.knows(name) for name in names):
+                self._watch.poll_now()
+                await self._applied.wait()
+        now, groups, served = trio.current_time(), self._directory.groups, {}
+        for name in names:
+            if MASTER_ID in (steps := self._ports.steps(name)) and name in groups:
+                addresses = {id: self._advertised.address(dialled, step) for id, step in steps.items()}
+                served[name] = Served(addresses, groups[name].takes_sends(now))
+        return served

@@ -1,0 +1,107 @@
+"""`Watch`: keeps the directory current. Each name server has a task of its own, so that a silent one delays no news from the others.
+
+trmq's name servers announce a new master. Apache's do not, so the watch also polls: often while a group lacks its master.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from trmq.client.core.calls import API_TIMEOUT, call
+from trmq.client.core.name_servers import NameServers
+from trmq.errors import RemoteRefused, RequestTimeout, TrmqError
+from trmq.host import Address
+from trmq.message import AUTO_CREATE_TOPIC
+from trmq.remoting import RemotingClient
+from trmq.signals import Signal
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import ClusterInfo
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.route import TELL_NEW_MASTERS
+
+from .directory import Directory, Report
+
+log = logging.getLogger("trmq.relay")
+
+POLL_S, QUICK_POLL_S = 0.5, 0.02
+QUICK_FOR_S = 30.0
+"""How long after the loss of a master the polls are quick."""
+LIST_AGAIN_S = 5.0
+NOTICES = "asked for notices"
+"""A key in a connection's `state`."""
+
+
+class Watch:
+    """`apply` is called after each poll, also a failed one. `run` must be running."""
+
+    def __init__(self, remoting: RemotingClient, names: NameServers, directory: Directory, apply: Callable[[], Awaitable[None]]) -> None:
+        self._remoting, self._names, self._directory, self._apply = remoting, names, directory, apply
+        self._polls: dict[Address, tuple[Signal, trio.CancelScope]] = {}
+        self._failures: dict[Address, str] = {}
+        self._answered = False
+
+    def problem(self) -> str:
+        """Why no name server has answered yet, or "". A later outage is no problem: it would take all proxies out of a balancer at once."""
+        return "" if self._answered else next(iter(self._failures.values()), "no name server has answered yet")
+
+    def poll_now(self) -> None:
+        for due, _ in self._polls.values():
+            due.set()
+
+    async def run(self) -> None:
+        """Follow the name servers behind the given host names, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                servers = await self._names.present()
+                for server in [server for server in self._polls if server not in servers]:
+                    self._polls.pop(server)[1].cancel()
+                    self._failures.pop(server, None)
+                    self._directory.server_lost(server)
+                for server in [server for server in servers if server not in self._polls]:
+                    self._polls[server] = Signal(), trio.CancelScope()
+                    nursery.start_soon(self._keep_polling, server, *self._polls[server])
+                await trio.sleep(LIST_AGAIN_S)
+
+    async def _keep_polling(self, server: Address, due: Signal, scope: trio.CancelScope) -> None:
+        with scope:
+            while True:
+                await self._poll(server)
+                await self._apply()
+                await trio.sleep(QUICK_POLL_S)
+                if trio.current_time() > self._directory.last_loss() + QUICK_FOR_S:
+                    with trio.move_on_after(POLL_S):
+                        await due.wait()
+                due.clear()
+
+    async def _poll(self, server: Address) -> None:
+        try:
+            report = await self._ask(server)
+        except TrmqError as error:
+            self._failed(server, error)
+            return
+        self._answered = True
+        if self._failures.pop(server, None) is not None:
+            log.info("name server %s:%d answers", *server)
+        self._directory.report(server, report, trio.current_time())
+
+    async def _ask(self, server: Address) -> Report:
+        conn = await self._remoting.connection(server)
+        if not conn.state.get(NOTICES):
+            fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
+            conn.state[NOTICES] = await conn.request(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=API_TIMEOUT) is not None
+        answer = await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, None, b"", API_TIMEOUT)
+        return {name: group.broker_addrs for name, group in decode_body(answer.body, ClusterInfo).broker_addr_table.items()}
+
+    def _failed(self, server: Address, error: TrmqError) -> None:
+        self._directory.server_lost(server)
+        if isinstance(error, RequestTimeout):
+            self._remoting.abandon(server)  # its machine may be gone, and another one may have its address
+        problem = f"name server {server[0]}:{server[1]} does not answer: {error}"
+        if isinstance(error, RemoteRefused) and error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+            problem = f"{server[0]}:{server[1]} is not a name server: give a name server's address to --namesrv"
+        if server not in self._failures:
+            log.warning("%s", problem)
+        self._failures[server] = problem
