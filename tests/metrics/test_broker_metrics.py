@@ -13,6 +13,7 @@ from failover.group import MODES, group, until
 from kernel.frames import fields, frame, ordinary
 from kernel.paths import RawPeer
 from metrics.scraping import scrape
+from trmq.broker.operations.hand_over import transfer
 from trmq.broker.service import Broker
 from trmq.metrics.broker.source import BrokerSource
 from trmq.metrics.broker.storage import DiskForecast
@@ -213,6 +214,45 @@ async def test_a_returning_broker_is_ready_only_with_the_log_that_it_missed(mode
         assert any("is copying" in problem for _, problem in seen)
 
 
+@pytest.mark.parametrize("mode", MODES)
+async def test_the_probe_for_the_master_fails_from_the_first_step_of_a_hand_over(mode, autojump_clock):
+    async with group(mode) as brokers:
+        old = await brokers.master()
+        await brokers.settled()
+        rule, seen = brokers[old].failover.serving.rule, set()
+
+        def succeeding():
+            return tuple(name for name in brokers.names if not brokers[name].source.why_not_master())
+
+        class Watch(trio.abc.Instrument):
+            def after_task_step(self, task):
+                seen.add((rule.began_transfer, succeeding()))
+
+        trio.lowlevel.add_instrument(watch := Watch())
+        await trio.sleep(0.1)
+        brokers[old].nursery.start_soon(transfer, brokers[old], brokers[old].replication.slaves()[0].broker_id)
+        new = await brokers.master(but=old)
+        await brokers.settled()
+        trio.lowlevel.remove_instrument(watch)
+        assert seen == {(False, (old,)), (True, ()), (True, (new,))}
+
+
+async def test_the_probe_for_the_master_fails_in_the_step_that_fences_it(autojump_clock):
+    async with group("vote") as brokers:
+        master = brokers[name := await brokers.master()]
+        rule, seen = master.failover.serving.rule, set()
+
+        class Watch(trio.abc.Instrument):
+            def after_task_step(self, task):
+                seen.add((rule.over, bool(master.source.why_not_master())))
+
+        trio.lowlevel.add_instrument(watch := Watch())
+        brokers.cut(name)
+        await until(lambda: rule.over, 30)
+        trio.lowlevel.remove_instrument(watch)
+        assert seen == {(False, False), (True, True)}
+
+
 async def test_a_master_is_not_ready_while_its_disk_hangs(autojump_clock):
     async with running() as lab, trio.open_nursery() as nursery:
         client = await lab.client()
@@ -221,6 +261,7 @@ async def test_a_master_is_not_ready_while_its_disk_hangs(autojump_clock):
         nursery.start_soon(client.send)
         await trio.sleep(10)
         assert "blocked a write" in lab.broker.source.problem()
+        assert not lab.broker.source.why_not_master(), "its consumers have no other broker"
         lab.broker.host.disk.hold = None
         await until(lambda: not lab.broker.source.problem(), 30)
 

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from trmq.config import NamesrvConfig
+from trmq.config import NamesrvConfig, load_namesrv
+from trmq.errors import ConfigError
 from trmq.route import capacity
 from trmq.route.registry import Registry
 from trmq.route.values import BrokerMember, Notice, Registered
@@ -51,6 +52,22 @@ def test_a_group_contributes_once_and_its_slaves_are_addresses() -> None:
     assert [(q.broker_name, q.read_queue_nums) for q in route.queue_datas] == [("b", 4), ("c", 4)], "a slave's topics do not count"
     assert addresses(registry) == {"b": {0: "m:1", 1: "s:1"}, "c": {0: "c:1"}}
     assert registry.route("nope") is None
+
+
+def test_only_routes_name_a_balancer_and_they_do_so_during_an_election_too() -> None:
+    registry = Registry(NamesrvConfig(balancer_addresses="b = lb.example:1; absent=lb.example:2"))
+    for member in MASTER, SLAVE, BrokerMember("C", "c", 0, "c:1"):
+        registry.register(member, FULL, 0)
+    assert addresses(registry) == {"b": {0: "lb.example:1"}, "c": {0: "c:1"}}
+    assert registry.cluster_info().broker_addr_table["b"].broker_addrs == {0: "m:1", 1: "s:1"}
+    registry.unregister([MASTER])
+    assert (addresses(registry)["b"], perm(registry)) == ({0: "lb.example:1"}, 6)
+
+
+@pytest.mark.parametrize("text", ["lb:1", "a=lb", "=lb:1", "a=lb:1;a=lb:2", "a=lb:1;b=lb:1"])
+def test_each_balancer_needs_a_group_and_a_port_of_its_own(text: str) -> None:
+    with pytest.raises(ConfigError, match="brokerName=host:port"):
+        load_namesrv(environment={}, flags={"balancerAddresses": text})
 
 
 def test_a_broker_that_returns_under_another_name_leaves_the_old_one() -> None:
