@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 
 import trio
 
 import trmq
+from trmq.broker.state import BrokerState
 from trmq.client.pop.simple_consumer import SimpleConsumer
 from trmq.client.values.delivery import Delivery
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
+from trmq.wire.pop import OF_A_SLAVE
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import Cluster
 from trmq_specs.features import pop
@@ -20,6 +22,11 @@ from trmq_specs.history import BrokerStarted
 
 GROUP, INVISIBLE_S, RETRIES_MAX = "workers", 5.0, 1
 DRAIN_S = 90.0
+
+
+def slave_has_served(brokers: Iterable[BrokerState], since: float) -> bool:
+    """Whether an ack that was sent at this time may have gone to a slave. Its answer does not say who has confirmed it."""
+    return any(broker.pops.stands_in or broker.pops.stood_in_at >= since for broker in brokers)
 
 
 class PopWorker:
@@ -42,16 +49,18 @@ class PopWorker:
         now = trio.current_time()
         for message in messages:
             job, queue = self._numbers(message.queue.broker_name, message.queue.queue_id, message.offset)
-            self._cluster.note(pop.JobReceived(now, GROUP, job, queue, message.reconsume_times, self._calm_period()))
+            by_slave = message.handle.revive_qid >= OF_A_SLAVE
+            self._cluster.note(pop.JobReceived(now, GROUP, job, queue, message.reconsume_times, self._calm_period(), by_slave))
             self._cluster.note(pop.JobKept(now, GROUP, job, INVISIBLE_S))
         return messages
 
     async def ack(self, message: Delivery) -> None:
         """The broker refuses the ack if it has delivered the message again."""
-        self._cluster.note(pop.JobDone(trio.current_time(), GROUP, self._job(message)))
+        self._cluster.note(pop.JobDone(asked := trio.current_time(), GROUP, self._job(message)))
         with suppress(trmq.TrmqError):
             await self._consumer.ack(message)
-            self._cluster.note(pop.JobAcked(trio.current_time(), GROUP, self._job(message)))
+            if not slave_has_served(self._cluster.brokers.values(), asked):
+                self._cluster.note(pop.JobAcked(trio.current_time(), GROUP, self._job(message)))
 
     async def keep(self, message: Delivery, seconds: float) -> None:
         began = trio.current_time()

@@ -53,7 +53,7 @@ async def test_the_vip_port_serves_the_lines_for_both_ports(autojump_clock: Mock
 
 
 async def test_a_slave_refuses_the_lines_for_a_master(autojump_clock: MockClock) -> None:
-    async with running(broker_role="SLAVE", broker_id=1) as lab:
+    async with running(broker_role="SLAVE", broker_id=1, slave_read_enable=False) as lab:
         client = await lab.client()
         for code, request in REQUESTS.items():
             answer = await client.ask(code)

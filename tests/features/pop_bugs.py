@@ -44,3 +44,8 @@ def attempts_have_no_limit(patch: pytest.MonkeyPatch) -> None:
 def an_orderly_queue_is_never_locked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Progress, "locked", False)
     patch.setattr(Progress, "first_due", lambda progress, count, orderly: list(progress.due)[:count])
+
+
+@mutant("P-POP-6", seeds=(1,))
+def a_slave_serves_no_pops(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("trmq.broker.server.refusals.stands_in", lambda _: False)

@@ -9,6 +9,7 @@ from itertools import count
 import trio
 
 from trmq.errors import TrmqError
+from trmq.grpc.receipts import Receipt
 from trmq_lab.features.play import Feature
 from trmq_lab.features.pop import INVISIBLE_S, TOPIC, Story, story
 from trmq_specs.features import pop
@@ -37,7 +38,9 @@ class GrpcStory(Story):
                 continue
             for message in messages:
                 id, system = int(message.body), message.system_properties
-                run.note(pop.JobReceived(trio.current_time(), group, id, int(system.message_group), system.delivery_attempt - 1, self.calm))
+                self.received(
+                    group, id, int(system.message_group), system.delivery_attempt - 1, Receipt.parse(system.receipt_handle).handle
+                )
                 run.nursery.start_soon(self.work, group, id, partial(client.change, group, message), partial(client.ack, group, message))
 
 

@@ -1,4 +1,6 @@
-"""Pop consumption: two groups of simple consumers ack most messages, keep some for longer, and forget others."""
+"""Pop consumption: two groups of simple consumers ack most messages, keep some for longer, and forget others.
+
+A pair first loses its master for a while, and a third group starts meanwhile."""
 
 from __future__ import annotations
 
@@ -13,11 +15,15 @@ import trmq
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
+from trmq.wire.pop import OF_A_SLAVE, Handle
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.pop_worker import slave_has_served
 from trmq_specs.features import pop
 
 TOPIC, INVISIBLE_S, LONGER_S, CALM_S, END_S = "Jobs", 2.0, 4.0, 7.0, 90.0
 RETRIES_MAX = {"workers": 2, "orderly": 16}
+LATE, LATE_RETRIES_MAX = "late", 16
+"""The group that starts while the master is away. It acks each message."""
 POISON = 11
 """The workers never ack a message whose id is a multiple of this."""
 
@@ -46,12 +52,15 @@ class Story:
             while True:
                 for message in await consumer.receive(1 if group == "orderly" else 4):
                     place = int(message.body), message.queue.queue_id
-                    self.run.note(pop.JobReceived(trio.current_time(), group, *place, message.reconsume_times, self.calm))
+                    self.received(group, *place, message.reconsume_times, message.handle)
                     change = partial(consumer.change_invisible_time, message, timeout=1.0)
                     nursery.start_soon(self.work, group, int(message.body), change, partial(consumer.ack, message))
 
+    def received(self, group: str, id: int, queue_id: int, times: int, handle: Handle) -> None:
+        self.run.note(pop.JobReceived(trio.current_time(), group, id, queue_id, times, self.calm, handle.revive_qid >= OF_A_SLAVE))
+
     async def work(self, group: str, id: int, change: Callable[[float], Awaitable[None]], ack: Callable[[], Awaitable[None]]) -> None:
-        run, dice = self.run, self.run.rng.random()
+        run, dice = self.run, 0.5 if group == LATE else self.run.rng.random()
         run.note(pop.JobKept(began := trio.current_time(), group, id, INVISIBLE_S))
         with suppress(trmq.TrmqError):
             if group == "workers" and not id % POISON:
@@ -60,9 +69,20 @@ class Story:
             elif dice > 0.1:
                 await trio.sleep(INVISIBLE_S * 1.2 if dice > 0.95 else dice / 10)
                 run.note(pop.JobDone(trio.current_time(), group, id))
+                asked, brokers = trio.current_time(), list(run.servers.serving.values())
                 await ack()
-                if self.acks_last:
+                if self.acks_last and not slave_has_served((*brokers, *run.servers.serving.values()), asked):
                     run.note(pop.JobAcked(trio.current_time(), group, id))
+
+    async def lose_master(self) -> None:
+        run, (master,) = self.run, self.run.servers.masters()
+        run.servers.crash(master)
+        since = trio.current_time()
+        run.nursery.start_soon(self.consume, LATE)
+        await trio.sleep_until(since + pop.BY_SLAVE_S)
+        run.note(pop.MasterWasAway(trio.current_time(), since, LATE))
+        run.servers.start(master)
+        assert await run.servers.whole(run.plan.patience_s), "the master did not return"
 
     async def dead_letters(self, group: str) -> frozenset[int]:
         found: set[int] = set()
@@ -84,11 +104,15 @@ async def story(run: Run, kind: type[Story] = Story) -> None:
         run.nursery.start_soon(told.consume, group)
     await trio.sleep(CALM_S)
     told.calm = 0
+    groups = dict(RETRIES_MAX)
+    if run.plan.mode == "sync-pair":
+        groups[LATE] = LATE_RETRIES_MAX
+        await told.lose_master()
     await run.strike()
     await trio.sleep(CALM_S)
     told.calm = 2
     await trio.sleep(END_S - CALM_S)
-    for group, retries in RETRIES_MAX.items():
+    for group, retries in groups.items():
         run.note(pop.JobsEnded(trio.current_time(), group, group == "orderly", retries, await told.dead_letters(group)))
 
 

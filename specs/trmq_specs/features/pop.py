@@ -3,12 +3,15 @@
 A broker lends a message to one member of a group, for an invisible time. The member acknowledges it, or the message comes again. After the
 group's last attempt it becomes a dead letter. In an orderly group, a queue gives no message before the earlier ones are acknowledged.
 
+While a manual group has no master, a slave serves the groups that are not orderly.
+
 Sources: ref:features#3; `PopMessageProcessor`, `AckMessageProcessor`.
 
 **Not promised**:
 
 - That a message stays invisible, or that its attempts are counted, if the record of its pop is lost with its master.
 - That an ack survives which the broker has not confirmed, or which a master without elections confirmed while its disk was full.
+- That an ack is final which a slave has confirmed, or that a slave knows of all acks and attempts.
 - That an ack is final which a simple gRPC consumer of an orderly group sends ahead of that of an earlier message of the queue. As in
   Apache, it counts only together with that one. If the earlier message comes again, so do those behind it.
 - An order between the messages of a group that is not orderly.
@@ -25,6 +28,7 @@ from trmq_specs.history.event import FeatureEvent, event
 POP = "ref:features#3.2"
 LATE_S = 0.5
 """The time between a pop at the broker and its delivery to the application, while there is no fault."""
+BY_SLAVE_S = 10.0
 
 
 @event
@@ -46,6 +50,7 @@ class JobReceived(FeatureEvent):
     queue_id: int
     times: int
     calm: int
+    by_slave: bool = False
 
 
 @event
@@ -69,7 +74,7 @@ class JobDone(FeatureEvent):
 
 @event
 class JobAcked(FeatureEvent):
-    """The broker has confirmed the ack."""
+    """A master has confirmed the ack."""
 
     at: float
     group: str
@@ -85,6 +90,16 @@ class JobsEnded(FeatureEvent):
     orderly: bool
     retries_max: int
     dead: frozenset[int]
+
+
+@event
+class MasterWasAway(FeatureEvent):
+    """The master of a manual group was killed at `since`, and is about to start again. Its slave had copied everything, and was up.
+    `group` is not orderly. Its first member started after the kill, and has worked on each message that it got."""
+
+    at: float
+    since: float
+    group: str
 
 
 class Jobs:
@@ -151,7 +166,7 @@ def invisible_for_its_time(history: History) -> Witnesses:
 
 @clause(
     "P-POP-3",
-    "A message whose ack was confirmed is not delivered again, also not by a restarted or a new master.",
+    "A message whose ack a master has confirmed is not delivered again by a master, also not by a restarted or a new one.",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms the ack of a stale handle, and delivers the message again",
@@ -162,7 +177,7 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
     for one, jobs in steps(history):
         if isinstance(one, JobAcked):
             yield one, True
-        elif isinstance(one, JobReceived) and (one.group, one.id) in jobs.acked:
+        elif isinstance(one, JobReceived) and not one.by_slave and (one.group, one.id) in jobs.acked:
             yield one, one.at <= jobs.acked[one.group, one.id] + LATE_S
 
 
@@ -196,3 +211,19 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
         if isinstance(one, JobReceived) and one.group in dead:
             earlier = (sent.id for sent in jobs.sent if sent.queue_id == one.queue_id and sent.id < one.id)
             yield one, all((one.group, id) in jobs.done or id in dead[one.group] for id in earlier)
+
+
+@clause(
+    "P-POP-6",
+    "While the killed master of a manual group is away, its slave gives a group that is not orderly its messages within 10 s.",
+    source=POP,
+    kind="eventually",
+    mutants=("a_slave_serves_no_pops",),
+    upstream="has this only with enableSlaveActingMaster",
+    modes=("sync-pair",),
+    visible="client",
+)
+def a_slave_serves_pops(history: History) -> Witnesses:
+    for away, jobs in steps(history):
+        if isinstance(away, MasterWasAway) and away.at >= away.since + BY_SLAVE_S:
+            yield from (((away.group, sent), (away.group, sent.id) in jobs.done) for sent in jobs.sent if sent.at < away.since)

@@ -25,6 +25,7 @@ from .clients.holds import HoldDriver
 from .clients.registry import Clients
 from .stats import BrokerStats
 from .tables.deletion import DeletedTopics
+from .tables.group_file import GroupFile
 from .tables.groups import GroupTable
 from .tables.metadata import Metadata
 from .tables.offsets import OffsetTable
@@ -41,6 +42,8 @@ class BrokerServices(Protocol):
     """What a feature may use of `BrokerState`. An admin command replaces `config`, so read it at each use."""
 
     config: BrokerConfig
+    is_slave: bool
+    group_file: GroupFile
     store: Store
     store_service: StoreService
     metadata: Metadata

@@ -181,7 +181,8 @@ class Keeper:
     def _tell(self, group: str, topic: str, broker: str, body: KeptBody) -> Flow[bool]:
         """Returns whether this broker keeps leases."""
         links = self._links
-        conn = links.connected(topic, broker) or (yield from links.connect(topic, broker))
+        address = links.lender(topic, broker)
+        conn = links.open_to(address) or (yield from links.connect_to(address, topic, broker))
         if CANNOT_KEEP not in conn.state:
             fields = KeepLeases(group, self.holder, self._leases.alive_ms())
             try:

@@ -1,6 +1,7 @@
 """`Links`: the connections to the masters for one gRPC client. A broker knows a client by its connection, so each has its own.
 
 A request waits for a new master until its deadline. A send whose outcome is unknown is never repeated here: that is the client's choice.
+A consumer's requests go to a slave that stands in for the master, if there is one.
 """
 
 from __future__ import annotations
@@ -15,11 +16,14 @@ import trio
 from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER
+from trmq.client.pop.stand_ins import StandIns
 from trmq.errors import ConnectionLost, TrmqError
 from trmq.remoting import Connection, RemotingClient
+from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.hand_over import NotTheMaster, refusal_of
 from trmq.wire.headers import Header
+from trmq.wire.names import TOOLS_GROUP
 
 from .flow import Flow, Tasks
 
@@ -30,6 +34,15 @@ PATIENCE_S = 60.0
 """For a call with a later deadline, or none."""
 BROKER, HEARD = "broker", "heard"
 """Keys in a connection's `state`: the name of its broker group, and its count of reads at the last look."""
+OF_CONSUMERS = frozenset(
+    {
+        RequestCode.POP_MESSAGE,
+        RequestCode.ACK_MESSAGE,
+        RequestCode.CHANGE_MESSAGE_INVISIBLETIME,
+        RequestCode.TRMQ_KEEP_LEASES,
+        RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG,
+    }
+)
 
 
 class Caller(Protocol):
@@ -57,6 +70,7 @@ class Links:
     def __init__(self, instance: Instance, tasks: Tasks, remoting: RemotingClient, changed: Callable[[], None]) -> None:
         self._instance, self._tasks, self._remoting, self._changed = instance, tasks, remoting, changed
         self._open: dict[str, Connection] = {}  # by address
+        self._stand_ins = instance.feature(StandIns)
         self._topics: dict[str, str] = {}  # for each broker group, one whose route is watched
 
     def ask(self, caller: Caller, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"") -> Flow[Command]:
@@ -82,18 +96,33 @@ class Links:
 
     def request(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"") -> Flow[Command]:
         """One try."""
-        conn = self.connected(topic, broker) or (yield from self.connect(topic, broker))
+        address = self.lender(topic, broker) if code in OF_CONSUMERS else self._instance.master(topic, broker)
+        conn = self.open_to(address) or (yield from self.connect_to(address, topic, broker))
         answer: Command = yield partial(conn.request_then, code, fields, body)
         if answer.code:
             raise refusal_of(answer)
         return answer
 
+    def stand_in(self, topic: str, broker: str) -> str | None:
+        """The address of the slave that serves this group's pops."""
+        return self._stand_ins.find(topic, broker, TOOLS_GROUP)
+
+    def lender(self, topic: str, broker: str) -> str | None:
+        """The address for a consumer's requests."""
+        return self.stand_in(topic, broker) or self._instance.master(topic, broker)
+
     def connected(self, topic: str, broker: str) -> Connection | None:
-        conn = self._open.get(self._instance.master(topic, broker) or "")
-        return None if conn is None or conn.reason else conn
+        """The connection to the master."""
+        return self.open_to(self._instance.master(topic, broker))
 
     def connect(self, topic: str, broker: str) -> Flow[Connection]:
-        address = self._instance.master(topic, broker)
+        return self.connect_to(self._instance.master(topic, broker), topic, broker)
+
+    def open_to(self, address: str | None) -> Connection | None:
+        conn = self._open.get(address or "")
+        return None if conn is None or conn.reason else conn
+
+    def connect_to(self, address: str | None, topic: str, broker: str) -> Flow[Connection]:
         if address is None:
             raise ConnectionLost(f"broker {broker[:255]} has no master for topic {topic} now: try again later", definite=True)
         return (yield from self._tasks.wait(partial(self._dial, topic, broker, address), (self, address)))
@@ -118,7 +147,9 @@ class Links:
         for address, conn in list(self._open.items()):
             if conn.reason:
                 del self._open[address]
-            elif self._instance.master(self._topics[conn.state[BROKER]], conn.state[BROKER]) not in (address, None):
+                continue
+            place = self._topics[conn.state[BROKER]], conn.state[BROKER]
+            if self._instance.master(*place) not in (address, None) and self._stand_ins.known(*place) != address:
                 self._remoting.abandon(address)
 
     def drop_silent(self) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from trmq.errors import MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, TrmqError
 from trmq.wire.codes import ResponseCode
+from trmq.wire.hand_over import NotTheMaster
 
 from .schema import Code, Status
 
@@ -46,6 +47,8 @@ class Refused(TrmqError):
 def code_of(error: Exception) -> Code:
     if isinstance(error, Refused):
         return error.code
+    if isinstance(error, NotTheMaster):  # a slave says NO_PERMISSION, but the client lacks no right
+        return Code.INTERNAL_SERVER_ERROR
     if isinstance(error, RemoteRefused):
         return _CODES.get(error.code, Code.INTERNAL_SERVER_ERROR)
     if isinstance(error, RouteNotFound):

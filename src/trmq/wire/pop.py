@@ -24,6 +24,8 @@ SPREAD_MAX = 4_096
 """How far apart the messages of one answer may begin in a queue. A batch of acks has a bit for each offset in between."""
 ORDERLY = 999
 """The `revive_qid` of an orderly pop."""
+OF_A_SLAVE = 1_000
+"""A slave's handles have this plus its broker id as `revive_qid`. So no other broker takes them for its own, whatever the clocks say."""
 LIMITS_ATTEMPTS = "trmqLimitsAttempts"
 """trmq's own field of the answer with a group's settings: this broker makes the dead letters of pops itself."""
 PLAIN, RETRY_V1, RETRY_V2 = "0", "1", "2"

@@ -148,9 +148,18 @@ class Journal:
 class Replay:
     """The reading end: builds the `Progress` of all groups from the journal and the consumer offsets."""
 
-    def __init__(self, store: Store, offsets: OffsetTable, deleted: DeletedTopics, now_ms: Callable[[], int], keeps: bool = True) -> None:
-        """Without `keeps`, all leases are ordinary ones."""
-        self._store, self._offsets, self._deleted, self._keeps = store, offsets, deleted, keeps
+    def __init__(
+        self,
+        store: Store,
+        offsets: OffsetTable,
+        deleted: DeletedTopics,
+        now_ms: Callable[[], int],
+        keeps: Callable[[InFlight], bool] = lambda _: True,
+        *,
+        on_slave: bool = False,
+    ) -> None:
+        """A lease for which `keeps` is false becomes an ordinary one."""
+        self._store, self._offsets, self._deleted, self._keeps, self._on_slave = store, offsets, deleted, keeps, on_slave
         self._now, self._now_ms = trio.current_time(), now_ms()
         self.dropped_kept = False
         self._found: dict[Place, Progress] = {}
@@ -190,6 +199,8 @@ class Replay:
         place = one.place
         if self._deleted.covers(GROUP + place.group, phy):
             return
+        if self._on_slave and store_ms <= self._offsets.rewound.get(f"{place.topic}@{place.group}", -1):
+            return  # the group was reset since. Only the master knows that the reset is pending, and this span would undo it.
         progress = self._found.get(place)
         if progress is None or one.anew:
             start = one.start if one.anew else self._offsets.query(*place)
@@ -203,8 +214,8 @@ class Replay:
             leases.pop(offset, None)
         passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
         for lent in one.lent:
-            self.dropped_kept |= lent.kept and not self._keeps
-            lease = lent.lease(self._now + (lent.left_ms - passed_ms) / 1000, may_be_kept=self._keeps)
+            self.dropped_kept |= lent.kept and not self._keeps(lent)
+            lease = lent.lease(self._now + (lent.left_ms - passed_ms) / 1000, may_be_kept=self._keeps(lent))
             leases.update(dict.fromkeys(lent.offsets, lease))
         progress.next = max(progress.next, one.end)
 

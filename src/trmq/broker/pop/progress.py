@@ -48,6 +48,8 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     """The push consumer of gRPC for which it was popped, or 0. See `clients.holders`."""
     kept: bool = False
     """The holder is known to have the message. So the lease goes on beyond `until` while the holder lives."""
+    lender: int = 0
+    """The `revive_qid` of its handle if a slave has given that, else 0."""
 
     @property
     def counted(self) -> int:

@@ -114,6 +114,8 @@ class Search:
         if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
             return
         progress = pops.progress(place, queue) or self._begin(place, queue)
+        if progress is None or (pops.stands_in and progress.floor < queue.index.min_offset):
+            return  # the master may have the messages that this slave lacks, and would skip them at the slave's commit
         locked = terms.orderly and progress.locked
         found = Taken(progress, [], [])
         if progress.leases and not self._full:
@@ -128,14 +130,18 @@ class Search:
         if progress.next < end and not self._full and found.is_near(progress.next) and not (terms.orderly and due):
             self._read_new(found, end)
 
-    def _begin(self, place: Place, queue: Queue) -> Progress:
-        """From the end means: with the last message, or with the first one since the group subscribed."""
+    def _begin(self, place: Place, queue: Queue) -> Progress | None:
+        """From the end means: with the last message, or with the first one since the group subscribed.
+
+        None if the start may be below the first message of a slave."""
         pops, store, index = self._pops, self._store, queue.index
         start, first = index.min_offset, index.unit(0) if index.min_offset == 0 else None
         if not self._terms.from_first and (first is None or store.max_phy - first[0] > YOUNG_BYTES):
             since_ms = pops.offsets.since_ms(place.group, place.topic)
             since = index.max_offset if since_ms is None else store.offset_by_time(place.topic, place.queue_id, since_ms)
             start = max(start, min(since, index.max_offset - 1))
+        if pops.stands_in and start == index.min_offset > 0:
+            return None
         return Progress(place, start) if self._terms.invisible_ms is None else pops.begin(place, queue, start)
 
     def _read_again(self, found: Taken, offset: int, *, counts: bool) -> None:
@@ -186,7 +192,7 @@ class Search:
     def _lend(self, invisible_ms: int) -> None:
         pops, now, spans = self._pops, trio.current_time(), list[Span]()
         attempt = self._terms.attempt if self._terms.orderly else None
-        first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, attempt, holder=self._terms.holder)
+        first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, attempt, holder=self._terms.holder, lender=pops.lender)
         for found in self.taken:
             progress, new = found.progress, []
             for offset, before in zip(found.offsets, found.before, strict=True):

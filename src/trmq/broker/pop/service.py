@@ -1,14 +1,18 @@
 """`Pops`: the `Progress` of all groups on a master, and the tasks that end invisible times, write dead letters and take snapshots.
 
 The consumer offsets stay the authority. If anyone else moves or removes a group's offset (a reset, a tool, a pull consumer, a deletion),
-its `Progress` begins anew from there, and its handles become stale. `progress` checks that at each use.
+its `Progress` begins anew from there, and its handles become stale. A commit that moves the offset forward, as from a slave, only finishes
+the messages below it. `progress` checks that at each use.
+
+A slave that stands in for its master (`operations/stand_in.py`) reads the journal, but writes nothing.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import takewhile
 from typing import Any
@@ -32,11 +36,12 @@ from trmq.record import decode_record
 from trmq.signals import Signal
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
+from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.names import dlq_topic, retry_topic
-from trmq.wire.pop import asked_topic
+from trmq.wire.pop import OF_A_SLAVE, asked_topic
 from trmq.wire.retry_policy import with_reason
 
-from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, Journal, Replay, Span, record_at, restated
+from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, InFlight, Journal, Replay, Span, record_at, restated
 from .lease_table import LeaseTable
 from .progress import Lease, Place, Progress
 from .revival import APACHE_QUEUES_MAX, Revival
@@ -48,6 +53,8 @@ LOADING_S = 2.0
 SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
 """A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
 EXPIRED_A_STEP = 1_000
+SLAVE_IDS = 1 << 30
+"""A broker id has 64 bits, and a `revive_qid` 32."""
 DEAD_LETTERS_A_STEP, DEAD_LETTER_BYTES = 32, 256 << 10
 
 
@@ -79,12 +86,29 @@ class Pops(Feature):
         self._spent: deque[tuple[Progress, int, Lease]] = deque()
         self._snapshot_at = 0
         self._dying, self._changed, self._urgent = Signal(), Signal(), Signal()
+        self.lender = 0
+        """The `revive_qid` of new handles. It is 0 unless this slave stands in."""
+        self.stood_in_at = -math.inf
+        """When this broker last ceased to stand in."""
+        self._lacks_master: Callable[[], bool] = lambda: False
         self.offsets.on_back = self._moved_back
 
     # --- for requests
 
+    @property
+    def stands_in(self) -> bool:
+        return self.lender > 0
+
+    def check_master(self, what: str) -> None:
+        """Raises `NeedsMaster` on a slave."""
+        if self.broker.is_slave:
+            remark = f"this broker is a slave, and {what} wait for the master of {self.broker.config.broker_name}: ask that one"
+            raise NeedsMaster(remark, ResponseCode.NO_PERMISSION)
+
     def check(self) -> None:
         """Raises `WouldBlock` or `RemoteProtocolError` unless the leases are known, and the log does not pause."""
+        if self.broker.is_slave and not (self.stands_in and self._lacks_master()):  # the master has returned since the request came
+            self.check_master("pops")
         if self.store.paused is not None:
             raise WouldBlock(self.store.paused)
         if self._serving:
@@ -119,9 +143,15 @@ class Pops(Feature):
             return None
         if known is None and not reset and stored <= queue.next_offset:
             return self.begin(place, queue, stored)
+        if known is not None and not reset and known.number == queue.number and known.committed < stored <= queue.index.max_offset:
+            self.note([Span(place, 0, stored)])
+            known.next, known.committed = max(known.next, stored), stored
+            self.finish(known, list(takewhile(stored.__gt__, known.leases)))
+            return known
         start = min(stored, queue.index.max_offset)
-        self.journal.append([Span(place, start, start, anew=True)])
-        self.commits.commit_soon()
+        if not self.broker.is_slave:
+            self.journal.append([Span(place, start, start, anew=True)])
+            self.commits.commit_soon()
         self.table.drop(place)
         offsets.take_reset(*place)
         offsets.commit(*place, start)
@@ -154,7 +184,11 @@ class Pops(Feature):
 
     def note(self, spans: list[Span]) -> None:
         """Write a record for which no answer waits."""
-        if self.journal.note(spans) is not None:
+        if not self.broker.is_slave and self.journal.note(spans) is not None:
+            self.commits.commit_soon()
+
+    def commit_soon(self) -> None:
+        if not self.broker.is_slave:
             self.commits.commit_soon()
 
     async def settle(self, spans: list[Span]) -> None:
@@ -201,19 +235,32 @@ class Pops(Feature):
     # --- the tasks
 
     async def run(self) -> None:
-        self.journal = Journal(self.store, self.topic, self.now_ms)
-        self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
+        self._hold_requests()
         try:
-            await self._load()
-            self.broker.holders.inherit(trio.current_time())
-            self._serving, self._lowered = True, None
-            self._loaded.set()
+            await self.load()
             async with trio.open_nursery() as nursery:
-                for task in (self._expire, self._write_dead_letters, self._take_snapshots, self._revival.run):
+                for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run):
                     nursery.start_soon(task)
         finally:
-            self._refuse_requests()
-            self.table, self._spent = LeaseTable(), deque()
+            self._forget()
+
+    def begin_as_slave(self, lacks_master: Callable[[], bool]) -> None:
+        """Requests wait from now on. Call `load` and `expire` next, and `end_as_slave` in any case."""
+        self.lender, self._lacks_master = OF_A_SLAVE + self.broker.config.broker_id % SLAVE_IDS, lacks_master
+        self._hold_requests()
+
+    def end_as_slave(self) -> None:
+        self.lender, self.stood_in_at = 0, trio.current_time()
+        self._forget()
+        self._loaded.set()
+
+    def _hold_requests(self) -> None:
+        self.journal = Journal(self.store, self.topic, self.now_ms)
+        self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
+
+    def _forget(self) -> None:
+        self._refuse_requests()
+        self.table, self._spent = LeaseTable(), deque()
 
     def stop(self) -> None:
         self._refuse_requests()
@@ -222,13 +269,23 @@ class Pops(Feature):
     def _refuse_requests(self) -> None:
         self._serving, self._loading_until, self._lowered = False, 0.0, None
 
-    async def _load(self) -> None:
+    def _keeps(self, lent: InFlight) -> bool:
+        """Whether a kept lease of the journal goes on. A slave that stood in may have got its ack or its nack, unless it is orderly. Its
+        holder has then dropped the message, which would wait for hours."""
+        broker = self.broker
+        slave_may_have_served = not broker.config.elects and broker.group_file.known.slaves > 0 and lent.attempt is None
+        return not (broker.holders.log_may_lack_acks or slave_may_have_served)
+
+    async def load(self) -> None:
+        """Read the journal, and begin to serve. Raises one of `UNUSABLE`."""
         lowered = self._lowered = set()
         await self.journal.open()
         self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
-        replay = Replay(self.store, self.offsets, self.deleted, self.now_ms, not self.broker.holders.log_may_lack_acks)
+        replay = Replay(self.store, self.offsets, self.deleted, self.now_ms, self._keeps, on_slave=self.broker.is_slave)
         found = await replay.read(self.topic, self.journal.end)
         for place, progress in found.items():
+            if self.broker.is_slave and not self._lacks_master():  # the master is back, and its offsets may be newer than the journal
+                break
             queue = self.store.find_queue(place.topic, place.queue_id)
             if place in lowered and (offset := self.offsets.query(*place)) is not None:
                 self.note([Span(place, offset, offset, anew=True)])
@@ -238,16 +295,20 @@ class Pops(Feature):
             await trio.lowlevel.checkpoint()
         if replay.dropped_kept:  # else a second restart would read them as kept again
             self._urgent.set()
+        self.broker.holders.inherit(trio.current_time())
+        self._serving, self._lowered = True, None
+        self._loaded.set()
 
-    async def _expire(self) -> None:
+    async def expire(self) -> None:
+        """Never returns. On a slave, a message without attempts left stays as it is."""
         while True:
             progress = await self.table.next_due()
             group = progress.place.group
             kept_until = partial(self.broker.holders.kept_until, group, self.now_ms())
             spent = progress.expire(trio.current_time(), self.times_max(group), EXPIRED_A_STEP, kept_until)
-            self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
             self.table.wake_at(progress, progress.deadline)
-            if spent:
+            if spent and not self.broker.is_slave:
+                self._spent.extend((progress, offset, progress.leases[offset]) for offset in dict.fromkeys(spent))
                 self._dying.set()
             if progress.due:
                 self.wake(progress.place)

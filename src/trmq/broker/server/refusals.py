@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trmq.broker.handlers.admin import access
+from trmq.broker.operations.stand_in import stands_in
 from trmq.broker.state import BrokerState, Handler
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -11,9 +12,25 @@ from trmq.wire.hand_over import not_master_answer
 
 from .requests import Request, in_steps
 
+OF_POPS = frozenset(
+    {
+        RequestCode.POP_MESSAGE,
+        RequestCode.PEEK_MESSAGE,
+        RequestCode.NOTIFICATION,
+        RequestCode.POLLING_INFO,
+        RequestCode.ACK_MESSAGE,
+        RequestCode.BATCH_ACK_MESSAGE,
+        RequestCode.CHANGE_MESSAGE_INVISIBLETIME,
+        RequestCode.TRMQ_KEEP_LEASES,
+    }
+)
+"""A slave serves these while it stands in for its master."""
+
 
 def as_slave(request: Request) -> Handler:
     """Producers and consumers get the response codes that Apache's slaves give them. A change of a user goes on to the master."""
+    if request.code in OF_POPS:
+        return lambda broker, conn, command: (request.handler if stands_in(broker) else _refuse_change)(broker, conn, command)
     if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
         return _refuse_send_back
     if request.code == RequestCode.END_TRANSACTION:

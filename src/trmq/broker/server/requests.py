@@ -90,7 +90,7 @@ class Request(NamedTuple):
     """The header that the handler decodes."""
     handler: Handler
     role: Literal["master", "any"]
-    """`master`: a slave refuses it, and so does a master that was replaced or is leaving (`refusals`)."""
+    """`master`: a master that was replaced or is leaving refuses it, and so does a slave, except for `refusals.OF_POPS`."""
     action: Literal["Pub", "Sub", "Create", "Update", "Delete", "Get", "List"]
     resource: Literal["topic", "group", "both", "cluster", "super", "anyone"]
     """With `action` the permission, in the words of Apache's ACL 2.0; `both` is topic and group. See `server/rules.py`."""

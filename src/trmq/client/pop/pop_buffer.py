@@ -23,6 +23,7 @@ from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import RETRY_PREFIX
 from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
+from trmq.wire.hand_over import NotTheMaster
 from trmq.wire.headers.pop import PopMessage
 
 from .pop_decisions import PopDecisions
@@ -162,7 +163,7 @@ class PopBuffer:
         quiet = new or topic == RETRY_PREFIX + self._requests.group
         if code in WRONG and not quiet:
             self._error, source.problem, source.lasting = error, str(error), True
-        elif not isinstance(error, NO_ANSWER) and source.problem != str(error):
+        elif not isinstance(error, (*NO_ANSWER, NotTheMaster)) and source.problem != str(error):
             source.problem, source.lasting = str(error), code in REMEDIES and not quiet
             logger.log(logging.INFO if quiet else logging.WARNING, "%s", self._sentence(source))
         self._changed.notify_all()

@@ -1,6 +1,7 @@
 """`PopDecisions`: sends the acks and nacks that `Delivery` has only recorded.
 
 Each broker group has one task while decisions wait. The acks that gather during one request go out together in the next.
+Dead letters have a task of their own: they wait for a master, while a slave takes the other decisions.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ INVISIBLE_S_MAX = 3 * 86_400
 ACKS_MAX = 256
 """Of one request."""
 Request = Callable[[], Awaitable[None]]
+Lane = tuple[str, bool]
+"""A broker group, and whether the decisions are dead letters."""
 
 
 @attrs.define
@@ -38,7 +41,7 @@ class PopDecisions:
 
     def __init__(self, requests: PopRequests, timeout: float) -> None:
         self._requests, self._timeout = requests, timeout
-        self._waiting: dict[str, _Waiting] = {}
+        self._waiting: dict[Lane, _Waiting] = {}
         self._sent = Broadcast()
         self._policy = GroupPolicy(requests.instance, requests.group)
 
@@ -59,31 +62,31 @@ class PopDecisions:
         self._of(message).others.append(partial(self._requests.change, message, 0, self._timeout, counts=False))
 
     def dead_letter(self, message: Delivery) -> None:
-        self._of(message).others.append(partial(self._requests.dead_letter, message, self._timeout))
+        self._of(message, dead=True).others.append(partial(self._requests.dead_letter, message, self._timeout))
 
     async def sent(self) -> None:
         while self._waiting:
             await self._sent.wait()
 
-    def _of(self, message: Delivery) -> _Waiting:
-        instance, broker = self._requests.instance, message.queue.broker_name
+    def _of(self, message: Delivery, *, dead: bool = False) -> _Waiting:
+        instance, lane = self._requests.instance, (message.queue.broker_name, dead)
         if instance.remoting.closed:
             logger.warning("%r was decided after its client had closed: it comes again", message)
             return _Waiting()
-        if broker not in self._waiting:
-            self._waiting[broker] = _Waiting()
-            instance.nursery.start_soon(self._send_all, broker)
-        return self._waiting[broker]
+        if lane not in self._waiting:
+            self._waiting[lane] = _Waiting()
+            instance.nursery.start_soon(self._send_all, lane)
+        return self._waiting[lane]
 
-    async def _send_all(self, broker: str) -> None:
+    async def _send_all(self, lane: Lane) -> None:
         try:
-            while (taken := self._waiting[broker]).acks or taken.others:
-                self._waiting[broker] = _Waiting()
+            while (taken := self._waiting[lane]).acks or taken.others:
+                self._waiting[lane] = _Waiting()
                 parts = [taken.acks[first : first + ACKS_MAX] for first in range(0, len(taken.acks), ACKS_MAX)]
                 acks: list[Request] = [partial(self._requests.ack, part, self._timeout) for part in parts]
                 await ask_together(acks + taken.others, self._send)
         finally:
-            del self._waiting[broker]
+            del self._waiting[lane]
             self._sent.notify_all()
 
     async def _send(self, request: Request) -> None:

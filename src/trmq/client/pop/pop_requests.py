@@ -1,4 +1,4 @@
-"""`PopRequests`: the requests of a `SimpleConsumer`, each to the master of one broker group.
+"""`PopRequests`: the requests of a `SimpleConsumer`, each to the master of one broker group, or to the slave that stands in for it.
 
 Source: ref:features#3; `MQClientAPIImpl#processPopResponse`.
 """
@@ -21,10 +21,13 @@ from trmq.message import POP_CK, MessageQueue
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.hand_over import NotTheMaster, refusal_of
 from trmq.wire.headers import Header
 from trmq.wire.headers.pop import ChangeInvisibleTime, ChangeInvisibleTimeResponse, PopMessage, PopMessageResponse
 from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.pop import PLAIN, BatchAck, BatchAckBody, Handle, flag_of, real_topic
+
+from .stand_ins import StandIns
 
 logger = logging.getLogger("trmq.client")
 
@@ -32,6 +35,7 @@ AGAIN_S = 0.5
 """The pause before a request is repeated."""
 NOT_NOW = frozenset({ResponseCode.SYSTEM_ERROR, ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE})
 """The refusals of a broker that is no master at present, or whose replicas are late."""
+AT_A_SLAVE = frozenset({RequestCode.POP_MESSAGE, RequestCode.BATCH_ACK_MESSAGE, RequestCode.CHANGE_MESSAGE_INVISIBLETIME})
 
 
 @attrs.frozen
@@ -44,14 +48,15 @@ class PopRequests:
         instance = self.instance
         if instance.remoting.closed:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
-        address = instance.master(topic, broker)
+        slave = instance.feature(StandIns).find(topic, broker, self.group) if code in AT_A_SLAVE else None
+        address = slave or instance.master(topic, broker)
         try:
             if address is None:
                 raise ConnectionLost(f"broker {broker} has no master now", definite=True)
             await instance.health.check_name(address, broker)
             answer = await instance.remoting.request(address, code, fields, body, timeout=timeout)
             if answer.code not in (ResponseCode.SUCCESS, ResponseCode.POLLING_TIMEOUT):
-                raise RemoteRefused(answer.code, answer.remark)
+                raise refusal_of(answer)
         except TrmqError as error:
             if not isinstance(error, RemoteRefused) or error.code != ResponseCode.NO_MESSAGE:
                 instance.refresh_soon(topic)
@@ -67,7 +72,7 @@ class PopRequests:
             try:
                 return await self._ask(topic, broker, code, fields, body, min(API_TIMEOUT, deadline - trio.current_time()))
             except TrmqError as error:
-                passing = isinstance(error, NO_ANSWER) or (isinstance(error, RemoteRefused) and error.code in NOT_NOW)
+                passing = isinstance(error, (*NO_ANSWER, NotTheMaster)) or (isinstance(error, RemoteRefused) and error.code in NOT_NOW)
                 if not passing or self.instance.remoting.closed or trio.current_time() + 2 * AGAIN_S > deadline:
                     raise
             await trio.sleep(AGAIN_S)
@@ -81,6 +86,7 @@ class PopRequests:
         head, messages = answer.header(PopMessageResponse), self._decode(bytes(answer.body), broker, orderly=bool(asked.order))
         set_namespace(messages, self.instance.namespace)
         starts, counts = entries_of(head.start_offset_info), entries_of(head.order_count_info)
+        served_by = self.instance.feature(StandIns).known(asked.topic, broker) or self.instance.master(asked.topic, broker) or ""
         retried = any(flag != PLAIN for flag, _ in starts)
         for message in messages:
             flag, queue_id = flag_of(message.queue.topic), message.queue.queue_id
@@ -94,7 +100,7 @@ class PopRequests:
                 message.queue = MessageQueue(asked.topic, broker, queue_id)
             if counts:
                 message.reconsume_times = counts.get((flag, f"qo{queue_id}%{message.offset}"), message.reconsume_times)
-            message.state, message.served_by = OPEN, self.instance.master(asked.topic, broker) or ""
+            message.state, message.served_by = OPEN, served_by
         return messages, head.rest_num > 0
 
     def _decode(self, data: bytes, broker: str, *, orderly: bool) -> list[Delivery]:

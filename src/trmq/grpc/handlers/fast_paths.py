@@ -207,7 +207,8 @@ def _pop_of(run: Run, batches: dict[Connection, Acks], group: str, topic: str, t
         return None
     if handle.revive_qid == ORDERLY or run.topic(topic, group) is None:
         return None
-    if (conn := run.session.links.connected(topic, handle.broker_name)) is None:
+    links = run.session.links
+    if (conn := links.open_to(links.lender(topic, handle.broker_name))) is None:
         return None
     if conn not in batches:
         batches[conn] = Acks(run, handle.broker_name)

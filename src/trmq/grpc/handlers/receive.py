@@ -86,6 +86,8 @@ class Search:
     def __init__(self, session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> None:
         self._session, self._call, self._topic, self._request = session, call, topic, request
         self._receives: dict[str, Receive] = {}
+        self._refusing: set[str] = set()
+        """The broker groups that could not serve this call. A slave serves no orderly group, and no lite topic."""
         now = trio.current_time()
         named = request.HasField("long_polling_timeout")  # older clients only add it to their deadline
         wait_s = ms_of(request.long_polling_timeout) / 1000 if named else call.deadline - now - session.request_timeout_s
@@ -99,13 +101,18 @@ class Search:
             return (yield from self._pop(named, self._call, self._until))
         readable = topic.readable_brokers
         for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / ROUND_S))):
-            live = sorted((broker for broker in readable if topics.is_up(topic.name, broker)), key=lambda broker: broker < named)
+            live = sorted(filter(self._may_lend, readable), key=lambda broker: broker < named)
             if not live:
                 return (yield from self._pop(named, self._call, self._until))
             found = yield from self._round(live, min(self._until, trio.current_time() + ROUND_S) if number else 0)
             if found or trio.current_time() >= self._until or not self._call.open:
                 return found
         return None
+
+    def _may_lend(self, broker: str) -> bool:
+        if self._session.shared.topics.is_up(self._topic.name, broker):
+            return True
+        return broker not in self._refusing and self._session.links.stand_in(self._topic.name, broker) is not None
 
     def _round(self, live: list[str], until: float) -> Flow[tuple[Receive, Command] | None]:
         """Only the first group holds the pop, and only its refusal ends the call. The client names each other one in its turn."""
@@ -116,7 +123,9 @@ class Search:
                 if found := (yield from self._pop(broker, Own(), until if broker == live[0] else 0)):
                     return found
             except TrmqError as error:
-                if broker == live[0] and not is_passing(error, repeatable=True):
+                if is_passing(error, repeatable=True):
+                    self._refusing.add(broker)
+                elif broker == live[0]:
                     raise
         return None
 

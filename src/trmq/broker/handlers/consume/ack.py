@@ -31,7 +31,7 @@ from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, plain_ok
 from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse, PoppedMessage
-from trmq.wire.pop import MESSAGES_MAX, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
+from trmq.wire.pop import MESSAGES_MAX, OF_A_SLAVE, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
 from trmq.wire.retry_policy import as_reason
 
 from .lite import ack_lite, change_lite
@@ -43,6 +43,7 @@ _NOT_ZERO = re.compile(rb"[^\0]")
 def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(AckMessage)
     if header.lite_topic:
+        broker.pops.check_master("lite topics")
         return ack_lite(broker, command, header, header.lite_topic)
     progress, handle = _named(broker, header)
     offset = header.offset
@@ -67,19 +68,22 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
     header = command.header(ChangeInvisibleTime)
     check_invisible_time(header.invisible_time)
     if header.lite_topic:
+        broker.pops.check_master("lite topics")
         return change_lite(broker, command, header, header.lite_topic)
     progress, handle = _named(broker, header)
     offset, now, now_ms = header.offset, trio.current_time(), broker.now_ms()
     _check_handle(progress, offset, handle)
     pop_ms = handle.pop_ms if handle.revive_qid == ORDERLY else max(now_ms, handle.pop_ms + 1)
     invisible_ms = changed_invisible_ms(broker, header, progress.leases[offset])
-    lease = replace(progress.leases[offset].changed(now + invisible_ms / 1000, free=bool(header.suspend)), pop_ms=pop_ms)
+    lease = replace(
+        progress.leases[offset].changed(now + invisible_ms / 1000, free=bool(header.suspend)), pop_ms=pop_ms, lender=broker.pops.lender
+    )
     if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
         lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
     end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
     broker.pops.table.lend(progress, (offset,), lease)
     broker.pops.moved(progress)
-    fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), handle.revive_qid)
+    fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), broker.pops.lender or handle.revive_qid)
     frame = encode_response(command, ResponseCode.SUCCESS, fields)
     return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
 
@@ -93,13 +97,14 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
     stale, pace = 0, Pace()
     for one in acks:
         if pace.due():
-            broker.commits.commit_soon()
+            broker.pops.commit_soon()
             yield
         place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)
         try:
+            _check_unordered(broker, one.revive_qid)
             offsets, progress = _offsets(one), current_progress(broker, place)
         except Exception:
-            broker.commits.commit_soon()  # a refusal does not commit the records of the earlier entries
+            broker.pops.commit_soon()  # a refusal does not commit the records of the earlier entries
             raise
         valid = [] if progress is None else _valid(progress, offsets, one)
         stale += len(offsets) - len(valid)
@@ -124,7 +129,7 @@ def _offsets(ack: BatchAck) -> list[int]:
 
 
 def _valid(progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
-    valid = [at for at in offsets if progress.is_finished(at) or _is_lent(progress, at, ack.pop_ms)]
+    valid = [at for at in offsets if progress.is_finished(at) or _is_lent(progress, at, ack)]
     if ack.trmq_strict is not True:
         return valid
     leases, due = progress.leases, progress.due
@@ -163,24 +168,34 @@ def _named(broker: BrokerState, header: PoppedMessage) -> tuple[Progress, Handle
         complaint = f"queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{config.read_queue_nums}]"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
     handle, progress = Handle.parse(header.extra_info), current_progress(broker, Place(header.consumer_group, topic, queue_id))
+    _check_unordered(broker, handle.revive_qid)
     if progress is None or not 0 <= offset < progress.next:
         complaint = f"offset is illegal: group {header.consumer_group} has not popped offset {offset} in queue {queue_id} of {topic}"
         raise RemoteProtocolError(f"{complaint}; pop again", ResponseCode.NO_MESSAGE)
     return progress, handle
 
 
-def _is_lent(progress: Progress, offset: int, pop_ms: int) -> bool:
-    return (lease := progress.leases.get(offset)) is not None and lease.pop_ms == pop_ms
+def _check_unordered(broker: BrokerState, revive_qid: int) -> None:
+    """A slave's commit would unlock the queue at the master, which may have lent the message again by then."""
+    if revive_qid == ORDERLY:
+        broker.pops.check_master("orderly groups")
+
+
+def _is_lent(progress: Progress, offset: int, handle: Handle | BatchAck) -> bool:
+    lender = handle.revive_qid if handle.revive_qid >= OF_A_SLAVE else 0
+    return (lease := progress.leases.get(offset)) is not None and lease.pop_ms == handle.pop_ms and lease.lender == lender
 
 
 def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
-    if not _is_lent(progress, offset, handle.pop_ms):
+    if not _is_lent(progress, offset, handle):
         state = "is finished" if progress.is_finished(offset) else "has a newer handle: use that one, or a longer invisible time"
         raise RemoteProtocolError(f"the handle in extraInfo is stale: the message at offset {offset} {state}", ResponseCode.NO_MESSAGE)
 
 
 def _record(broker: BrokerState, spans: list[Span]) -> int | None:
-    """The record's end in the log, or None if the disk is full. Raises `WouldBlock`, so call it before the change."""
+    """The record's end in the log, or None on a slave and if the disk is full. Raises `WouldBlock`, so call it before the change."""
+    if broker.is_slave:
+        return None
     journal = broker.pops.journal
     try:
         return journal.append(spans)

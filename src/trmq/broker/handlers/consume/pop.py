@@ -28,6 +28,7 @@ from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.pop import (
     FROM_FIRST,
     FROM_LAST,
@@ -149,6 +150,8 @@ class Poll:
             raise _invalid(f"{header.topic} is a static topic, and a pop knows no logical queues: use a push or pull consumer")
         if not 0 < header.max_msg_nums <= MESSAGES_MAX:
             raise _invalid(f"maxMsgNums is {header.max_msg_nums}: a pop may ask for 1 to {MESSAGES_MAX} messages")
+        if header.order:
+            broker.pops.check_master("orderly groups")
         check_invisible_time(header.invisible_time)
         if len(header.attempt_id or "") > ATTEMPT_CHARS_MAX:
             raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
@@ -204,7 +207,7 @@ class Poll:
                 if (former := broker.pops.attempts.get(attempt)) is not None and former is not self:
                     former.superseded = True
                 broker.pops.attempts[attempt] = self
-            if not broker.topics.full:  # Apache's tools find a group's brokers by this topic
+            if not broker.topics.full and not broker.is_slave:  # Apache's tools find a group's brokers by this topic
                 broker.topics.create(retry_topic(header.consumer_group), 1)
         search = self.search(terms)
         if search.count or header.poll_time <= 0:
@@ -219,7 +222,7 @@ class Poll:
 
     def answer(self, search: Search) -> bytes:
         header, command = self.header, self.command
-        fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else 0, search.rest)
+        fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else self.broker.pops.lender, search.rest)
         if not search.count:
             return encode_response(command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
         starts, offsets, counts = [], [], []
@@ -250,6 +253,8 @@ class Poll:
             frame = self._again(final=final)
         except (DiskFailed, AssertionError):
             raise
+        except NeedsMaster as error:
+            frame = error.answer(self.command) or b""
         except Exception as error:
             frame = failure(self.command, error) or b""
         if frame is not None:
