@@ -57,6 +57,15 @@ async def test_a_slave_goes_on_where_the_master_was_and_the_master_where_the_sla
         assert seen(await pop(master)) == [(4, 0), (5, 0)]
 
 
+async def test_the_first_pop_at_the_returned_master_repeats_nothing_of_a_group_that_began_at_the_slave(autojump_clock):
+    async with filled(3) as (made, _):
+        slave = await lose_master(made)
+        assert [await ack(slave, one) for one in await pop(slave, maxMsgNums=2)] == [0, 0]
+        await trio.sleep(30)
+        await made.master(flush_disk_type="SYNC_FLUSH")
+        assert seen(await pop(await made.client())) == [(2, 0)]
+
+
 async def test_a_promoted_slave_delivers_what_it_had_lent_and_not_what_was_acknowledged(autojump_clock):
     async with filled(3) as (made, _):
         slave = await lose_master(made)

@@ -50,6 +50,8 @@ logger = logging.getLogger("trmq.broker")
 
 LOADING_S = 2.0
 """How long after the start a request waits for the journal. Its connection waits with it."""
+HAND_BACK_S = 2.0
+"""A slave finds its returned master within a second, and then hands its commits back. An earlier pop would repeat all the slave's work."""
 SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
 """A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
 EXPIRED_A_STEP = 1_000
@@ -86,6 +88,8 @@ class Pops(Feature):
         self._spent: deque[tuple[Progress, int, Lease]] = deque()
         self._snapshot_at = 0
         self._dying, self._changed, self._urgent = Signal(), Signal(), Signal()
+        self.hand_back_until = -math.inf
+        """Pops that are not orderly wait for this time."""
         self.lender = 0
         """The `revive_qid` of new handles. It is 0 unless this slave stands in."""
         self.stood_in_at = -math.inf
@@ -236,6 +240,8 @@ class Pops(Feature):
 
     async def run(self) -> None:
         self._hold_requests()
+        if self._slave_may_have_served:
+            self.hand_back_until = trio.current_time() + HAND_BACK_S
         try:
             await self.load()
             async with trio.open_nursery() as nursery:
@@ -269,12 +275,14 @@ class Pops(Feature):
     def _refuse_requests(self) -> None:
         self._serving, self._loading_until, self._lowered = False, 0.0, None
 
+    @property
+    def _slave_may_have_served(self) -> bool:
+        return not self.broker.config.elects and self.broker.group_file.known.slaves > 0
+
     def _keeps(self, lent: InFlight) -> bool:
         """Whether a kept lease of the journal goes on. A slave that stood in may have got its ack or its nack, unless it is orderly. Its
         holder has then dropped the message, which would wait for hours."""
-        broker = self.broker
-        slave_may_have_served = not broker.config.elects and broker.group_file.known.slaves > 0 and lent.attempt is None
-        return not (broker.holders.log_may_lack_acks or slave_may_have_served)
+        return not (self.broker.holders.log_may_lack_acks or (self._slave_may_have_served and lent.attempt is None))
 
     async def load(self) -> None:
         """Read the journal, and begin to serve. Raises one of `UNUSABLE`."""

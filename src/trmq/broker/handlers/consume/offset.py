@@ -175,6 +175,9 @@ def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
 def update_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(UpdateConsumerOffset)
     remark = None
+    handed_back = command.ext.get("onlyForward") == "true"
+    if handed_back and broker.deleted.knows(command.ext, header.topic, header.consumer_group):
+        broker.groups.find(header.consumer_group)  # the group may have begun at the slave, while this master was away
     if header.consumer_group not in broker.groups.table:
         raise RemoteProtocolError(f"Group {header.consumer_group} not exist!", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
     if header.topic not in broker.topics.table:
@@ -185,7 +188,6 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
         )
     if not _has_queue(broker, header):
         raise RemoteProtocolError(f"topic {header.topic} has no queue {header.queue_id}", ResponseCode.INVALID_PARAMETER)
-    handed_back = command.ext.get("onlyForward") == "true"
     if handed_back:  # a slave forwards a client's commit, and the group may be further by now
         known = broker.offsets.query(header.consumer_group, header.topic, header.queue_id)
         over = not broker.deleted.knows(command.ext, header.topic, header.consumer_group)  # the commit is older than a deletion

@@ -23,7 +23,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import WouldBlock
-from trmq.log.base.cold_reads import LOADS_MAX, read_nowait
+from trmq.log.base.cold_reads import LOADS_MAX, loaded, read_nowait
 from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
@@ -57,7 +57,21 @@ NOTHING = "NO_MESSAGE_IN_QUEUE"
 
 
 def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    return _serve(Poll(broker, lean(command), command.header(PopMessage)), conn, command)
+    poll = Poll(broker, lean(command), command.header(PopMessage))
+    if not poll.header.order and trio.current_time() < broker.pops.hand_back_until:
+        return Job(partial(_after_hand_back, poll, conn))  # sends and acks on this connection go on
+    return _serve(poll, conn, command)
+
+
+async def _after_hand_back(poll: Poll, conn: Connection) -> bytes | None:
+    broker, came = poll.broker, trio.current_time()
+    await trio.sleep_until(broker.pops.hand_back_until)
+    poll.header.poll_time -= int((trio.current_time() - came) * 1000)
+    while True:
+        try:
+            return await loaded(broker.host.disk, partial(poll.start, conn))
+        except WouldBlock as held:
+            await held.over()
 
 
 def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
