@@ -49,6 +49,21 @@ def older_class_path() -> str:
     return f"{_compiled(HERE / 'java4', library, CACHE / f'classes-{OLDER}')}:{library}/*"
 
 
+def application_class_path(*, older: bool) -> str:
+    """The program of `application/`, and the client of release 4 or the usual one."""
+    version, library = (OLDER, _resolved(HERE / "java4", OLDER, CACHE / f"client-{OLDER}")) if older else (VERSION, jars())
+    return f"{_compiled(HERE / 'application', library, CACHE / f'application-{version}')}:{library}/*"
+
+
+def go_program(folder: str = ".") -> Path:
+    """A compiled program of `go/`. Its modules come from the Go proxy once."""
+    with locked("go"):
+        program, source = CACHE / f"go-{folder.strip('.') or 'client'}", HERE / "go" / folder
+        if not program.exists() or program.stat().st_mtime < (source / "main.go").stat().st_mtime:
+            run("go", "build", "-C", str(source), "-o", str(program), ".")
+    return program
+
+
 def grpc_class_path() -> str:
     """The program of `grpc_clients/java/`, and the gRPC client."""
     project = HERE / "grpc_clients" / "java"

@@ -10,6 +10,7 @@ import os
 import select
 import socket
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 import attrs
@@ -30,6 +31,7 @@ class _End:
     fd: int
     done: trio.Event
     is_client: bool
+    on_sent: Callable[[bytes], None] | None = None
     other: _End = attrs.field(init=False)
     unsent: bytes = b""
     """What this socket has not taken yet."""
@@ -46,10 +48,13 @@ class Copier:
         self._kept_bytes = 0
         trio.lowlevel.spawn_system_task(self._run)
 
-    async def join(self, client: trio.socket.SocketType, broker: trio.socket.SocketType) -> None:
+    async def join(
+        self, client: trio.socket.SocketType, broker: trio.socket.SocketType, on_answers: Callable[[bytes], None] | None
+    ) -> None:
         """See `relay.copying.copy_both_ways`. The sockets must stay open until this returns."""
         done = trio.Event()
-        one, other = _End(client, client.fileno(), done, is_client=True), _End(broker, broker.fileno(), done, is_client=False)
+        one = _End(client, client.fileno(), done, is_client=True, on_sent=on_answers)
+        other = _End(broker, broker.fileno(), done, is_client=False)
         one.other, other.other = other, one
         try:
             for end in (one, other):
@@ -88,7 +93,7 @@ class Copier:
                 continue
             try:
                 if ready & select.EPOLLOUT:
-                    self._write_rest(end)
+                    self._keep(end, _write(end, end.unsent))
                 if ready & select.EPOLLIN and not end.other.unsent:
                     self._pass_on(end)
                 elif ready & (select.EPOLLERR | select.EPOLLHUP):
@@ -101,21 +106,14 @@ class Copier:
     def _pass_on(self, source: _End) -> None:
         sink = source.other
         if data := os.read(source.fd, READ_BYTES if self._kept_bytes < KEPT_BYTES_HIGH else SMALL_READ_BYTES):
-            try:
-                sent = os.write(sink.fd, data)
-            except BlockingIOError:
-                sent = 0
-            if sent < len(data):
-                self._keep(sink, data[sent:])
+            if unsent := _write(sink, data):
+                self._keep(sink, unsent)
         elif source.is_client:
             source.ended = True
             sink.socket.shutdown(socket.SHUT_WR)
             self._watch(source)
         else:
             self._remove(source)
-
-    def _write_rest(self, sink: _End) -> None:
-        self._keep(sink, sink.unsent[os.write(sink.fd, sink.unsent) :])
 
     def _keep(self, sink: _End, unsent: bytes) -> None:
         self._kept_bytes += len(unsent) - len(sink.unsent)
@@ -126,6 +124,17 @@ class Copier:
     def _watch(self, end: _End) -> None:
         reads = not end.ended and not end.other.unsent
         self._epoll.modify(end.fd, (select.EPOLLIN if reads else 0) | (select.EPOLLOUT if end.unsent else 0))
+
+
+def _write(sink: _End, data: bytes) -> bytes:
+    """Returns what the socket does not take."""
+    try:
+        sent = os.write(sink.fd, data)
+    except BlockingIOError:
+        return data
+    if sink.on_sent is not None:
+        sink.on_sent(data[:sent])
+    return data[sent:]
 
 
 def current_copier() -> Copier:

@@ -7,7 +7,7 @@ import os
 import select
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
 
@@ -114,9 +114,9 @@ class RealStream(trio.abc.HalfCloseableStream):
 
     if hasattr(select, "epoll"):
 
-        async def join(self, broker: RealStream) -> None:
+        async def join(self, broker: RealStream, on_answers: Callable[[bytes], None] | None) -> None:
             """See `relay.copying.copy_both_ways`."""
-            await current_copier().join(self.socket, broker.socket)
+            await current_copier().join(self.socket, broker.socket, on_answers)
 
     def mark_closed(self) -> None:
         """Call this after closing `socket` directly: the system may reuse its descriptor."""

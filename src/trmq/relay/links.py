@@ -1,7 +1,7 @@
 """Joins a client's connection to a broker. No frame is decoded, so TLS and signatures pass unchanged.
 
-Each link ends with a reset of both connections. Java 4 fails its open requests only at a reset; after a plain close they run into their
-timeout, and then no time is left for a retry. And a former master must not get a link's last bytes when a partition heals.
+Each link ends with a reset of both connections. So the client fails its open requests at once (but see `java_ending`), and a former master
+does not get a link's last bytes when a partition heals.
 """
 
 from __future__ import annotations
@@ -24,10 +24,14 @@ from trmq.wire.proxy_protocol import BadHeader, Header, encode_header, parse_hea
 
 from .copying import copy_both_ways
 from .directory import ELECTION_S, Patience
+from .java_ending import EMPTY_FRAME, FrameEnds, is_java
 
 log = logging.getLogger("trmq.relay")
 
 DIAL_AGAIN_S = 0.25
+LAST_ANSWERS_S = 0.1
+"""A master that has handed over passes the waiting sends on to its successor. Without their answers the clients would send them twice."""
+CLIENT_CLOSES_S = 0.5
 WARN_EVERY_S = 60.0
 FIRST_READ_BYTES = 4096
 
@@ -49,14 +53,16 @@ class Destination:
             return
         moved = address != self.address
         self.address, self.patience = address, patience
-        for scope in [*self._dialling, *(self._joined if moved else ())]:
+        for scope in self._dialling:
             scope.cancel()
         if moved:
+            for scope in self._joined:
+                scope.deadline = min(scope.deadline, trio.current_time() + LAST_ANSWERS_S)
             log.info("port %d leads to %s, broker %d of %s", self.port, address, self.broker_id, self.group)
 
     @contextmanager
     def until_changed(self, *, joined: bool) -> Iterator[None]:
-        """Any change cancels a wait or a dial. Only another address cancels a joined link: a master that hands over still serves it."""
+        """Any change cancels a wait or a dial. Only another address ends a joined link: a master that hands over still serves it."""
         scopes = self._joined if joined else self._dialling
         with trio.CancelScope() as scope:
             scopes[scope] = None
@@ -109,16 +115,21 @@ class Links:
         if not first:  # a balancer's health check, for example, which need not bother a broker
             return
         self._budget.spoke(link)
-        if (broker := await self._reach(destination, below)) is None:
-            return
-        try:
-            self._host.ends(link.stream)  # fails if the client has reset the connection during the wait: it has given its bytes up
-            with destination.until_changed(joined=True):
-                await broker.send_all((encode_header(link.peer, link.local) if self._config.send_proxy_protocol else b"") + first)
-                del first
-                await copy_both_ways(link.stream, broker)
-        finally:
-            self._host.reset(broker)
+        answers = FrameEnds() if is_java(first) else None
+        if (broker := await self._reach(destination, below)) is not None:
+            try:
+                self._host.ends(link.stream)  # fails if the client has reset the connection during the wait: it has given its bytes up
+                with destination.until_changed(joined=True), suppress(trio.BrokenResourceError):
+                    await broker.send_all((encode_header(link.peer, link.local) if self._config.send_proxy_protocol else b"") + first)
+                    del first
+                    await copy_both_ways(link.stream, broker, answers)
+            finally:
+                self._host.reset(broker)
+        if answers is not None and answers.between_frames:
+            with trio.move_on_after(CLIENT_CLOSES_S):
+                await link.stream.send_all(EMPTY_FRAME)
+                while await link.stream.receive_some():
+                    pass
 
     async def _first_bytes(self, link: Link) -> bytes:
         """Take a balancer's header, and refuse any other: the brokers may trust this proxy, so a client could claim any address."""

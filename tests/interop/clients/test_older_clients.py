@@ -28,14 +28,9 @@ TOPICS = ("All", "Ordered", "Delayed", "Transactions", "%RETRY%push")
 
 
 def go_client(home: Path) -> list[str]:
-    """The compiled program of `go/`; its modules come from the Go proxy once."""
     if shutil.which("go") is None:
         pytest.skip("Go is needed for this test")
-    with jvm.locked("go"):
-        program, source = jvm.CACHE / "go-client", jvm.HERE / "go"
-        if not program.exists() or program.stat().st_mtime < (source / "main.go").stat().st_mtime:
-            jvm.run("go", "build", "-C", str(source), "-o", str(program), ".")
-    return [str(program)]
+    return [str(jvm.go_program())]
 
 
 def java_client(home: Path) -> list[str]:

@@ -41,7 +41,7 @@ from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
 from trmq.message import READ, RETRY_PREFIX
-from trmq.message_filter import TAG
+from trmq.message_filter import ALL_TAGS, TAG
 from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
@@ -134,7 +134,7 @@ def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Comma
 
 
 def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Answer:
-    subscription = check(broker, header)
+    subscription = check(broker, header, conn.language)
     offset = header.queue_offset
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
         return reset
@@ -188,7 +188,7 @@ def _commit(broker: BrokerState, conn: Connection, command: Command, header: Pul
     store_commit(broker, conn, header, committed)
 
 
-def check(broker: BrokerState, header: PullMessage) -> Subscription:
+def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subscription:
     """Check that the pull may be served, and return its subscription. Raises the refusal of the first rule that fails.
 
     Apache checks the group's permissions only if the pull has no filter of its own.
@@ -223,6 +223,9 @@ def check(broker: BrokerState, header: PullMessage) -> Subscription:
         raise RemoteProtocolError(f"the consumer group[{group}] is forbidden for topic[{topic}]", ResponseCode.NO_PERMISSION)
     if header.sys_flag & PULL_SUBSCRIPTION:
         subscription = parse(topic, header.subscription, header.expression_type, header.sub_version)
+    elif known is None and _filters_by_itself(header, language):
+        # Its master has changed, or its proxy has restarted. Java 4 sends its next heartbeat only after up to 30 s.
+        subscription = parse(topic, ALL_TAGS, TAG)
     else:
         if known is None:
             raise RemoteProtocolError("the consumer's group info not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
@@ -235,6 +238,11 @@ def check(broker: BrokerState, header: PullMessage) -> Subscription:
     if subscription.kind != TAG and not broker.config.enable_property_filter:
         raise switched_off(subscription.kind)
     return subscription
+
+
+def _filters_by_itself(header: PullMessage, language: str) -> bool:
+    """Java's push consumer compares each tag with its subscription again. Go's does too, but its pulls say TAG also for SQL92."""
+    return language == "JAVA" and header.sub_version > 0 and (header.expression_type or TAG) == TAG
 
 
 def read(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
@@ -428,7 +436,7 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
         return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)  # the doubt may be newer than the pull
     if type(header) is PartPull and header.topic in broker.topics.mappings:
         led_parts(broker.topics.mappings[header.topic], header.logical_id)  # the queue may have moved
-    subscription = check(broker, header)
+    subscription = check(broker, header, hold.conn.language)
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
         return reset
     while True:

@@ -1,0 +1,112 @@
+"""Applications with the default settings of the official clients, and what they saw.
+
+Each has a topic NAME-ordered of one queue, with synchronous sends and an orderly consumer, and a topic NAME-plain of four queues, with
+asynchronous sends and a push consumer. Java also sends there with a queue selector; the client gives such a send only one try. Each way
+sends every 20 ms. An application prints a line for each send and each delivery:
+
+    sent KEY END_MS BEGIN_MS ok OFFSET_ID | failed CAUSE
+    received KEY MS
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections import defaultdict
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from . import jvm
+from .cluster import call
+
+CLIENTS = ("java-5", "java-4", "go")
+QUEUES = {"ordered": 1, "plain": 4}
+
+
+class Send(NamedTuple):
+    key: str
+    ended: int
+    began: int
+    ok: bool
+    detail: str
+
+    @property
+    def port(self) -> int:
+        """Of the broker that stored the message."""
+        return int(self.detail[8:16], 16)
+
+
+def program(client: str) -> list[str]:
+    """Builds it, so call this first with the machine's network."""
+    if client == "go":
+        return [str(jvm.go_program("application"))]
+    return ["java", "-Xmx256m", *jvm.QUICK, "-cp", jvm.application_class_path(older=client == "java-4"), "Application"]
+
+
+def create_topics(name: str, port: int, ip: str) -> None:
+    for kind, queues in QUEUES.items():
+        shape = {"readQueueNums": str(queues), "writeQueueNums": str(queues), "perm": "6", "topicFilterType": "SINGLE_TAG"}
+        assert call(port, 17, {"topic": f"{name}-{kind}", "defaultTopic": "TBW102", "order": "false", **shape}, ip=ip)[0] == 0
+
+
+class Application:
+    """`sends` are by way, in the order of their ends. `received` has the time of each key's first delivery, in that order."""
+
+    def __init__(self, client: str, name: str, name_server: str, home: Path) -> None:
+        self.name, self.ways = name, ("sync", "async") if client == "go" else ("sync", "async", "selector")
+        self.sends: defaultdict[str, list[Send]] = defaultdict(list)
+        self.received: dict[str, int] = {}
+        self.redelivered = 0
+        home.mkdir(parents=True)
+        command = program(client)
+        command[1:1] = [f"-Duser.home={home}"] * (client != "go")
+        with open(home / "lines", "wb") as lines:
+            environment = os.environ | {"HOME": str(home), "ROCKETMQ_GO_LOG_LEVEL": "error"}
+            self._process = subprocess.Popen(
+                [*command, name_server, name], stdin=subprocess.PIPE, stdout=lines, stderr=lines, env=environment
+            )
+        self._lines, self._rest = open(home / "lines", errors="replace"), ""  # noqa: SIM115
+
+    def read(self) -> Application:
+        assert self._process.poll() is None, f"{self.name} has ended: see {self._lines.name}"
+        *lines, self._rest = (self._rest + self._lines.read()).split("\n")
+        for line in lines:
+            if sent := re.fullmatch(r"sent ((\w+)-\d+) (\d+) (\d+) (ok|failed) (.*)", line):
+                self.sends[sent[2]].append(Send(sent[1], int(sent[3]), int(sent[4]), sent[5] == "ok", sent[6]))
+            elif received := re.fullmatch(r"received (\S+) (\d+)", line):
+                self.redelivered += received[1] in self.received
+                self.received.setdefault(received[1], int(received[2]))
+        return self
+
+    def acked(self, way: str, since: int = 0) -> list[Send]:
+        return [send for send in self.sends[way] if send.ok and send.ended >= since]
+
+    def failed(self, way: str, since: int = 0) -> list[Send]:
+        return [send for send in self.sends[way] if not send.ok and send.ended >= since]
+
+    def longest_pause(self, way: str, begin: int, end: int) -> int:
+        """The longest ms without an acknowledgement that touches this time."""
+        times = sorted(send.ended for send in self.acked(way))
+        return max(later - earlier for earlier, later in pairwise(times) if later >= begin and earlier <= end)
+
+    def missing(self, until: float = float("inf")) -> list[str]:
+        """Acknowledged by then, and not received."""
+        return [send.key for way in self.ways for send in self.acked(way) if send.ended <= until and send.key not in self.received]
+
+    def out_of_order(self) -> list[str]:
+        """The acknowledged messages of the ordered topic that first came after a later one."""
+        acked = {send.key for send in self.acked("sync")}
+        numbers = [int(key.partition("-")[2]) for key in self.received if key in acked]
+        return [f"sync-{later}" for earlier, later in pairwise(numbers) if later < earlier]
+
+    def end_sends(self) -> None:
+        assert self._process.stdin is not None
+        self._process.stdin.write(b"\n")
+        self._process.stdin.flush()
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.communicate()
+        self._lines.close()
