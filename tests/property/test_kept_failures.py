@@ -214,6 +214,7 @@ def test_a_member_leaves_while_the_master_is_down():
     state.pop()
     state.send(kind="fine", messages=1)
     state.restart()
+    state.let_time_pass(seconds=3)  # a returned master's first pops wait for its slave
     _, popped_1, _, _ = state.pop()
     joined_1 = state.join(handler_takes_s=0.0, handlers=1)
     state.crash(how="power cut", node="a1")
