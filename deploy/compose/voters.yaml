@@ -1,6 +1,6 @@
-# Three voters, two name servers and a gRPC proxy on one machine. Build the image first (../container/Dockerfile), and then:
+# Three voters, two name servers and a proxy on one machine. Build the image first (../container/Dockerfile), and then:
 #   docker compose -f deploy/compose/voters.yaml up --wait
-#   export NAMESRV_ADDR="127.0.0.1:9876;127.0.0.1:9877"
+#   export NAMESRV_ADDR=127.0.0.1:9900        # the proxy; the name servers themselves are "127.0.0.1:9876;127.0.0.1:9877"
 #   docker compose -f deploy/compose/voters.yaml kill n0
 #
 # A broker announces one address, to clients and to the other brokers. So all servers share the network of one idle container, where
@@ -43,6 +43,8 @@ services:
       - 127.0.0.1:10911:10911  # n0
       - 127.0.0.1:10921:10921  # n1
       - 127.0.0.1:10931:10931  # n2
+      - 127.0.0.1:9900:9900  # the proxy as a name server
+      - 127.0.0.1:9908-9915:9908-9915  # the brokers through the proxy
       - 127.0.0.1:8081:8081  # gRPC
       - 127.0.0.1:5557-5562:5557-5562  # metrics
   n0:
@@ -72,7 +74,8 @@ services:
     volumes: [names1:/var/lib/trmq]
   proxy:
     <<: *server
-    command: proxy --metrics-port=5562
+    # For clients on other machines, write this machine's address after --advertise, and before the proxy's ports above.
+    command: proxy --grpc-port=8081 --remoting-port=9900 --advertise=127.0.0.1 --metrics-port=5562
     healthcheck: {test: [CMD, trmq-ready, "5562"]}
     depends_on: [n0, n1, n2]
     environment: {NAMESRV_ADDR: *names}

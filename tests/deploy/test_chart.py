@@ -13,13 +13,14 @@ from pathlib import Path
 import pytest
 import yaml
 
-from deploy.rig import CHART, DEPLOY, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, output
+from deploy.rig import CHART, DEPLOY, HAPROXY_FILE, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, haproxy, output
 from interop.cluster import ServerProcess, free_ports
 from metrics.scraping import get
 from process.server import wait_until
 from programs import need
 from trmq.cli.servers.server_options import parse_options
 from trmq.config import load_broker, load_namesrv
+from trmq.relay.ports import assign, port_step
 
 KUBERNETES = "--kube-version=1.28.0"
 GRPC_DRAIN_S = 8
@@ -52,13 +53,42 @@ def ports_of(servers: dict) -> dict[str, int]:
 
 
 @pytest.mark.slow
-def test_the_pods_of_the_chart_find_each_other_by_their_names(tmp_path: Path) -> None:
-    brokers, names = rendered({}, tmp_path)["StatefulSet"]
+def test_the_pods_of_the_chart_find_each_other_by_their_names_and_serve_through_both_services(tmp_path: Path) -> None:
+    """One pod stands for each of the two Services, and has its name."""
+    trusting = {"config": {"proxyProtocolTrustedAddresses": "127.0.0.0/24"}}
+    chart = rendered({"broker": trusting, "proxy": {"enabled": True}, "haproxy": {"enabled": True}}, tmp_path)
+    brokers, names = chart["StatefulSet"]
     voters = pods_of(brokers)
-    found = deploy(voters + pods_of(names), voters[0].environment["NAMESRV_ADDR"], tmp_path)
+    (balancer,), (proxy,) = (each["spec"]["template"]["spec"]["containers"] for each in chart["Deployment"])
+    (tmp_path / "haproxy.cfg").write_text(chart["ConfigMap"][0]["data"]["haproxy.cfg"])
+    words = [word.removeprefix("/etc/haproxy/") for word in balancer["command"]]
+    environment = {each["name"]: each["value"] for each in proxy["env"]}
+    entrances = [
+        Node("mq-haproxy", words[1:], {}, 9876, "mq-haproxy.shop.svc.cluster.local", program=[haproxy()]),
+        Node("mq-proxy", proxy["args"], IMAGE_ENV | environment, 5557, "mq-proxy.shop.svc.cluster.local"),
+    ]
+    found = deploy(voters + pods_of(names) + entrances, environment["NAMESRV_ADDR"], tmp_path, *(f"{pod.host}:9876" for pod in entrances))
+    assert found["born_at"] == ["127.0.0.1"]
+    exposed = {each["metadata"]["name"]: {port["port"] for port in each["spec"]["ports"]} for each in chart["Service"]}
+    assert all(set(found["ports"][pod.name]) - {5557} <= exposed[pod.name] for pod in entrances)
     assert sorted(found["announced"]) == [f"{pod.host}:10911" for pod in voters]
     for servers in (brokers, names):
         assert set(ports_of(servers).values()) <= {port for pod in pods_of(servers) for port in found["ports"][pod.name]}
+
+
+@pytest.mark.slow
+def test_the_service_of_the_proxy_has_the_port_of_each_broker(tmp_path: Path) -> None:
+    groups = ["t", "orders", "a", "shop-a", "shop-k", "shop-07"]
+    chart = rendered({"broker": {"groups": groups, "voters": 5}, "proxy": {"enabled": True}}, tmp_path)
+    (service,) = [each["spec"] for each in chart["Service"] if each["metadata"]["name"] == "mq-proxy"]
+    announced = {9876 + port_step(number, id) for number in assign(groups, {}, {}).values() for id in range(6)}
+    assert announced | {port - 2 for port in announced} <= {port["port"] for port in service["ports"]}
+
+
+def test_the_chart_has_the_same_settings_for_haproxy() -> None:
+    settings = (line.partition("#")[0].strip().removesuffix(" send-proxy-v2") for line in HAPROXY_FILE.read_text().splitlines())
+    template = (CHART / "templates" / "haproxy.yaml").read_text()
+    assert [line for line in settings if line not in template and not re.search(r"127\.0\.0|^listen", line)] == []
 
 
 @pytest.mark.slow
@@ -102,6 +132,8 @@ def test_the_values_of_the_chart_reach_the_servers_unchanged(tmp_path: Path) -> 
         ("brokers.voters=5", "brokers"),
         ("broker.storage.class=fast", "class"),
         ("backup.enabled=true", "ReadWriteMany"),
+        ("proxy.enabled=true,proxy.serviceType=LoadBalancer", "proxy.advertise"),
+        ("haproxy.enabled=true,haproxy.serviceType=LoadBalancer", "haproxy.advertise"),
         ("prometheusRule.enabled=true", "podMonitor"),
         ("prometheusRule.enabled=true,podMonitor.enabled=true,prometheusRule.without={ConsumerLag}", "TrmqConsumerLag"),
     ],

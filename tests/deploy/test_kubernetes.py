@@ -180,6 +180,7 @@ OLD_VALUES = {
 }
 FEATURES = {
     "console": {"enabled": True},
+    "proxy": {"enabled": True},
     "backup": {"enabled": True, "className": "shared"},
     "serviceAccount": {"create": True},
     "prometheusRule": {"enabled": True},
@@ -198,7 +199,7 @@ def test_an_upgrade_keeps_the_stores_names_and_addresses_of_a_release(kubernetes
             container.pop("lifecycle", None)
             for key in "terminationGracePeriodSeconds", "topologySpreadConstraints", "serviceAccountName", "serviceAccount":
                 pod.pop(key, None)
-        services = {name: each["spec"] for name, each in kubernetes.all("old", "services").items() if name != "mq-console"}
+        services = {name: each["spec"] for name, each in kubernetes.all("old", "services").items() if name[3:] not in FEATURES}
         return sets, {name: (spec["clusterIP"], spec["ports"], spec["selector"]) for name, spec in services.items()}
 
     def everything() -> tuple[dict, dict]:
@@ -238,6 +239,8 @@ def test_the_values_add_to_the_pods_and_to_the_balancer(kubernetes: Kubernetes) 
         "namesrv": own,
         "console": own | {"enabled": True},
         "grpc": balancer | {"serviceType": "LoadBalancer", "annotations": {"example.com/internal": True}},
+        "proxy": own | balancer | {"enabled": True, "serviceType": "LoadBalancer", "advertise": "mq.example.com"},
+        "haproxy": {"enabled": True},
         "backup": {"enabled": True, "existingClaim": "mine"},
         "serviceAccount": {"create": True, "name": "queue", "annotations": {"example.com/role": "backups"}},
     }
@@ -259,6 +262,11 @@ def test_the_values_add_to_the_pods_and_to_the_balancer(kubernetes: Kubernetes) 
     service = kubernetes.all("new", "services")["mq-grpc"]
     assert balancer.items() <= service["spec"].items()
     assert service["metadata"]["annotations"]["example.com/internal"] == "true"
+    assert balancer.items() <= kubernetes.all("new", "services")["mq-proxy"]["spec"].items()
+    kubernetes.namespace("entrances")  # it refuses a pod that has more than the restricted rights
+    for name in "mq-proxy", "mq-haproxy":
+        pod = kubernetes.all("new", "deployments", "apis/apps/v1")[name]["spec"]["template"]["spec"]
+        kubernetes.create("/api/v1/namespaces/entrances/pods", name, spec=pod | {"serviceAccountName": "default", "nodeName": "none"})
 
     for number in range(3):
         kubernetes.node(f"plain{number}", {"pool": "plain"})

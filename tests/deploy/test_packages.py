@@ -14,12 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from deploy.rig import CHART, DEPLOY, DOCKERFILE, IMAGE, IMAGE_ENV, STOP_S, Node, deploy, output
+from deploy.rig import CHART, DEPLOY, DOCKERFILE, HAPROXY_FILE, IMAGE, IMAGE_ENV, STOP_S, Node, deploy, haproxy, output
 from programs import need
 from source_tree import ROOT
 from trmq.installation import VERSION
 
 UNITS = sorted(DEPLOY.glob("systemd/*.service"))
+PROXY_BLOCK = set(range(9901, 10_000))
+"""The proxy opens those of these ports that its routes name at present."""
 
 
 def test_the_files_name_this_version_and_extras_that_exist() -> None:
@@ -75,6 +77,24 @@ def test_the_units_run_on_one_machine_and_tell_systemd_when_they_have_started(tm
     assert deploy(nodes, "127.0.0.1:9876", tmp_path)["ports"]["trmq-broker"] == [], "the samples listen only on loopback"
 
 
+# --- HAProxy
+
+
+@pytest.mark.slow
+def test_haproxys_file_leads_clients_to_each_master_and_shows_their_address(tmp_path: Path) -> None:
+    text = HAPROXY_FILE.read_text().replace("127.0.0.9", "127.0.0.2")  # the rig numbers the hosts from there
+    (tmp_path / "haproxy.cfg").write_text(text)
+    (balancers,) = re.findall(r"balancerAddresses=\S+", text)
+    voters, home = ";".join(f"n{number}-127.0.0.{number + 3}:40911" for number in range(3)), {"HOME": IMAGE_ENV["HOME"]}
+    nodes = [Node("haproxy", ["-db", "-f", "haproxy.cfg"], {}, 9876, "haproxy", program=[haproxy()])]
+    for number in range(3):
+        options = f"--broker-name=a --bind=127.0.0.{number + 3} --voter=n{number} --voters={voters} --metrics-port=5557 -n 127.0.0.1:9876"
+        trusting = "--set=proxyProtocolTrustedAddresses=127.0.0.2"
+        nodes.append(Node(f"n{number}", ["serve", *options.split(), trusting], home, 5557, f"n{number}"))
+    nodes.append(Node("names", ["namesrv", "--metrics-port=5557", f"--set={balancers}"], home, 5557))
+    assert deploy(nodes, "127.0.0.1:9876", tmp_path, "127.0.0.2:9876")["born_at"] == ["127.0.0.1"]
+
+
 # --- Compose
 
 
@@ -94,6 +114,8 @@ def test_a_compose_file_runs_and_publishes_on_loopback_what_clients_need(file: s
     volumes = [volume["source"] for service in services.values() for volume in service.get("volumes", ())]
     assert len(volumes) == len(set(volumes)) >= brokers
 
-    found = deploy(nodes, "127.0.0.1:9876", tmp_path)
+    found = deploy(nodes, "127.0.0.1:9876", tmp_path, "127.0.0.1:9876", "127.0.0.1:9900")
     assert len(set(found["announced"]) & {f"127.0.0.1:{port['target']}" for port in ports}) == brokers
-    assert {port["target"] for port in ports} <= set(found["ports"][nodes[0].name])
+    published, listening = {port["target"] for port in ports}, set(found["ports"][nodes[0].name])
+    assert published - PROXY_BLOCK <= listening
+    assert {9910} <= listening & PROXY_BLOCK <= published

@@ -61,6 +61,50 @@ grpc:  # a Service in front of the gRPC ports of all ready brokers
   sessionAffinity: None  # or ClientIP; no client needs it
   preStopSeconds: 10  # a stopping broker serves on for so long, until the balancer has dropped it
 
+proxy:  # `trmq proxy` behind a Service. Remoting clients take its port 9876 for their name server, and then do not notice a failover.
+  enabled: false
+  replicas: 2
+  advertise: ""  # the host name in its routes; empty: the Service's, which only clients inside Kubernetes reach
+  moreGroupNumbers: []  # the Service has the ports of these group numbers too; needed after you have removed a group
+  serviceType: ClusterIP  # or LoadBalancer; the next four values are as for `grpc`
+  annotations: {}
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  externalTrafficPolicy: ""  # Local keeps a client's address
+  config: {}  # keys of proxy.conf
+  envSecret: ""
+  filesSecret: ""
+  resources:
+    requests: {cpu: 500m, memory: 128Mi}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  env: []
+  volumes: []
+  volumeMounts: []
+
+# HAProxy behind a Service whose ports 10911, 10921, ... lead to the masters of broker.groups. The routes of all clients then name it.
+# The position in that list gives a group its port, so add groups only at the end.
+haproxy:
+  enabled: false
+  image: docker.io/library/haproxy:2.6
+  replicas: 2
+  advertise: ""  # this and the next values are as for `proxy`
+  serviceType: ClusterIP
+  annotations: {}
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  externalTrafficPolicy: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+
 console:  # without access control, everybody who reaches it can read and send messages
   enabled: false
   hosts: []  # the names by which browsers reach it, such as that of your Ingress

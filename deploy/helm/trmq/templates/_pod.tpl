@@ -1,4 +1,4 @@
-{{/* What the pods of brokers, name servers and the console share. Each takes `root`, `own` (its part of the values) and `labels`. */}}
+{{/* What the pods of brokers, name servers, proxies and the console share. Each takes `root`, `own` (its part of the values) and `labels`. */}}
 
 {{- define "trmq.podMetadata" -}}
 labels: {{ include "trmq.strings" (merge dict .labels (.own.podLabels | default dict)) }}
@@ -27,7 +27,7 @@ securityContext:
 {{- $apart := $affinity.podAntiAffinity | default dict }}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" .labels) }}
 {{- $key := "requiredDuringSchedulingIgnoredDuringExecution" }}
-{{- if ne .root.Values.antiAffinity "required" }}
+{{- if or .preferred (ne .root.Values.antiAffinity "required") }}
 {{- $key = "preferredDuringSchedulingIgnoredDuringExecution" }}
 {{- $term = dict "weight" 100 "podAffinityTerm" $term }}
 {{- end }}
@@ -47,6 +47,29 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The arguments for the metrics, and for the keys of `config`. */}}
+{{- define "trmq.settings" -}}
+- --metrics-port=5557
+{{- $config := deepCopy (.own.config | default dict) }}
+{{- $release := printf "trmq_release:%s" (include "trmq.release" .root) }}
+{{- range $key, $value := set $config "metricsLabelExtra" $release }}
+{{- /* Without toJson, Helm writes a large number as 1e+06. */}}
+- {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | replace "$" "$$" | quote }}
+{{- end }}
+{{- end }}
+
+{{- define "trmq.probes" -}}
+livenessProbe:  # it answers during the recovery of a store too
+  httpGet: {path: /healthz, port: metrics}
+  periodSeconds: 10
+  timeoutSeconds: 10
+  failureThreshold: 12
+readinessProbe:
+  httpGet: {path: /readyz, port: metrics}
+  periodSeconds: 5
+  timeoutSeconds: 5
 {{- end }}
 
 {{- define "trmq.env" -}}

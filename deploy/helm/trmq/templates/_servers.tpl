@@ -66,13 +66,7 @@ spec:
             {{- range .args }}
             - {{ quote . }}
             {{- end }}
-            - --metrics-port=5557
-            {{- $config := deepCopy (.own.config | default dict) }}
-            {{- $release := printf "trmq_release:%s" (include "trmq.release" .root) }}
-            {{- range $key, $value := set $config "metricsLabelExtra" $release }}
-            {{- /* Without toJson, Helm writes a large number as 1e+06. */}}
-            - {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | replace "$" "$$" | quote }}
-            {{- end }}
+            {{- include "trmq.settings" $pod | nindent 12 }}
           env:
             - name: POD_INDEX
               valueFrom:
@@ -83,15 +77,7 @@ spec:
             {{- range $name, $port := .ports }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
             {{- end }}
-          livenessProbe:  # it answers during the recovery of a store too
-            httpGet: {path: /healthz, port: metrics}
-            periodSeconds: 10
-            timeoutSeconds: 10
-            failureThreshold: 12
-          readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 5
-            timeoutSeconds: 5
+          {{- include "trmq.probes" $pod | nindent 10 }}
           {{- with .preStopSeconds }}
           lifecycle:
             preStop:  # the action `sleep` needs Kubernetes 1.30

@@ -1,3 +1,7 @@
+{{- $args := list "namesrv" "--store=/var/lib/trmq/namesrv" }}
+{{- if (.Values.haproxy).enabled }}
+{{- $args = append $args (printf "--set=balancerAddresses=%s" (include "trmq.balancers" .)) }}
+{{- end }}
 {{- include "trmq.servers" (dict
   "root" .
   "own" .Values.namesrv
@@ -5,6 +9,6 @@
   "labels" (dict "app.kubernetes.io/component" "namesrv")
   "policy" "OrderedReady"
   "replicas" .Values.namesrv.replicas
-  "args" (list "namesrv" "--store=/var/lib/trmq/namesrv")
+  "args" $args
   "ports" (dict "namesrv" 9876)
 ) }}
