@@ -22,7 +22,7 @@ VERBS = {
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "voters", "controllers", "epochs"],
     "store": ["check", "backup", "restore", "resync", "tail"],
     "demo": ["failover"],
-    "config": ["check", "show", "keys"],
+    "config": ["check", "show", "keys", "set"],
     "spec": ["list", "show"],
     "user": ["list", "create", "update", "delete", "allow", "deny", "revoke", "show", "export", "apply"],
     "dlq": ["list", "show", "resend", "export"],

@@ -228,15 +228,11 @@ class BrokerState:
         features = self.features
         waiting = {one.waiting: one.needed_from for one in features if one.waiting}
         cleaner.needs += waiting.values()
-        cleaner.kept_from, cleaner.on_pressure = self._kept_from, features.disk_is_filling
+        cleaner.kept_from, cleaner.on_pressure = features.kept_from, features.disk_is_filling
         self.group_file = GroupFile(self.store)
         parts = self.store, self.offsets, self.topics, self.group_file
         self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
         cleaner.may_remove, cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
-
-    async def _kept_from(self, wanted: int) -> int:
-        self.log_start.note_plan()
-        return await self.features.kept_from(wanted)
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""

@@ -90,7 +90,7 @@ class BrokerConfig(ServerConfig):
     min_in_sync_replicas: int = f.whole(1, "a SYNC_MASTER refuses sends when fewer replicas are in sync", 1)
     enable_auto_in_sync_replicas: bool = f.flag(False, "require no more replicas than are in sync, down to minInSyncReplicas")
     slave_timeout: int = f.whole(3_000, "ms a send waits for its slaves", 1)
-    slave_read_enable: bool = f.flag(True, "a slave serves pulls, and a busy master sends consumers to it")
+    slave_read_enable: bool = f.flag(True, "a slave serves pulls, and pops while it has no master; a busy master sends consumers to it")
     ha_master_address: str = f.endpoint("", "HA address (host:port) of a slave's master; empty: ask the name servers")
     ha_send_heartbeat_interval: int = f.whole(5_000, "ms without traffic after which an HA peer sends a heartbeat", 1)
     ha_housekeeping_interval: int = f.whole(20_000, "ms of silence after which an HA connection is closed", 1)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 import attrs
+import msgspec
 import trio
 import trio.testing
 
@@ -18,10 +19,11 @@ from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig, load_brok
 from trmq.config.shape import ClusterShape
 from trmq.controller.service import Controller
 from trmq.credentials import Credentials
+from trmq.durable_file import Replacement, read_file
 from trmq.entry import connect
 from trmq.errors import ConfigError, TrmqError
 from trmq.grpc import check_installed
-from trmq.host import Address, Host
+from trmq.host import Address, Disk, Host
 from trmq.nursery import first_cause, unless
 from trmq.route import NameServer
 from trmq.tls import configured_host
@@ -259,8 +261,7 @@ class Cluster:
 
             config = attrs.evolve(load_broker(flags=node.keys).config, bind_address=ip, grpc_server_port=port)
             return Proxy(configured_host(host, config), config)
-        for path in (updates.PATH, f"{updates.PATH}.bak"):  # `keys` has the present role; the store may remember an older promotion
-            host.disk.remove(path)
+        _forget_stored_role(host.disk)
         loaded = load_broker(flags={**node.keys, "bindAddress": ip})
         return Broker(host, loaded.config, loaded.origins)
 
@@ -286,6 +287,15 @@ async def _serve(node: Node, server: Server, listens: trio.Event, host: Machine)
         await nursery.start(server.run)
         node.server = None if host.dead else server
         listens.set()
+
+
+def _forget_stored_role(disk: Disk) -> None:
+    """A node's `keys` have its present role. Its store may remember an older promotion, beside the settings of its group."""
+    stored = updates.read_updates(read_file(disk, updates.PATH) or read_file(disk, f"{updates.PATH}.bak"))
+    if not stored.keys().isdisjoint(ROLE_KEYS):
+        with closing(Replacement(disk, updates.PATH)) as replacement:
+            replacement.write(msgspec.json.encode({key: update for key, update in stored.items() if key not in ROLE_KEYS}))
+            replacement.finish_unsynced()
 
 
 def _crash(node: Node) -> None:

@@ -4,7 +4,7 @@
 deletes a file only after it has copied the file's pending timers, and none while it lacks older records (`group_file`).
 
 **Only the group's retention deletes.** An elected master's log may have a newer retention than its tables. So it deletes nothing until it
-has applied that log, and a round of the cleaner ends when the retention changes.
+has applied that log.
 
 An election writes a few bytes. So if all disks of a group are completely full, it gets no master that could decide. A broker without a
 master and without room for these bytes therefore deletes one file by itself, after a while.
@@ -71,7 +71,6 @@ class LogStart:
         self.unread_deleted = 0
         self.settings_pending = False
         """This broker is elected, and has not applied the changes in its log yet."""
-        self._planned_by = store.config
 
     @contextmanager
     def following(self, masters_start: Callable[[], Awaitable[int | None]]) -> Iterator[None]:
@@ -83,23 +82,16 @@ class LogStart:
             self._masters_start = None
             self._asking.cancel()
 
-    def note_plan(self) -> None:
-        """The cleaner has chosen the files of this round by the present settings."""
-        self._planned_by = self._store.config
-
     async def may_remove(self, end: int) -> bool:
         """Whether the log below `end` may go."""
-        if not await self._is_spare(end) or not self._plan_holds():
+        if not await self._is_spare(end):
+            return False
+        if self.settings_pending and self._has_room():  # without room, applying the log may wait for this deletion
             return False
         for kind, needed_from in self._waiting.items():
             if await loaded(self._store.disk, needed_from) < end:
                 self._waited_below.setdefault(kind, end)
         return True
-
-    def _plan_holds(self) -> bool:
-        if self.settings_pending and self._has_room():  # without room, applying the log may wait for this deletion
-            return False
-        return self._planned_by == self._store.config
 
     def _has_room(self) -> bool:
         total, free = self._store.disk.space(self._store.config.commit_log_path)

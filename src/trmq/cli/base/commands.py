@@ -46,7 +46,7 @@ NOUN_HELP = {
     "store": "Tools for the files of a store: check, backup, restore, resync, tail.",
     "spec": "The specification, clause by clause.",
     "demo": "Demonstrations with real processes.",
-    "config": "Show and check configuration files.",
+    "config": "Show and check configuration files, and change running brokers.",
 }
 NOUNS: dict[str, dict[str, str]] = {
     "topic": {
@@ -113,6 +113,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "check": "Judge a file as the server's start does.",
         "show": "The effective configuration, with the origin of each value.",
         "keys": "All supported keys, with defaults.",
+        "set": "Change keys in all brokers of running groups.",
     },
 }
 

@@ -5,6 +5,7 @@ It reads Apache's configuration files unchanged. It also prints Apache's "boot s
 
 from __future__ import annotations
 
+import os
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
@@ -83,7 +84,7 @@ async def _serve(
     async with trio.open_nursery() as outer:
         if namesrv_port is not None:
             config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
-        broker = Broker(RealHost(folder), config, loaded.origins)
+        broker = Broker(RealHost(folder), config, loaded.origins, zone=os.environ.get("ROCKETMQ_ZONE", ""))
         broker.budget = budget
         broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
         if broker.registration.with_own_name_server:  # the certificate need not name loopback
@@ -94,7 +95,7 @@ async def _serve(
             await monitoring.start(outer, broker.address, BrokerSource(broker))
         async with trio.open_nursery() as inner:
             proxy = _proxy_of(broker)
-            relay = own_relay(RealHost(folder), config, with_own_name_server=broker.registration.with_own_name_server)
+            relay = own_relay(RealHost(folder), broker.config, with_own_name_server=broker.registration.with_own_name_server)
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, proxy, drains)
             if beside is not None:
                 inner.start_soon(beside, broker)

@@ -138,10 +138,10 @@ class Cleaner:
         if not (at_once or due or level is not Pressure.NONE):
             return 0
         truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
-        ages = await self._segment_ages(now_ms)
-        expired = deletable(self._store.config, ages, Pressure.EXPIRED)
+        ages, planned_by = await self._segment_ages(now_ms), self._store.config
+        expired = deletable(planned_by, ages, Pressure.EXPIRED)
         spare = 0 if forced and not (expired and self.may_force) else min(expired, await self._unneeded())
-        count = deletable(self._store.config, ages, Pressure.FORCE) if forced else spare
+        count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
         if count and self.kept_from is not None:  # a full disk may need only one segment
             size, wanted = self._store.log.segment_size, count if at_once else min(count, max(expired, 1))
             kept = await self.kept_from(self._store.min_phy + wanted * size)
@@ -153,6 +153,8 @@ class Cleaner:
             if gone >= spare and not at_once and not await self._still_forced():
                 break
             if not (at_once or self.may_remove is None or await self.may_remove(self._store.log.segments[0].end)):
+                break
+            if self._store.config != planned_by:  # an operator has just raised the retention, for example
                 break
             if not await self._remove_oldest(truncations, forced=forced):
                 break
