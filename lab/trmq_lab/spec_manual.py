@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from types import ModuleType
 
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, RAFT, STORE
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, STORE
 from trmq_specs.citations import ANCHOR, CITATION, TITLES, label
 from trmq_specs.clause import REGISTRY, Clause
 from trmq_specs.pages import clauses, facts, prose
@@ -34,6 +34,7 @@ GROUPS = {
     "CLUSTER": CLUSTER,
     "ELECTIONS": ELECTIONS,
     "HEALING": HEALING,
+    "PROXY": PROXY,
     "RAFT": RAFT,
     "CONTROLLER": CONTROLLER,
     "FEATURES": FEATURES,

@@ -19,6 +19,7 @@ from . import (
     loss,
     once,
     order,
+    proxy,
     raft,
     rebalance,
     retry,
@@ -53,14 +54,15 @@ CLUSTER_PAGES = (
 """The pages about brokers, name servers and clients together."""
 FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, timer, special_topics, lite)
 """Each of these pages has its own events and its own story."""
-PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, raft, controller, *FEATURE_PAGES)
+PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, proxy, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
 ELECTIONS = tuple(
     id for id, clause in REGISTRY.items() if clause.page == "elections" or (clause.page == "order" and clause.modes == ELECTED)
 )
 """These clauses have their own events and their own search."""
 HEALING = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == healing.__name__)
+PROXY = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == proxy.__name__)
 RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == raft.__name__)
 CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)
 FEATURES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in FEATURE_PAGES})
-CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + HEALING + RAFT + CONTROLLER + FEATURES)
+CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + HEALING + PROXY + RAFT + CONTROLLER + FEATURES)

@@ -29,12 +29,14 @@ from failover import healing_bugs, healing_stories, stories
 from failover import mutants as election_mutants
 from features import every as features
 from raft import seeded_bugs
+from relay import bugs as proxy_bugs
+from relay import stories as proxy_stories
 from store_faults import upkeep, upkeep_mutants
 from store_faults.mutants import Mutant
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, RAFT, STORE, pages
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -68,7 +70,7 @@ Row = dict[str, Any]
 def registered() -> dict[Key, tuple[str, ...]]:
     """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
-    parts = upkeep_mutants, every, election_mutants, healing_bugs, seeded_bugs, random_requests, features
+    parts = upkeep_mutants, every, election_mutants, healing_bugs, proxy_bugs, seeded_bugs, random_requests, features
     for name in (name for part in parts for name in part.MUTANTS):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
     for name, mutant in event_sim_mutants.MUTANTS.items():
@@ -166,6 +168,7 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
             (random_requests.MUTANTS, random_requests.SCENARIOS, CONTROLLER),
             (features.MUTANTS, features.SCENARIOS, FEATURES),
             (healing_bugs.MUTANTS, healing_stories.SCENARIOS, HEALING),
+            (proxy_bugs.MUTANTS, proxy_stories.SCENARIOS, PROXY),
         )
         for mutants, scenarios, ids in parts:
             green: dict[str, bool] = {}

@@ -1,7 +1,7 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
 The clauses and seeded bugs run in `store_faults/test_scenarios.py`, `chaos/test_scenarios.py`, `failover/test_clauses.py`,
-`failover/test_healing.py`, `raft/test_storm.py`, `controller/test_clauses.py` and `features/test_clauses.py`.
+`failover/test_healing.py`, `relay/test_clauses.py`, `raft/test_storm.py`, `controller/test_clauses.py` and `features/test_clauses.py`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from failover.healing_bugs import MUTANTS as HEALING_MUTANTS
 from failover.mutants import MUTANTS as ELECTION_MUTANTS
 from features.every import MUTANTS as FEATURE_MUTANTS
 from raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
+from relay.bugs import MUTANTS as PROXY_MUTANTS
 from source_tree import ROOT
 from store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
 from trmq_lab.atlas import FAULTS
@@ -32,7 +33,7 @@ from trmq_specs.pages import name_of, prose
 TESTS = ROOT / "tests"
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
-PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, HEALING_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS, FEATURE_MUTANTS)
+PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, HEALING_MUTANTS, PROXY_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS, FEATURE_MUTANTS)
 MUTANTS = {name: mutant for part in PARTS for name, mutant in part.items()}
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}

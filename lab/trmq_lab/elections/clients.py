@@ -1,4 +1,4 @@
-"""The clients of a run. Bare connections ask any broker, whatever its role. trmq's producer and consumer use the name server."""
+"""The clients of a run. Bare connections ask any broker, whatever its role. trmq's producer and consumer ask for routes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC
-from trmq_lab.cluster import NAMES, SEGMENT
+from trmq_lab.cluster import SEGMENT
 from trmq_lab.elections.servers import GROUP, Servers, until
 from trmq_lab.taps.network_tap import PORT
 from trmq_specs.history import (
@@ -38,7 +38,7 @@ from trmq_specs.history import (
 
 SUCCESS = (ResponseCode.SUCCESS, ResponseCode.FLUSH_DISK_TIMEOUT, ResponseCode.FLUSH_SLAVE_TIMEOUT, ResponseCode.SLAVE_NOT_AVAILABLE)
 """The codes that Apache's clients do not retry."""
-CONSUMERS = "g"
+CONSUMERS, ORDERLY, POPPING = "g", "orderly", "popping"
 ASK_S = 4.0
 """Longer than slaveTimeout, so that late answers arrive."""
 SUSPEND, WITH_SUBSCRIPTION = 2, 4
@@ -65,7 +65,8 @@ class Clients:
     def __init__(self, servers: Servers) -> None:
         self.sending = True
         self.acknowledged: set[str] = set()
-        self._handled: set[str] = set()
+        self._handled: dict[str, set[str]] = {}
+        """By consumer group."""
         self._keys: set[str] = set()
         self._servers, self._events = servers, servers.events
         self._host = servers.world.host("client", "10.0.9.1")
@@ -99,16 +100,21 @@ class Clients:
         id, fields = id_of(body), SEND
         repeats = id in self._keys
         if self._servers.plan.window:
-            self._keys.add(id)
-            self._events += SendAttempted(id, "client", GROUP, 0, topic=TOPIC, at=began), SendReceived(id, node, at=began)
+            self.note_try(id, node)
             fields = replace(SEND, properties=encode_properties({UNIQ_KEY: id}).decode())
         answer = await self.ask(node, RequestCode.SEND_MESSAGE_V2, fields, body)
         if answer is None or answer.code not in SUCCESS:
             return False
-        self._note_success(id, node, int(answer.ext["queueOffset"]), answer.ext["msgId"], began, repeats=repeats)
+        self.note_success(id, node, int(answer.ext["queueOffset"]), answer.ext["msgId"], began, repeats=repeats)
         return True
 
-    def _note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float, *, repeats: bool = False) -> None:
+    def note_try(self, id: str, node: str) -> None:
+        """A send with this UNIQ_KEY begins."""
+        now = trio.current_time()
+        self._keys.add(id)
+        self._events += SendAttempted(id, "client", GROUP, 0, topic=TOPIC, at=now), SendReceived(id, node, at=now)
+
+    def note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float, *, repeats: bool = False) -> None:
         """`repeats`: a window may have recognised the send. The client cannot tell."""
         servers, offset = self._servers, int(message_id[-16:], 16)
         holders = frozenset(name for name in servers.brokers if id.encode() in servers.kept(name, offset, SEGMENT // 16))
@@ -176,29 +182,44 @@ class Clients:
     # --- applications
 
     async def run_applications(self, *, task_status: trio.TaskStatus[None]) -> None:
+        self._handled = {group: set() for group in ((CONSUMERS, ORDERLY, POPPING) if self._servers.plan.proxy else (CONSUMERS,))}
         await trio.sleep(0.2)  # the name server learns of the topic
         async with (
-            trmq.connect(f"{NAMES}:9876", host=self._host) as client,
+            trmq.connect(self._servers.entrance, host=self._host) as client,
             client.producer(group="p") as producer,
             client.consumer(TOPIC, group=CONSUMERS, from_where=trmq.FromWhere.FIRST) as consumer,
             trio.open_nursery() as nursery,
         ):
             task_status.started()
             nursery.start_soon(self._produce, producer)
-            async for message in consumer:
-                async with message:
-                    self._handled.add(id := id_of(message.body))
-                    now = trio.current_time()
-                    self._events.append(MessageHandled("client", CONSUMERS, id, (TOPIC, 0), GROUP, message.offset, True, now))
+            if self._servers.plan.proxy:
+                nursery.start_soon(self._consume_in_order, client)
+                nursery.start_soon(self._pop, client)
+            await self._consume(CONSUMERS, consumer)
+
+    async def _consume_in_order(self, client: trmq.Client) -> None:
+        async with client.consumer(TOPIC, group=ORDERLY, from_where=trmq.FromWhere.FIRST, orderly=True) as consumer:
+            await self._consume(ORDERLY, consumer)
+
+    async def _pop(self, client: trmq.Client) -> None:
+        async with client.simple_consumer(TOPIC, group=POPPING, from_where=trmq.FromWhere.FIRST, invisible=10.0) as consumer:
+            await self._consume(POPPING, consumer)
+
+    async def _consume(self, group: str, consumer: trmq.Consumer | trmq.SimpleConsumer) -> None:
+        handled = self._handled[group]
+        async for message in consumer:
+            async with message:
+                handled.add(id := id_of(message.body))
+                self._events.append(MessageHandled("client", group, id, (TOPIC, 0), GROUP, message.offset, True, trio.current_time()))
 
     async def _produce(self, producer: trmq.Producer) -> None:
         while self.sending:
             body, began = self.new_body(), trio.current_time()
             with suppress(TrmqError):
                 result = await producer.send(TOPIC, body)
-                self._note_success(id_of(body), "", result.offset, result.offset_message_id, began)
+                self.note_success(id_of(body), "", result.offset, result.offset_message_id, began)
             await trio.sleep(self._rng.choice((0.05, 0.6)))
 
     async def drained(self, within: float) -> None:
-        await until(lambda: self.acknowledged <= self._handled, within)
-        self._events.append(TopicDrained(CONSUMERS, TOPIC, trio.current_time()))
+        await until(lambda: all(self.acknowledged <= ids for ids in self._handled.values()), within)
+        self._events += [TopicDrained(group, TOPIC, trio.current_time()) for group in self._handled]

@@ -213,7 +213,7 @@ class Faults:
     async def _lose_disk(self, node: str, down_s: float) -> None:
         """Of the voters and of the controllers, only one may be without its data."""
         servers = self._servers
-        if self._plan.reckless or node == "names":
+        if self._plan.reckless or node in ("names", "proxy"):
             return
         if node in servers.controllers:
             if len(servers.controllers) > 1 and not self._wiped & set(servers.controllers):

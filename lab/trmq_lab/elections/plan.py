@@ -39,6 +39,8 @@ class Plan:
     """How long the run waits for the group to heal."""
     push_consumers: bool = False
     """Some groups run a consumer like Java's."""
+    proxy: bool = False
+    """The applications reach the group through the proxy, which faults strike too."""
 
     @property
     def mode(self) -> str:
@@ -46,7 +48,8 @@ class Plan:
 
     def __str__(self) -> str:
         chooser = f"{self.controllers} controllers" if self.controllers else "vote"
-        also = [name for name in ("sync_flush", "reckless", "applications", "preferred", "window", "push_consumers") if getattr(self, name)]
+        flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy"
+        also = [name for name in flags if getattr(self, name)]
         return ", ".join([f"elections seed {self.seed}: {self.brokers} brokers", chooser, *also, "/".join(self.kinds)])
 
 
@@ -70,3 +73,7 @@ def draw(seed: int) -> Plan:
     )
     also = (NEARLY_FULL,) if rng.random() < 0.3 and "full" not in plan.kinds else ()
     return attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=rng.random() < 0.6)
+
+
+def draw_with_proxy(seed: int) -> Plan:
+    return attrs.evolve(draw(seed), proxy=True, applications=random.Random(f"elections/proxy/{seed}").random() < 0.6)

@@ -13,6 +13,7 @@ import trio
 from trmq.sim.determinism import run_seeded
 from trmq_lab.elections.clients import Clients
 from trmq_lab.elections.faults import Faults
+from trmq_lab.elections.java_producer import POLL_S, JavaProducer
 from trmq_lab.elections.locks import Members
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.push_consumer import PushConsumer
@@ -38,6 +39,9 @@ class Run:
         consumer.start()
         return consumer.name
 
+    def start_producer(self, *, pause_s: float, poll_s: float = POLL_S) -> None:
+        self.servers.nursery.start_soon(JavaProducer(self.servers, self.clients, pause_s=pause_s, poll_s=poll_s).keep_sending)
+
 
 @attrs.frozen
 class Played:
@@ -60,7 +64,9 @@ async def random_faults(run: Run) -> None:
         nursery.start_soon(run.clients.keep_reading, node)
     rng = run.servers.world.rng("consumers")
     for handle_s in (0.0, 0.5, 1.0, 2.0, 4.0) if run.servers.plan.push_consumers else ():
-        run.start_consumer(poll_s=rng.uniform(1.0, 8.0), handle_s=handle_s)
+        run.start_consumer(poll_s=POLL_S if run.servers.plan.proxy else rng.uniform(1.0, 8.0), handle_s=handle_s)
+    if run.servers.plan.proxy:
+        run.start_producer(pause_s=run.servers.world.rng("producer").choice((0.05, 0.3)))
     await run.faults.run()
 
 

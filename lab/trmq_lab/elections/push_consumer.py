@@ -22,7 +22,6 @@ from trmq.wire.headers import Header
 from trmq.wire.headers.pull import PULL_COMMIT_OFFSET, PULL_SUSPEND, PullMessage, QueryConsumerOffset, UpdateConsumerOffset
 from trmq.wire.headers.route import GetRouteInfo
 from trmq_lab.clients import TOPIC
-from trmq_lab.cluster import NAMES
 from trmq_lab.elections.clients import id_of
 from trmq_lab.elections.servers import GROUP, Servers, until
 from trmq_specs.healing import ConsumerMoved
@@ -69,7 +68,7 @@ class PushConsumer:
     async def _poll_route(self) -> None:
         while True:
             with suppress(TrmqError):
-                answer = await self._remoting.request((NAMES, 9876), RequestCode.GET_ROUTEINFO_BY_TOPIC, GetRouteInfo(TOPIC))
+                answer = await self._remoting.request(self._servers.entrance, RequestCode.GET_ROUTEINFO_BY_TOPIC, GetRouteInfo(TOPIC))
                 if answer.code == ResponseCode.SUCCESS:
                     self._route = decode_body(answer.body, TopicRouteData).broker_datas[0].broker_addrs or self._route
             with trio.move_on_after(self._poll_s if self._route else 0.1) as self._between_polls:
@@ -107,7 +106,8 @@ class PushConsumer:
             with suppress(TrmqError):
                 if self._route and await (self._take_queue() if self._next is None else self._pull(self._next)):
                     continue
-            if 0 in self._route and self._rng.random() < 0.7:  # a poll may come at any time, and one during a failover matters most
+            # A poll may come at any time. One during a failover matters most, but behind the proxy it would hide a stale port.
+            if 0 in self._route and not self._servers.plan.proxy and self._rng.random() < 0.7:
                 self._between_polls.cancel()
             await trio.sleep(ERROR_S if self._route else 0.1)
 

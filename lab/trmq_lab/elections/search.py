@@ -6,12 +6,12 @@ from collections.abc import Iterable, Sequence
 
 from trmq_lab.campaign import Campaign, Tally, command, parser_of
 from trmq_lab.coverage_goals import ENOUGH
-from trmq_lab.elections.plan import Plan, draw
+from trmq_lab.elections.plan import Plan, draw, draw_with_proxy
 from trmq_lab.elections.play import Played, play
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import Verdict
 
-CLAUSES = (*ELECTIONS, "P-ONCE-1", "P-HEAL-1", "P-HEAL-2", "P-HEAL-4")
+CLAUSES = (*ELECTIONS, "P-ONCE-1", "P-HEAL-1", "P-HEAL-2", "P-HEAL-4", "P-PXY-1")
 
 
 def judge(played: Played, clauses: Iterable[str] = CLAUSES) -> Tally:
@@ -35,6 +35,13 @@ class Elections(Campaign[Plan, Played]):
         return judge(run)
 
 
+class ElectionsWithProxy(Elections):
+    def draw(self, seed: int) -> Plan:
+        return draw_with_proxy(seed)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = parser_of("elections", "Strike a group that elects its master at random.", ENOUGH[Elections.level])
-    return command(Elections(), parser.parse_args(arguments))
+    parser.add_argument("--proxy", action="store_true", help="the applications reach the group through the proxy")
+    options = parser.parse_args(arguments)
+    return command(ElectionsWithProxy() if options.proxy else Elections(), options)

@@ -16,6 +16,7 @@ from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig
 from trmq.controller.service import Controller
 from trmq.controller.state import BrokerGroup
 from trmq.errors import DiskFull, ReadFailed, Unreadable
+from trmq.relay import Relay
 from trmq.replica.epochs import EpochList
 from trmq.route import NameServer
 from trmq.sim.disk import Call
@@ -36,10 +37,12 @@ from trmq_specs.history import (
     NodeStopped,
     SyncStateSetChanged,
 )
+from trmq_specs.proxy import MasterListed
 
 Stop = Literal["kill", "os", "power", "disk"]
 GROUP = "a"
 VOTE_PORT, CONTROLLER_PORT = 40911, 9878
+PROXY, PROXY_PORT = "10.0.3.1", 8080
 LOOK_S = 0.05
 KEYS = {"broker_name": GROUP, "slave_read_enable": True, "clean_file_forcibly_enable": False, "auto_create_topic_enable": False}
 """A full disk must delete no record, and a send must not hide that a master has lost the topic."""
@@ -77,14 +80,20 @@ class WatchedBroker(Broker):
 
 
 class Servers:
-    """Brokers "b0", "b1", controllers "c0", "c1", and the name server "names". `config` has further keys for the brokers."""
+    """Brokers "b0", "b1", controllers "c0", "c1", the name server "names", and perhaps "proxy".
+
+    `config` has further keys for the brokers.
+    """
 
     def __init__(self, plan: Plan, nursery: trio.Nursery, **config: Any) -> None:
         self.plan, self.nursery, self.world = plan, nursery, World(plan.seed)
         self.brokers = tuple(f"b{number}" for number in range(plan.brokers))
         self.controllers = tuple(f"c{number}" for number in range(plan.controllers))
-        self.nodes = (*self.brokers, *self.controllers, "names")
-        self.ips = {name: f"10.0.{1 + (name in self.controllers)}.{int(name[1:]) + 1}" for name in self.nodes[:-1]} | {"names": NAMES}
+        self.ips = {name: f"10.0.{1 + (name in self.controllers)}.{int(name[1:]) + 1}" for name in (*self.brokers, *self.controllers)}
+        self.ips |= {"names": NAMES, "proxy": PROXY} if plan.proxy else {"names": NAMES}
+        self.nodes = tuple(self.ips)
+        self.entrance = f"{PROXY}:{PROXY_PORT}" if plan.proxy else f"{NAMES}:9876"
+        """What the applications take for their name server."""
         self.events: list[Event] = [GroupFormed(plan.mode, self.brokers, plan.sync_flush)]
         for number, name in enumerate(self.brokers if plan.window else (), 1):
             self.events += BrokerStarted(name, GROUP, number, "SLAVE", plan.sync_flush), BrokerRemembers(name, WINDOW_KEYS, WINDOW_S)
@@ -98,6 +107,7 @@ class Servers:
         self.before_master: Callable[[str], None] = lambda node: None
         """Called before a new master derives its state from the log."""
         self._config = config
+        self._names: NameServer | None = None
         self._states: list[BrokerGroup] = []
         self._down_s: dict[str, float] = {}
         self._asleep: dict[str, trio.CancelScope] = {}
@@ -106,6 +116,8 @@ class Servers:
         for name in self.nodes:
             self.world.host(name, self.ips[name])
             nursery.start_soon(self._keep_running, name)
+        if plan.proxy:
+            nursery.start_soon(self._watch_the_listing)
 
     # --- starts and stops
 
@@ -133,7 +145,7 @@ class Servers:
         if not host.dead:
             self._end(name, "kill", None)
 
-    def _server(self, host: SimHost) -> Broker | Controller | NameServer:
+    def _server(self, host: SimHost) -> Broker | Controller | NameServer | Relay:
         name = host.name
         if name in self.brokers:
             broker = WatchedBroker(host, BrokerConfig(**self._keys(name)))
@@ -145,7 +157,10 @@ class Servers:
             controller = self.deciding[name] = Controller(host, ControllerConfig(controller_peers=peers, controller_self_id=f"n{name[1:]}"))
             vars(controller.state)["apply"] = partial(self._apply, host, controller, controller.state.apply)
             return controller
-        return NameServer(host, NamesrvConfig(bind_address=NAMES))
+        if name == "proxy":
+            return Relay(host, BrokerConfig(bind_address=PROXY, namesrv_addr=f"{NAMES}:9876", remoting_listen_port=PROXY_PORT))
+        self._names = NameServer(host, NamesrvConfig(bind_address=NAMES))
+        return self._names
 
     def _becomes_master(self, host: SimHost) -> None:
         if NEARLY_FULL in self.plan.kinds:  # a master would be right to delete
@@ -202,6 +217,14 @@ class Servers:
     def _moment(self, moment: str, name: str) -> None:
         self.sometimes[moment] += 1
         self.on_moment(moment, name)
+
+    async def _watch_the_listing(self) -> None:
+        nodes, last = {ip: name for name, ip in self.ips.items()}, ""
+        while True:
+            await trio.sleep(LOOK_S / 2)
+            address = self._names and self._names.registry.master_address(GROUP)
+            if (listed := nodes[address.partition(":")[0]] if address else "") != last:
+                self.events.append(MasterListed(trio.current_time(), last := listed))
 
     def _written(self, name: str, call: Call) -> None:
         if call.op == "create":
