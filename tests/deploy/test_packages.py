@@ -5,16 +5,20 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import socket
 import subprocess
 import sys
 import threading
 import tomllib
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 
-from deploy.rig import CHART, DEPLOY, DOCKERFILE, HAPROXY_FILE, IMAGE, IMAGE_ENV, STOP_S, Node, deploy, haproxy, output
+from deploy.rig import CHART, DEPLOY, DOCKERFILE, HAPROXY_FILE, IMAGE, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, haproxy, output
+from interop.cluster import ServerProcess, free_ports
+from process.server import wait_until
 from programs import need
 from source_tree import ROOT
 from trmq.installation import VERSION
@@ -93,6 +97,38 @@ def test_haproxys_file_leads_clients_to_each_master_and_shows_their_address(tmp_
         nodes.append(Node(f"n{number}", ["serve", *options.split(), trusting], home, 5557, f"n{number}"))
     nodes.append(Node("names", ["namesrv", "--metrics-port=5557", f"--set={balancers}"], home, 5557))
     assert deploy(nodes, "127.0.0.1:9876", tmp_path, "127.0.0.2:9876")["born_at"] == ["127.0.0.1"]
+
+
+@pytest.mark.slow
+def test_haproxy_keeps_a_new_connection_until_there_is_a_master(tmp_path: Path) -> None:
+    """The test plays the broker, its probe, and the backup at which the attempts fail."""
+    elected = threading.Event()
+
+    class Probe(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_error(200 if elected.is_set() else 503)
+
+    with ExitStack() as stack:
+        broker, backup = (stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2))
+        probe, (port,) = stack.enter_context(HTTPServer(("127.0.0.1", 0), Probe)), free_ports(1)
+        threading.Thread(target=probe.serve_forever, daemon=True).start()
+        stack.callback(probe.shutdown)
+        text = re.sub(
+            r"(?m)^(frontend election|listen names-1)\n(    .*\n)+|^    (server n[12]|bind .*:10909).*\n", "", HAPROXY_FILE.read_text()
+        )
+        own = {"127.0.0.9:10911": port, "127.0.0.3:10911": broker.getsockname()[1], "127.0.0.9:10900": backup.getsockname()[1]}
+        text = re.sub("|".join(own), lambda found: f"127.0.0.1:{own[found[0]]}", text).replace("port 5557", f"port {probe.server_port}")
+        (tmp_path / "haproxy.cfg").write_text(text)
+        (server := ServerProcess([haproxy(), "-db", "-f", str(tmp_path / "haproxy.cfg")], tmp_path, {})).start()
+        stack.callback(server.kill)
+        wait_until(lambda: "Running on backup" in server.output(), "HAProxy has no master", PATIENCE_S)
+        for listener in broker, backup:
+            listener.settimeout(30)
+        stack.enter_context(socket.create_connection(("127.0.0.1", port))).sendall(b"request")
+        backup.accept()[0].close()
+        elected.set()
+        with broker.accept()[0] as joined, joined.makefile("rb") as received:
+            assert received.read(35).endswith(b"request")  # after a header of 28 bytes
 
 
 # --- Compose

@@ -17,6 +17,10 @@ defaults
     option redispatch 1
     default-server resolvers cluster init-addr libc,none
 
+frontend election
+    bind 127.0.0.1:10900
+    tcp-request connection reject
+
 listen names
     bind :9876
     {{- range $index, $address := include "trmq.nameServers" . | splitList ";" }}
@@ -34,7 +38,8 @@ listen group-{{ $group }}
     {{- range until (int $.Values.broker.voters) }}
     server n{{ . }} {{ $name }}-{{ . }}.{{ $name }}.{{ include "trmq.domain" $ }}:10911
     {{- end }}
-    server election unix@/dev/null backup no-check
+    option nolinger
+    server election 127.0.0.1:10900 backup no-check ssl verify none
 {{- end }}
 {{ end }}
 
