@@ -90,7 +90,7 @@ def prepared(kind: Kind, layout: str, settings: dict[str, Any]) -> Iterator[Grou
 
 def classes() -> Path:
     lib, target = jvm.jars(), jvm.CACHE / "bench"
-    sources = [ROOT / "benchmarks" / name for name in ("Bench.java", "Features.java")]
+    sources = [ROOT / "benchmarks" / name for name in ("Bench.java", "Features.java", "Shop.java")]
     stamp = target / ".complete"
     with jvm.locked():
         if not stamp.exists() or stamp.stat().st_mtime < max(source.stat().st_mtime for source in sources):

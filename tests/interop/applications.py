@@ -14,6 +14,7 @@ import os
 import re
 import subprocess
 from collections import defaultdict
+from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -54,7 +55,7 @@ def create_topics(name: str, port: int, ip: str) -> None:
 class Application:
     """`sends` are by way, in the order of their ends. `received` has the time of each key's first delivery, in that order."""
 
-    def __init__(self, client: str, name: str, name_server: str, home: Path) -> None:
+    def __init__(self, client: str, name: str, name_server: str, home: Path, *, prefix: Sequence[str] = ()) -> None:
         self.name, self.ways = name, ("sync", "async") if client == "go" else ("sync", "async", "selector")
         self.sends: defaultdict[str, list[Send]] = defaultdict(list)
         self.received: dict[str, int] = {}
@@ -65,7 +66,7 @@ class Application:
         with open(home / "lines", "wb") as lines:
             environment = os.environ | {"HOME": str(home), "ROCKETMQ_GO_LOG_LEVEL": "error"}
             self._process = subprocess.Popen(
-                [*command, name_server, name], stdin=subprocess.PIPE, stdout=lines, stderr=lines, env=environment
+                [*prefix, *command, name_server, name], stdin=subprocess.PIPE, stdout=lines, stderr=lines, env=environment
             )
         self._lines, self._rest = open(home / "lines", errors="replace"), ""  # noqa: SIM115
 

@@ -7,6 +7,7 @@ import os
 import queue
 import subprocess
 import threading
+from collections.abc import Sequence
 from pathlib import Path
 
 from . import jvm
@@ -19,10 +20,12 @@ NOISE = " |-"
 class Mqadmin:
     """`mqadmin("topicList", "-c")` returns what the command printed; a Java exception in it fails the test."""
 
-    def __init__(self, cluster: Group, folder: Path) -> None:
+    def __init__(self, cluster: Group, folder: Path, *, name_server: str = "", prefix: Sequence[str] = ()) -> None:
+        """`prefix` has the words that run the JVM elsewhere."""
         folder.mkdir(parents=True, exist_ok=True)
         self.process = subprocess.Popen(
             [
+                *prefix,
                 "java",
                 "-Xmx512m",
                 *jvm.QUICK,
@@ -39,7 +42,7 @@ class Mqadmin:
             stderr=subprocess.DEVNULL,
             text=True,
             cwd=folder,
-            env=dict(os.environ, ROCKETMQ_HOME=str(folder), NAMESRV_ADDR=cluster.name_server, LC_ALL="C.UTF-8"),
+            env=dict(os.environ, ROCKETMQ_HOME=str(folder), NAMESRV_ADDR=name_server or cluster.name_server, LC_ALL="C.UTF-8"),
         )
         self.answers: queue.Queue[str | None] = queue.Queue()
         threading.Thread(target=self._read, daemon=True).start()

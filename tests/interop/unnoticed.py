@@ -103,7 +103,11 @@ class Failovers:
                 self.pauses[place].append(one.longest_pause(way, began, ended))
                 self._acked[place].append(one.acked(way, began))
                 self.failed[place] += len(failed)
-                words += [f"\n  {len(failed)} {way} sends of {one.name} failed: {failed[0].detail[:250]}"] if failed and way != "selector" else []
+                words += (
+                    [f"\n  {len(failed)} {way} sends of {one.name} failed: {failed[0].detail[:250]}"]
+                    if failed and way != "selector"
+                    else []
+                )
         pauses = ", ".join(f"{one.name} {self.pauses[fault, one.name, 'sync'][-1]} ms" for one in self.applications)
         print(f"{fault}: {pauses}{''.join(words)}", flush=True)
 

@@ -53,6 +53,7 @@ def test_five_elections(mode: str, tmp_path: Path) -> None:
     assert (found["lost"], found["duplicated"]) == (0, 0)
     assert found["received"] >= found["acked"] > 100
     assert done.err.count("kill -9") == 5
+    assert found["applications"]["proxy"]["failed"] < found["applications"]["direct"]["failed"]
     assert 0 < found["timings_s"]["no_master_median"] <= found["timings_s"]["no_master_max"]
     assert list(tmp_path.iterdir()) == []
 

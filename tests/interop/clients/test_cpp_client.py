@@ -6,12 +6,14 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from interop import jvm
 from interop.cluster import Cluster
+from interop.unnoticed import proxy_of
 
 WHEEL = "rocketmq==0.4.4"
 PROGRAM = """
@@ -62,13 +64,15 @@ def cpp_client() -> Path:
     return folder
 
 
-def test_cpp_client_sends_and_consumes(trmq: Cluster, cpp_client: Path, tmp_path: Path) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, trmq.name_server, "cpp_topic"],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        env=dict(os.environ, PYTHONPATH=str(cpp_client), HOME=str(tmp_path)),
-    )
+@pytest.mark.parametrize("way", ["direct", pytest.param("proxy", marks=pytest.mark.long)])
+def test_cpp_client_sends_and_consumes(way: str, trmq: Cluster, cpp_client: Path, tmp_path: Path) -> None:
+    with proxy_of(trmq) if way == "proxy" else nullcontext((None, trmq.name_server)) as (_, name_server):
+        done = subprocess.run(
+            [sys.executable, "-c", PROGRAM, name_server, f"cpp_{way}"],
+            capture_output=True,
+            text=True,
+            timeout=120,
+            env=dict(os.environ, PYTHONPATH=str(cpp_client), HOME=str(tmp_path)),
+        )
     assert done.returncode == 0, done.stderr[-2000:]
     assert sorted(json.loads(done.stdout.splitlines()[-1])) == [f"red-{i}" for i in range(10)], "each once, none of the other tag"

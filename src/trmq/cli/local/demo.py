@@ -19,7 +19,7 @@ from trmq.cli.servers.supervisor import Supervisor, choose_ports
 from trmq.config.shape import ClusterShape, Mode
 from trmq.errors import ConfigError
 
-from .demo_elections import WINDOW_KEYS, ElectionDemo
+from .demo_elections import WINDOW_KEYS, ElectionDemo, free_proxy_port
 from .demo_run import FailoverDemo
 
 SETTINGS = {"mappedFileSizeCommitLog": str(16 << 20), "maxHashSlotNum": "50000", "maxIndexNum": "200000"}
@@ -40,6 +40,7 @@ def failover_demo(
     ----------
     mode
         manual: two groups of a master and a slave. controller, raft: three brokers that elect a new master, five times.
+        These modes also count the failed sends of an application with Java's defaults, with and without `trmq proxy`.
     rate
         Messages per second.
     keep
@@ -60,7 +61,7 @@ def failover_demo(
         else:
             shape = ClusterShape(slaves=2, settings=SETTINGS | {"duplicateWindowKeys": str(WINDOW_KEYS)}, mode=mode)
             demo = ElectionDemo(folder, rate, out, mode=mode)
-        nodes = plan(shape, folder, await choose_ports(shape, None))
+        nodes = plan(shape, folder, await choose_ports(shape, None), remoting_port=None if mode == "manual" else await free_proxy_port())
         demo.supervisor = Supervisor(nodes, folder, False, lambda member: None)
         async with trio.open_nursery() as outer:
             scope = trio.CancelScope()
@@ -80,6 +81,8 @@ def failover_demo(
         return EXIT_INTERRUPTED if received[0] == signal.SIGINT else 0
     if as_json:
         print(json.dumps(show))
+    elif mode == "manual":
+        print("\n`trmq demo failover --mode raft` shows elections that an application behind `trmq proxy` does not notice.")
     return EXIT_VIOLATED if show["lost"] else 0
 
 

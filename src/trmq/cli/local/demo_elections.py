@@ -8,16 +8,32 @@ from typing import Any
 import attrs
 import trio
 
+from trmq.cli.servers.nodes import RELAY
+from trmq.cli.servers.supervisor import is_free
 from trmq.client import Client, Consumer, Producer
 from trmq.errors import TrmqError
+from trmq.real_host import RealHost
+from trmq.relay.ports import FIRST_MASTER, GROUP_PORTS
+from trmq.remoting import RemotingClient
 
+from . import demo_application
 from .delivery_account import OK
+from .demo_application import PlainSender
 from .demo_run import AGAIN_S, START_MAX_S, TOPIC, DemoFailed, FailoverDemo
 
 KILLS = 5
 BETWEEN_S = 1.5
 WINDOW_KEYS = 100_000
 RETRY_S = 10.0
+PROXY_PORT, PROXY_PORTS = 9900, FIRST_MASTER + GROUP_PORTS
+
+
+async def free_proxy_port() -> int:
+    """A port with room for the ports of one group above it."""
+    for first in range(PROXY_PORT, PROXY_PORT + 20 * PROXY_PORTS, PROXY_PORTS):
+        if all([await is_free(port) for port in range(first, first + PROXY_PORTS)]):
+            return first
+    raise DemoFailed(f"the proxy finds no {PROXY_PORTS} free ports in a row above {PROXY_PORT}")
 
 
 @attrs.define
@@ -26,9 +42,14 @@ class ElectionDemo(FailoverDemo):
 
     mode: str = "raft"
     mq: Client = attrs.field(init=False)
+    applications: dict[str, PlainSender] = attrs.Factory(dict)
+
+    async def run(self) -> dict[str, Any]:
+        found = await super().run()
+        return found | {"applications": {way: {"sent": one.sent, "failed": one.failed} for way, one in self.applications.items()}}
 
     def introduction(self) -> str:
-        return f"three brokers that {'vote for their master' if self.mode == 'raft' else 'a controller watches'}, and a name server"
+        return f"three brokers that {'vote for their master' if self.mode == 'raft' else 'a controller watches'}, a name server and a proxy"
 
     def producer_options(self) -> dict[str, Any]:
         return {"retry_in_group": RETRY_S}
@@ -37,12 +58,17 @@ class ElectionDemo(FailoverDemo):
         self.mq = mq
         master = await self.master()
         await mq.admin.create_topic(TOPIC, queues=2)
+        await mq.admin.create_topic(demo_application.TOPIC, queues=1)
         if await self.send(producer) != OK:
             raise DemoFailed("the first message was not replicated; --keep keeps the logs")
         self.say(f"{master} is elected, and the first message is replicated after {self.note('first_replicated', self.seconds)}")
 
     async def act(self, producer: Producer, consumer: Consumer, nursery: trio.Nursery) -> None:
         self.begin_traffic(producer, consumer, nursery)
+        self.applications = {"direct": PlainSender(self.supervisor.name_server), "proxy": PlainSender(self.address(RELAY))}
+        for application in self.applications.values():
+            nursery.start_soon(application.run, RemotingClient(RealHost(self.folder / "client"), nursery), self.stop)
+        self.say("two more producers behave like Java's with its defaults; one of them takes the proxy for its name server")
         pauses = []
         for _ in range(KILLS):
             await trio.sleep(BETWEEN_S)
@@ -50,6 +76,8 @@ class ElectionDemo(FailoverDemo):
         await self.settle()
         middle, longest = self.note("no_master_median", median(pauses)), self.note("no_master_max", max(pauses))
         self.say(f"time without a master: median {middle}, longest {longest}")
+        direct, proxy = (f"{one.failed:,} of {one.sent:,}" for one in self.applications.values())
+        self.say(f"failed sends with Java's defaults: {direct} without the proxy, {proxy} through the proxy")
 
     async def kill_master(self) -> float:
         """Returns the longest time without an acknowledgement."""

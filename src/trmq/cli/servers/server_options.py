@@ -42,11 +42,13 @@ FLUSHES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
 WITH_NAMESRV, WITHOUT_NAMESRV = "with-namesrv", "without-namesrv"
 """The values of the hidden option `--supervised`, which `trmq serve --groups` gives to its brokers: whether it runs their name server."""
 BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
-METRICS = Option("--metrics-port PORT", "Serve /metrics, /healthz and /readyz here, usually 5557.", "metricsPort", int)
+METRICS = Option(
+    "--metrics-port PORT", "Serve /metrics and the probes /healthz, /readyz and /master here, usually 5557.", "metricsPort", int
+)
 RELAY = (
     Option(
         "--remoting-port PORT",
-        "Port that remoting clients take for their name server, so that they notice no failover.",
+        "Port that remoting clients take for their name server, so that they notice no failover; usually 9900.",
         "remotingListenPort",
         int,
     ),
