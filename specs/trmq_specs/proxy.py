@@ -85,14 +85,14 @@ class Failover:
     """Model: a whole group's master has a fault, and the name server lists its successor at `ended`. A second fault ends the promise."""
 
     def __init__(self) -> None:
-        self.master, self.is_whole = "", False
+        self.master, self.is_whole, self.whole_at = "", False, math.inf
         self.struck: tuple[str, float] | None = None
         self.unlisted = self.ended = math.inf
 
     def step(self, one: object) -> None:
         match one:
             case GroupWhole():
-                self.is_whole = True
+                self.is_whole, self.whole_at, self.struck = True, one.at, None
             case FaultBegan() | NodeStopped() if (one.node, one.at) != self.struck:
                 why = one.why if isinstance(one, FaultBegan) else one.how
                 deposes = why == "transfer" or (one.node == self.master and why not in NO_FAILOVER)
@@ -108,7 +108,8 @@ class Failover:
                     self.unlisted = one.at
 
     def spares(self, send: SendEnded) -> bool:
-        return self.struck is not None and self.ended <= min(send.began + LISTED_S, self.unlisted + ELECTION_S)
+        in_time = self.ended <= min(send.began + LISTED_S, self.unlisted + ELECTION_S)
+        return self.struck is not None and send.began >= self.whole_at and in_time
 
 
 @clause(
@@ -121,7 +122,7 @@ class Failover:
     upstream="a client sends to the former master until its next route poll",
     modes=ELECTED,
     faults=("close", "kill", "power", "pause", "cut"),
-    mutants=("a_connection_waits_for_no_election", "a_link_outlives_its_master"),
+    mutants=("a_connection_waits_for_no_election", "a_link_outlives_its_master", "a_client_reconnects_to_a_deposed_master"),
 )
 def a_failover_fails_no_send(history: History) -> Witnesses:
     """A send that fails quickly ends before the new master is listed, so the sends are judged when their failover is over."""

@@ -31,6 +31,11 @@ def a_link_outlives_its_master(patch: Patch) -> None:
     patch.setattr(links, "LAST_ANSWERS_S", float("inf"))
 
 
+@mutant("P-PXY-1", story="a_master_fails/cut_from_peers")
+def a_client_reconnects_to_a_deposed_master(patch: Patch) -> None:
+    patch.setattr(links, "DOUBT_S", 0.0)
+
+
 @mutant("P-PXY-2", story=RESTARTS)
 def groups_are_numbered_in_the_order_of_their_names(patch: Patch) -> None:
     patch.setattr(numbering, "assign", lambda names, recorded, in_use: {name: number for number, name in enumerate(sorted(names))})

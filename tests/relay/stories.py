@@ -23,7 +23,7 @@ FAULTS: dict[str, Callable[[Run, str], object]] = {
     "kill": lambda run, master: run.servers.crash(master, "kill", 0.3),
     "power": lambda run, master: run.servers.crash(master, "power"),
     "stop": lambda run, master: run.servers.stop(master),
-    "pause": lambda run, master: run.faults.pause(master, 3.0),
+    "pause": lambda run, master: run.faults.pause(master, 2.5),
     "cut": lambda run, master: run.faults.cut(master),
     "cut_from_peers": lambda run, master: run.faults.cut(master, *roles(run)[1:], *run.servers.controllers),
     "transfer": lambda run, master: run.servers.nursery.start_soon(run.faults.transfer, roles(run)[1]),
@@ -39,14 +39,15 @@ def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Pla
         run.start_producer(pause_s=0.1, poll_s=0.0)
         await trio.sleep(0.5 + run.servers.world.rng("story").random() / 2)
         FAULTS[fault](run, roles(run)[0])
-        await trio.sleep(5)
+        await trio.sleep(3)
 
     return play(Plan(seed, controllers=controllers, proxy=True, window=True, **plan), story)
 
 
-def failovers(fault: str, _seed: str, _patient: bool) -> Iterator[History]:
-    for controllers in (0, 1):
-        yield failover(fault, controllers).history
+def failovers(fault: str, _seed: str, patient: bool) -> Iterator[History]:
+    """Under a vote. A patient caller also gets a controller, and several schedules."""
+    for seed in range(6 if patient else 1):
+        yield failover(fault, seed % 2, seed, network_s=0.02).history
 
 
 for fault in FAULTS:

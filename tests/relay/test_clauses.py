@@ -18,10 +18,10 @@ SEED = "pinned"
 
 
 @checks(*PROXY)
-def test_every_clause_holds_in_the_stories_and_has_something_to_say() -> None:
+def test_every_clause_holds_in_the_stories_and_has_something_to_say(profile: str) -> None:
     verdict = Verdict()
     for name, histories in SCENARIOS.items():
-        for history in histories(SEED, False):
+        for history in histories(SEED, profile == "long"):
             assert verdict.judge(history, (*PROXY, "P-ONCE-1")).violations[:1] == [], name
     assert set(verdict.witnesses) == {*PROXY, "P-ONCE-1"}
 
@@ -34,9 +34,9 @@ def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeyp
     assert any(set(verdict.judge(history, mutant.kills).broken()) == set(mutant.kills) for history in histories)
 
 
-@pytest.mark.parametrize("fault", [pytest.param(name, marks=() if name in ("kill", "pause") else pytest.mark.long) for name in FAULTS])
+@pytest.mark.parametrize("fault", [pytest.param(name, marks=() if name == "kill" else pytest.mark.long) for name in FAULTS])
 def test_trmqs_consumers_get_every_message_across_a_failover(fault: str) -> None:
-    played = failover(fault, 0, applications=True)
+    played = failover(fault, 1, applications=True)
     assert search.judge(played).violations == []
     assert [send for send in played.history.all(SendEnded) if send.error] == []
     handled = list(played.history.all(MessageHandled))

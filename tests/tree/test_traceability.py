@@ -33,7 +33,16 @@ from trmq_specs.pages import name_of, prose
 TESTS = ROOT / "tests"
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
-PARTS = (STORE_MUTANTS, CLUSTER_MUTANTS, ELECTION_MUTANTS, HEALING_MUTANTS, PROXY_MUTANTS, RAFT_MUTANTS, CONTROLLER_MUTANTS, FEATURE_MUTANTS)
+PARTS = (
+    STORE_MUTANTS,
+    CLUSTER_MUTANTS,
+    ELECTION_MUTANTS,
+    HEALING_MUTANTS,
+    PROXY_MUTANTS,
+    RAFT_MUTANTS,
+    CONTROLLER_MUTANTS,
+    FEATURE_MUTANTS,
+)
 MUTANTS = {name: mutant for part in PARTS for name, mutant in part.items()}
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
 from functools import partial
 
 import attrs
@@ -13,7 +14,7 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.signals import paced
 
-from .directory import Directory, Group
+from .directory import Directory, Patience
 from .links import Destination
 from .ports import VIP_STEP, port_step
 
@@ -58,17 +59,19 @@ class BrokerPorts:
                     del self._ports[step]
                     port.scope.cancel()
                     await port.closed.wait()
+                elif directory.is_of_another_group(port.destination.group, port.destination.address):
+                    port.destination.lead_to("", Patience.NONE)
             async for name, number in paced(numbers.items()):
-                if (group := directory.groups.get(name)) is not None:
-                    await self._follow_group(name, number, group)
+                if name in directory.groups:
+                    await self._follow_group(directory, name, number)
 
-    async def _follow_group(self, name: str, number: int, group: Group) -> None:
-        now = trio.current_time()
+    async def _follow_group(self, directory: Directory, name: str, number: int) -> None:
+        group, now = directory.groups[name], trio.current_time()
         steps: dict[int, int] = {}
         for broker_id, address in group.addresses(now).items():
             step = port_step(number, broker_id)
             if step not in steps.values() and (port := self._ports.get(step) or await self._open(name, broker_id, step)):
-                port.destination.lead_to(address, group.patience(broker_id, now))
+                port.destination.lead_to("" if directory.is_of_another_group(name, address) else address, group.patience(broker_id, now))
                 steps[broker_id] = step
         self._steps[name] = steps
 
@@ -77,11 +80,13 @@ class BrokerPorts:
         ip, main = self._base[0], self._base[1] + step
         listeners: dict[int, list[trio.abc.Listener[trio.abc.Stream]]] = {}
         try:
-            for below in (0, VIP_STEP):
-                listeners[below] = list(await self._host.listen((ip, main - below), key="remotingListenPort"))
+            async with AsyncExitStack() as opened:  # also a cancellation must not leave the first port open
+                for below in (0, VIP_STEP):
+                    listeners[below] = list(await self._host.listen((ip, main - below), key="remotingListenPort"))
+                    for listener in listeners[below]:
+                        opened.push_async_callback(trio.aclose_forcefully, listener)
+                opened.pop_all()
         except ConfigError as error:
-            for listener in listeners.get(0, ()):
-                await trio.aclose_forcefully(listener)
             if step not in self._failed:
                 ports = f"{main - VIP_STEP} and {main}"
                 log.error("clients cannot reach broker %d of %s, which needs the ports %s: %s", broker_id, name, ports, error)

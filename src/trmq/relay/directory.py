@@ -1,7 +1,7 @@
 """`Directory`: where each broker is, from the reports of the name servers.
 
 Name servers do not talk to each other, and their answers carry no epoch. So the latest *change* decides who the master is. A name server
-that is cut off from the brokers then cannot hold the proxy at a former master.
+that is cut off from the brokers then cannot hold the proxy at a former master, or bring it back there.
 
 A group is *without a master* when a name server has removed the master, and none lists another. A name server that restarts has removed
 nothing: its empty table changes no connection. For `ELECTION_S`, new connections wait for a master. Then the master's port leads to a
@@ -37,12 +37,15 @@ class Patience(Enum):
 
 @attrs.define
 class Group:
-    listed_at: float
     master: str = ""
     """The present master, or else the last one."""
     slaves: dict[int, str] = attrs.Factory(dict)
     lost_at: float | None = None
     """Since when it is without a master."""
+    replaced: set[str] = attrs.Factory(set)
+    """Former masters that a name server still lists."""
+    unlisted_at: float | None = None
+    """Since when the name servers answer without this group."""
 
     def awaits_election(self, now: float) -> bool:
         return self.lost_at is not None and now < self.lost_at + ELECTION_S
@@ -65,6 +68,8 @@ class Group:
 class Directory:
     groups: dict[str, Group] = attrs.Factory(dict)
     _reports: dict[Address, Report] = attrs.Factory(dict)
+    _groups_at: dict[str, set[str]] = attrs.Factory(dict)
+    """The groups under which each address is listed."""
 
     @property
     def servers(self) -> KeysView[Address]:
@@ -73,40 +78,60 @@ class Directory:
 
     def report(self, server: Address, report: Report, now: float) -> None:
         before, self._reports[server] = self._reports.get(server), report
-        for name, addresses in report.items():
+        self._groups_at = {}
+        for name, addresses in (entry for one in self._reports.values() for entry in one.items()):
+            for address in addresses.values():
+                self._groups_at.setdefault(address, set()).add(name)
             if addresses and name not in self.groups:
-                self.groups[name] = Group(listed_at=now, lost_at=now)
+                self.groups[name] = Group(lost_at=now)
         for name, group in list(self.groups.items()):
             was, is_now = (_master(one, name) for one in (report if before is None else before, report))
             self._update(name, group, now, arrived=is_now if is_now != was else "", removed=bool(was) and not is_now)
-            if now > group.listed_at + FORGET_S:
+            if group.unlisted_at is not None and now > group.unlisted_at + FORGET_S:
                 del self.groups[name]
 
     def _update(self, name: str, group: Group, now: float, *, arrived: str, removed: bool) -> None:
         listed = [report[name] for report in self._reports.values() if report.get(name)]
-        if masters := self._masters(name):
+        if arrived:
+            group.replaced = set(self._masters(name)) - {arrived}
+        elif not group.takes_sends(now):  # no successor has come, so a name server that lists another master may be right after all
+            group.replaced.clear()
+        if masters := self._candidates(name):
             group.master, group.lost_at = arrived or (group.master if group.master in masters else masters[0]), None
         elif removed and group.lost_at is None:
             group.lost_at = now
-        if listed:
-            group.listed_at = now
+        if listed or group.unlisted_at is None:
+            group.unlisted_at = None if listed else now
         if listed or removed:
             # A name server that lags behind may still list the new master as a slave.
-            present_master = group.master if masters else ""
+            present_master = group.master if group.lost_at is None else ""
             slaves = {id: address for one in listed for id, address in one.items() if id != MASTER_ID and address != present_master}
             group.slaves = dict(sorted(slaves.items()))
 
     def _masters(self, name: str) -> list[str]:
         return [master for report in self._reports.values() if (master := _master(report, name))]
 
+    def _candidates(self, name: str) -> list[str]:
+        return [master for master in self._masters(name) if master not in self.groups[name].replaced]
+
+    def is_of_another_group(self, name: str, address: str) -> bool:
+        """A pod of another group may get the address that a broker of this group had."""
+        return name not in self._groups_at.get(address, (name,))
+
     def server_lost(self, server: Address) -> None:
         """The groups stay as they are, until a name server reports."""
         self._reports.pop(server, None)
 
     def unreachable(self, name: str, address: str, now: float) -> None:
-        """A connection to this broker failed. That tells of a master that died while the name servers restarted."""
+        """A connection to this broker failed. That tells of a change that the proxy has not seen, because it or a name server started."""
         group = self.groups.get(name)
-        if group is not None and group.master == address and group.lost_at is None and not self._masters(name):
+        if group is None or group.master != address or group.lost_at is not None:
+            return
+        masters = self._candidates(name)
+        if others := [master for master in masters if master != address]:
+            group.master = others[0]
+            group.replaced.add(address)
+        elif not masters:
             group.lost_at = now
 
     def last_loss(self) -> float:

@@ -31,7 +31,10 @@ log = logging.getLogger("trmq.relay")
 DIAL_AGAIN_S = 0.25
 LAST_ANSWERS_S = 0.1
 """A master that has handed over passes the waiting sends on to its successor. Without their answers the clients would send them twice."""
-CLIENT_CLOSES_S = 0.5
+DOUBT_S = 0.25
+"""A master that loses its role closes its connections, and is a slave at once. The name servers get this time to tell of it. Otherwise a
+client would reconnect to that slave, and its refusals would use up all tries of a send."""
+CLIENT_CLOSES_S, CLIENT_HAS_ENDED_S = 0.5, 0.001
 WARN_EVERY_S = 60.0
 FIRST_READ_BYTES = 4096
 
@@ -45,6 +48,7 @@ class Destination:
     port: int
     address: str = ""
     patience: Patience = Patience.NONE
+    doubted_until: float = -math.inf
     _dialling: dict[trio.CancelScope, None] = attrs.Factory(dict)
     _joined: dict[trio.CancelScope, None] = attrs.Factory(dict)
 
@@ -52,13 +56,13 @@ class Destination:
         if (address, patience) == (self.address, self.patience):
             return
         moved = address != self.address
-        self.address, self.patience = address, patience
+        self.address, self.patience, self.doubted_until = address, patience, -math.inf
         for scope in self._dialling:
             scope.cancel()
         if moved:
             for scope in self._joined:
                 scope.deadline = min(scope.deadline, trio.current_time() + LAST_ANSWERS_S)
-            log.info("port %d leads to %s, broker %d of %s", self.port, address, self.broker_id, self.group)
+            log.info("port %d leads to %s, broker %d of %s", self.port, address or "nobody", self.broker_id, self.group)
 
     @contextmanager
     def until_changed(self, *, joined: bool) -> Iterator[None]:
@@ -86,10 +90,18 @@ class Link:
 
 
 class Links:
-    """`host` has no TLS. `failed(group, address)` is told of each dial that fails."""
+    """`host` has no TLS. `failed(group, address)` is told of each dial that fails. `hurry(seconds)` asks for quick polls."""
 
-    def __init__(self, host: Host, config: BrokerConfig, budget: Budget[Link], port: int, failed: Callable[[str, str], None]) -> None:
-        self._host, self._config, self._budget, self._failed = host, config, budget, failed
+    def __init__(
+        self,
+        host: Host,
+        config: BrokerConfig,
+        budget: Budget[Link],
+        port: int,
+        failed: Callable[[str, str], None],
+        hurry: Callable[[float], None],
+    ) -> None:
+        self._host, self._config, self._budget, self._failed, self._hurry = host, config, budget, failed, hurry
         self._admission = Admission(host, budget, port)
         self._warned_at: dict[tuple[int, str], float] = {}
 
@@ -119,10 +131,15 @@ class Links:
         if (broker := await self._reach(destination, below)) is not None:
             try:
                 self._host.ends(link.stream)  # fails if the client has reset the connection during the wait: it has given its bytes up
+                address = destination.address
                 with destination.until_changed(joined=True), suppress(trio.BrokenResourceError):
                     await broker.send_all((encode_header(link.peer, link.local) if self._config.send_proxy_protocol else b"") + first)
                     del first
                     await copy_both_ways(link.stream, broker, answers)
+                is_master = (destination.address, destination.patience) == (address, Patience.AFTER_FAILURE)
+                if is_master and not await _has_ended(link.stream):
+                    destination.doubted_until = trio.current_time() + DOUBT_S
+                    self._hurry(DOUBT_S)
             finally:
                 self._host.reset(broker)
         if answers is not None and answers.between_frames:
@@ -146,13 +163,15 @@ class Links:
             with destination.until_changed(joined=False):
                 if destination.patience is Patience.FOR_ELECTION:
                     await trio.sleep_forever()  # the directory limits this wait
+                if destination.doubted_until > trio.current_time():
+                    await trio.sleep_until(destination.doubted_until)
                 address = destination.address
                 try:
                     stream = await self._dial(address, below)
                 except (OSError, ConfigError) as error:
                     self._failed(destination.group, address)
                     if destination.patience is Patience.NONE or trio.current_time() >= deadline:
-                        self._warn(destination, "dial", f"{address or 'the master'} of {destination.group} cannot be reached: {error}")
+                        self._warn(destination, "dial", f"{address or 'its broker'} of {destination.group} cannot be reached: {error}")
                         return None
                     await trio.sleep(DIAL_AGAIN_S)
                     continue
@@ -173,3 +192,13 @@ class Links:
         if now >= self._warned_at.get(key, -math.inf) + WARN_EVERY_S:
             self._warned_at[key] = now
             log.warning("port %d closes a connection, because %s", destination.port, cause)
+
+
+async def _has_ended(client: trio.abc.Stream) -> bool:
+    """Whether the client has ended its link, and not the broker. This may drop a byte, so the link must be over."""
+    with trio.move_on_after(CLIENT_HAS_ENDED_S):
+        try:
+            return not await client.receive_some(1)
+        except trio.BrokenResourceError:
+            return True
+    return False

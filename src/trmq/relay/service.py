@@ -62,7 +62,7 @@ class Relay:
             name_port = NamePort(remoting, names, self._served, config.request_body_bytes_max)
             serve = partial(serve_remoting, key="remotingListenPort")
             self._address = await nursery.start(serve, host, name_port, (config.bind_address, config.remoting_listen_port), limits, budget)
-            links = Links(plain_host, config, budget, self._address[1], self._dial_failed)
+            links = Links(plain_host, config, budget, self._address[1], self._dial_failed, self._watch.hurry)
             self._ports = BrokerPorts(plain_host, (config.bind_address, self._address[1]), links.serve, nursery)
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self._numbering.run)
@@ -83,9 +83,10 @@ class Relay:
         self._watch.poll_now()
 
     def _name_server_closed(self, address: Address) -> None:
-        """It may restart with an empty table."""
+        """It may restart with an empty table, and without its records, before the next poll."""
         self._directory.server_lost(address)
         self._names.disconnected(address)
+        self._numbering.notice_changes()
 
     def _dial_failed(self, group: str, address: str) -> None:
         self._directory.unreachable(group, address, trio.current_time())

@@ -6,6 +6,7 @@ trmq's name servers announce a new master. Apache's do not, so the watch also po
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -42,6 +43,7 @@ class Watch:
         self._polls: dict[Address, tuple[Signal, trio.CancelScope]] = {}
         self._failures: dict[Address, str] = {}
         self._answered = False
+        self._quick_until = -math.inf
 
     def problem(self) -> str:
         """Why no name server has answered yet, or "". A later outage is no problem: it would take all proxies out of a balancer at once."""
@@ -50,6 +52,11 @@ class Watch:
     def poll_now(self) -> None:
         for due, _ in self._polls.values():
             due.set()
+
+    def hurry(self, seconds: float) -> None:
+        """Poll quickly for this long."""
+        self._quick_until = max(self._quick_until, trio.current_time() + seconds)
+        self.poll_now()
 
     async def run(self) -> None:
         """Follow the name servers behind the given host names, until cancelled."""
@@ -71,7 +78,7 @@ class Watch:
                 await self._poll(server)
                 await self._apply()
                 await trio.sleep(QUICK_POLL_S)
-                if trio.current_time() > self._directory.last_loss() + QUICK_FOR_S:
+                if trio.current_time() > max(self._quick_until, self._directory.last_loss() + QUICK_FOR_S):
                     with trio.move_on_after(POLL_S):
                         await due.wait()
                 due.clear()
