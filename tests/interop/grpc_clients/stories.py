@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -22,6 +24,7 @@ class Stage:
     """`name` is that of the topic and of the group. `mq` is trmq's own client, which speaks the remoting protocol.
 
     Unless `typed`, the topic has no message type, like one of a plain `trmq topic create`. `apache`: the endpoint is Apache's proxy.
+    `apache_broker`: the broker is Apache's.
     """
 
     driver: Driver
@@ -30,6 +33,7 @@ class Stage:
     name: str
     typed: bool = True
     apache: bool = False
+    apache_broker: bool = False
     clients: list[Client] = field(default_factory=list)
 
     def producer(self, kind: str = "NORMAL", queues: int = 1, **group: Any) -> Client:
@@ -43,8 +47,27 @@ class Stage:
         return self.clients[-1]
 
     def dead_letters(self) -> list[bytes]:
+        """Apache's broker stores a dead letter again if the client repeats its call, as it does after 3 s without a response."""
         wait_for(lambda: self.mq.admin.dead_letters(self.name), "a dead letter")
-        return [message.body for message in stored(self.mq, f"%DLQ%{self.name}")]
+        letters = [(message.message_id, message.body) for message in stored(self.mq, f"%DLQ%{self.name}")]
+        return [body for _, body in (dict.fromkeys(letters) if self.apache_broker else letters)]
+
+    @contextmanager
+    def waking(self, producer: Client, lite: str) -> Iterator[None]:
+        """Apache's broker drops a lite topic's event if a pop finds the topic locked, for example by an ack. Its messages then wait for
+        the next one (`PopLiteMessageProcessor#popLiteTopic`). So further messages follow those that the story waits for."""
+        done = threading.Event()
+
+        def wake() -> None:
+            while self.apache_broker and not done.wait(5):
+                producer.send("wake", lite=lite)
+
+        (thread := threading.Thread(target=wake)).start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
 
     def play(self, story: Story) -> None:
         try:
@@ -230,13 +253,15 @@ def lite_consumers_get_only_their_lite_topics(stage: Stage) -> None:
     for body in "012":
         for lite in ("other", "push"):
             producer.send(body, lite=lite)
-    assert sorted((m["lite"], m["body"]) for m in push.hear(3)) == [("push", body) for body in "012"]
+    with stage.waking(producer, "push"):
+        assert sorted((m["lite"], m["body"]) for m in push.hear(3) if m["body"] != "wake") == [("push", body) for body in "012"]
     if stage.driver.language in ("java", "python"):  # the others have no such consumer
         stage.mq.admin.create_group("lite-simple", attributes={"+lite.bind.topic": stage.name})
         simple = stage.open("lite_simple", group="lite-simple", lite="simple")
         for body in "012":
             producer.send(body, lite="simple")
-        assert [(m["lite"], m["body"]) for m in simple.take(3, batch=1)] == [("simple", body) for body in "012"]
+        with stage.waking(producer, "simple"):
+            assert [(m["lite"], m["body"]) for m in simple.take(3, batch=1)] == [("simple", body) for body in "012"]
 
 
 @story

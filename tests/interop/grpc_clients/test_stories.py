@@ -41,7 +41,8 @@ def played(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         mq.admin.create_topic("warm", queues=1)
         driver.warm_up(endpoint, "warm")
         threads = stack.enter_context(ThreadPoolExecutor(SIDE_BY_SIDE))
-        yield {story: threads.submit(Stage(driver, endpoint, mq, story.__name__[:40]).play, story) for story in stories}
+        stages = {story: Stage(driver, endpoint, mq, story.__name__[:40], apache_broker=door == "apache") for story in stories}
+        yield {story: threads.submit(stage.play, story) for story, stage in stages.items()}
 
 
 @pytest.mark.parametrize("story", STORIES)
