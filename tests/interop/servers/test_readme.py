@@ -30,6 +30,13 @@ exec 3<first-terminal
 grep -q -m 1 "The broker.*boot success" <&3
 
 {try_out}
+{proxy} &
+proxy=$!
+disown
+until trmq cluster list -n {proxy_names}; do sleep 1; done
+trmq consume orders -n {proxy_names} --group by_proxy --from first --count 5 >proxy.txt
+kill $proxy
+
 {pair}
 {java} Defaults {names} orders {count} >java.txt
 trmq ha status -n {names} -o json >status.json
@@ -49,9 +56,10 @@ def commands_of_the_readme() -> dict[str, str]:
     """The environment of the tests stands for the one that the README installs and activates."""
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     blocks = [re.sub(r"(?m)^.*\.venv.*\n", "", code) for kind, code in re.findall(r"(?ms)^```(\w*)\n(.*?)^```", text) if not kind]
-    serve, try_out, pair = (block.strip() for block in blocks if block)
+    serve, try_out, proxy, pair = (block.strip() for block in blocks if block)
     ((names, stop),) = re.findall(r"Clients connect to `(.*?)`, and `(.*?)` stops", text)
-    return {"serve": serve, "try_out": try_out, "pair": pair, "names": names, "stop": stop}
+    (proxy_names,) = re.findall(r"applications `(.*?)` as their name server", text)
+    return {"serve": serve, "try_out": try_out, "proxy": proxy, "proxy_names": proxy_names, "pair": pair, "names": names, "stop": stop}
 
 
 def test_a_java_producer_and_consumer_with_default_settings_use_the_pair_of_the_readme(tmp_path: Path) -> None:
@@ -63,6 +71,7 @@ def test_a_java_producer_and_consumer_with_default_settings_use_the_pair_of_the_
     done = subprocess.run([*PRIVATE, "bash", "-exc", script], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr
 
+    assert sorted((tmp_path / "proxy.txt").read_text().split()) == list("12345")
     bodies = [f"order-{number}" for number in range(COUNT)]
     said = (tmp_path / "java.txt").read_text().splitlines()
     assert [line for line in said if line.startswith("sent ")] == [f"sent SEND_OK {body}" for body in bodies]
