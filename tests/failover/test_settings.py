@@ -6,6 +6,8 @@ import pytest
 import trio
 
 from broker.pair import pair
+from broker.secured import ROOT, SECURED, user
+from client.lab import pair as secured_pair
 from failover.group import MODES, OK, group, until
 from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.roles.slave_role import SlaveRole
@@ -118,7 +120,7 @@ async def test_a_manual_slave_that_was_down_gets_even_the_value_of_the_masters_f
         assert made.lab.brokers["a1"].config.broker_role == "SLAVE", "the role is in the same file, and stays the master's own"
 
 
-async def test_a_slave_passes_a_setting_on_keeps_its_name_servers_and_refuses_without_a_master(autojump_clock):
+async def test_a_slave_passes_a_setting_on_keeps_its_name_servers_and_changes_only_itself_without_a_master(autojump_clock):
     async with pair(slaves=2) as made, made.lab.connect() as mq:
         lab, slave = made.lab, made.lab.address("a1")
         names = lab.brokers["a"].config.namesrv_addr
@@ -127,9 +129,31 @@ async def test_a_slave_passes_a_setting_on_keeps_its_name_servers_and_refuses_wi
         assert [name for name, broker in lab.brokers.items() if broker.config.namesrv_addr != names] == ["a1"]
         lab.crash("a")
         await trio.sleep(1)
+        await mq.admin.update_broker_config(slave, {"fileReservedTime": "100"})
+        assert [lab.brokers[name].config.file_reserved_time for name in ("a1", "a2")] == [100, 720]
+        await made.master()
+        await until(lambda: lab.brokers["a1"].config.file_reserved_time == 720, 30)
+
+
+async def test_an_elected_slave_without_a_master_refuses_a_setting(autojump_clock):
+    async with group("vote") as made, made.lab.connect() as mq:
+        left, other = made.others(master := await made.master())
+        made.crash(master)
+        made.crash(other)
+        await trio.sleep(5)
         with pytest.raises(RemoteRefused, match=r"nothing was changed.*follows no master"):
-            await mq.admin.update_broker_config(slave, {"fileReservedTime": "1", "namesrvAddr": names})
-        assert (lab.brokers["a1"].config.file_reserved_time, lab.brokers["a1"].config.namesrv_addr == names) == (720, False)
+            await mq.admin.update_broker_config(made.lab.address(left), KEEP)
+        assert made[left].config.file_reserved_time == 72
+
+
+async def test_a_slave_passes_a_setting_to_the_admin_port_in_the_name_and_with_the_address_of_its_caller(autojump_clock):
+    keys = SECURED | {"admin_listen_port": 10920}
+    async with secured_pair(slave=keys, **keys) as lab, lab.connect("admin", credentials=ROOT) as root:
+        await root.admin.access.create_user("ops", user("ops").secret_key)
+        await root.admin.access.allow("ops", "Cluster:*", "All", source_ips=[lab.world.host("desk").ip])
+        async with lab.connect("desk", credentials=user("ops")) as mq:
+            await mq.admin.update_broker_config(lab.address("a1"), KEEP)
+        assert hours(lab) == {720}
 
 
 async def test_a_later_edit_of_a_file_counts_there_and_for_the_group_once_that_broker_is_the_master(autojump_clock):
@@ -159,7 +183,7 @@ def test_a_copy_undoes_what_the_master_lacks_but_keeps_an_update_of_an_earlier_r
     slave.publish()
     other, values = table_of(None)
     list(other.replace(b"".join(slave.encode())))
-    assert values == {"file_reserved_time": 720}
+    assert values == {}, "a forgotten update of one broker must not become the group's"
 
 
 @pytest.mark.parametrize(("key", "value"), [("keyOfANewerRelease", "1"), ("brokerPermission", "99"), ("brokerId", "0")])

@@ -30,6 +30,9 @@ import attrs
 from trmq.credentials import Credentials
 from trmq.host import Buffer, Host
 
+from .codes import ResponseCode
+from .command import Command
+
 ACCESS_KEY, SIGNATURE, STAMP = "AccessKey", "Signature", "AccessFresh"
 MARK = b"#trmq:"
 NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
@@ -114,3 +117,9 @@ class Signer:
         fields[STAMP] = stamp(self._nonce, self._number, code, fields)
         fields[SIGNATURE] = signature(self._secret, signed_values(fields, VERSION_UNSIGNED_FLAG + 1), body).decode()
         return fields
+
+
+def admin_port_of(answer: Command) -> int | None:
+    """The port of the admin listener, if this answer refers its request there."""
+    port = answer.ext.get(ADMIN_PORT, "")[:5] if answer.code == ResponseCode.NO_PERMISSION else ""
+    return int(port) if port.isdecimal() and int(port) < 65536 else None

@@ -328,3 +328,21 @@ async def test_lite_pull_is_a_pull(autojump_clock: MockClock) -> None:
 
 def test_the_tests_know_what_a_tags_code_is() -> None:
     assert tags_code("TagA") == 2598919
+
+
+async def test_javas_push_consumer_waits_for_its_heartbeat_if_its_offset_may_be_of_another_history(autojump_clock):
+    async with running() as lab:
+        client = await filled(lab, 3)
+
+        async def pull_before_heartbeat(offset):
+            java = await lab.client()
+            await java.ask(RequestCode.GET_BROKER_RUNTIME_INFO)
+            list(lab.broker.housekeeping.histories)[-1].language = "JAVA"
+            return await java.pull(offset=offset, sys_flag=0, subscription=None, sub_version=1)
+
+        assert (await pull_before_heartbeat(2)).code == ResponseCode.SUBSCRIPTION_NOT_EXIST, "a restarted master may have lost its log"
+        lab.broker.offsets.guard.may_have_diverged = False  # as at an elected master
+        assert (await pull_before_heartbeat(2)).code == ResponseCode.SUCCESS
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await filled(lab, 5)
+        assert (await pull_before_heartbeat(3)).code == ResponseCode.SUBSCRIPTION_NOT_EXIST

@@ -149,3 +149,16 @@ async def test_a_slave_does_not_undo_a_reset_that_no_pop_has_taken(autojump_cloc
         made.lab.brokers["a"].offsets.reset("g", "T", 0, 0)
         await trio.sleep(7)
         assert seen(await pop(await lose_master(made))) == [(0, 0), (1, 0)]
+
+
+async def test_a_slave_forgets_its_leases_when_the_master_returns_also_to_an_idle_log(autojump_clock):
+    """It would else take the messages of a later reset for finished."""
+    async with filled(4) as (made, _):
+        slave = await lose_master(made)
+        assert [await ack(slave, one) for one in (await pop(slave, invisibleTime=1000))[1:]] == [0, 0, 0]
+        await master_returns(made)
+        made.lab.brokers["a"].offsets.reset("g", "T", 0, 0)
+        await trio.sleep(7)
+        await lose_master(made)
+        await trio.sleep(2)
+        assert len(await pop(slave, pollTime=1000)) == 4

@@ -112,12 +112,15 @@ class Guard:
 
     # --- what
 
-    def require(self, conn: Connection, command: Command, account: Account | None, need: Need, *, hidden: bool = False) -> None:
-        """Raises `RemoteProtocolError`. A `hidden` resource is one that the request did not name, so the answer does not either."""
-        if not allows(account, need, conn):
+    def require(
+        self, conn: Connection, command: Command, account: Account | None, need: Need, *, hidden: bool = False, ip: str = ""
+    ) -> None:
+        """Raises `RemoteProtocolError`. A `hidden` resource is one that the request did not name, so the answer does not either. `ip` is
+        that of the caller, if a slave has passed the request on."""
+        if not allows(account, need, conn, ip):
             resource = "the topic of that message" if hidden else need.resource[:300]
             what = "be a Super user" if need is SUPER else f"have {' or '.join(need.actions)} on {resource}"
-            remark = f"User:{account.user.name if account else ''} has no permission from {conn.peer[0]}: the user must {what}"
+            remark = f"User:{account.user.name if account else ''} has no permission from {ip or conn.peer[0]}: the user must {what}"
             self._count("Authorization", conn, command, remark)
             raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
 
@@ -169,5 +172,5 @@ class Guard:
         return {f"accessFailed{kind}": str(self._refused[kind]) for kind in ("Authentication", "Authorization") if self.authenticates}
 
 
-def allows(account: Account | None, need: Need, conn: Connection) -> bool:
-    return account is not None and account.user.enabled and (account.user.is_super or account.policy.allows(need, conn.peer[0]))
+def allows(account: Account | None, need: Need, conn: Connection, ip: str = "") -> bool:
+    return account is not None and account.user.enabled and (account.user.is_super or account.policy.allows(need, ip or conn.peer[0]))

@@ -52,6 +52,8 @@ class Replication:
         """The remoting connections of trmq slaves. They carry the notices of changed tables."""
         self.newer = ""
         """Address of the master that replaced this one, "" while this one is the master."""
+        self.linked = Signal()
+        """Set when this slave has connected to a master."""
         self._stale: dict[str, None] = {}
         self._tell = Signal()
 

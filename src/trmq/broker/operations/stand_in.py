@@ -1,6 +1,6 @@
-"""A slave *stands in* for the master of a manual group: it serves pops until it copies a master's log again.
+"""A slave *stands in* for the master of a manual group: it serves pops until it has a link to a master again.
 
-    a request finds no link ─▶ the last master does not answer ─▶ the journal is read ─▶ leases in memory ─▶ the log grows ─▶ forgotten
+    a request finds no link ─▶ the last master does not answer ─▶ the journal is read ─▶ leases in memory ─▶ a link ─▶ forgotten
 
 Of the slave's work only the consumer offsets last. They are its commits, so it hands them back to the master (`SlaveCommits`), or keeps
 them at its promotion. An offset is the group's lowest unfinished message, so no message is lost. What needs more waits for a master:
@@ -38,6 +38,7 @@ def stands_in(broker: BrokerState) -> bool:
     pops = broker.pops
     if not pops.stands_in and trio.current_time() >= pops.stood_in_at + AGAIN_S:
         pops.begin_as_slave(partial(_lacks_master, broker))
+        broker.replication.linked.clear()
         broker.nursery.start_soon(_stand_in, broker)
     return pops.stands_in
 
@@ -55,9 +56,8 @@ async def _master_answers(broker: BrokerState) -> bool:
 
 
 async def _stand_in(broker: BrokerState) -> None:
-    written = broker.store_service.written
+    linked = broker.replication.linked
     try:
-        end = written.value
         if await _master_answers(broker):
             return
         try:
@@ -71,7 +71,7 @@ async def _stand_in(broker: BrokerState) -> None:
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(broker.pops.expire)
-            await written.reach(end + 1)
+            await linked.wait()
             nursery.cancel_scope.cancel()
     finally:
         broker.pops.end_as_slave()

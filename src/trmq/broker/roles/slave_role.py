@@ -188,6 +188,7 @@ class SlaveRole:
             self._advanced.set()
             self._of_this_log.cancel()
             self._progress.link_began()
+            self._broker.replication.linked.set()
             self._broker.nursery.start_soon(self._note_role)
             self._due.update(dict.fromkeys(self._tables))
         else:

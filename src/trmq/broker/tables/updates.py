@@ -75,19 +75,26 @@ class UpdateTable(Table):
         self.table = noted(self.table, self._loaded, values)
         self._announce(values)
 
+    def set_provisionally(self, values: Mapping[str, str]) -> None:
+        """Change settings of the group in this table alone. At a slave they last if it is promoted; a master's copy undoes them."""
+        for key, value in values.items():
+            stamp = max(self._now_ms(), self.table[key].stamp + 1 if key in self.table else 1)
+            self.table[key] = Update(value, *configured(self._loaded, key), stamp)
+        self._announce(values)
+
     # --- the master
 
     def set_for_group(self, values: Mapping[str, str]) -> None:
         """The values must be valid. An unchanged one counts as a change too: it overrides the earlier edits of the slaves' files."""
-        for key, value in values.items():
-            stamp = max(self._now_ms(), self.table[key].stamp + 1 if key in self.table else 1)
-            self.table[key] = Update(value, *configured(self._loaded, key), stamp)
+        self.set_provisionally(values)
+        for key in values:
             self.on_change(SettingEntry, key)
-        self._announce(values)
 
     def publish(self) -> None:
-        """A new master gives the group its values of the keys that it has overridden, or has updated alone."""
-        keys = [key for key, update in self.table.items() if key in GROUP_KEYS and not (update.stamp and self._holds(key))]
+        """A new master gives the group its values of the keys that it has overridden.
+
+        An update without a stamp stays its own. It may be a forgotten one of an earlier release, such as a short retention."""
+        keys = [key for key in self._group_keys() if not self._holds(key)]
         if values := {key: self._text(key) for key in keys}:
             logger.info("this master's values are now the settings of its group: %s", as_words(values))
             self.set_for_group(values)

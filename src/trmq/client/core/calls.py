@@ -7,9 +7,8 @@ from collections.abc import Mapping
 from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Address, Buffer
 from trmq.remoting import RemotingClient, parse_address
-from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.signature import ADMIN_PORT
+from trmq.wire.signature import admin_port_of
 
 API_TIMEOUT = 3.0
 SOON = 1.0
@@ -24,9 +23,9 @@ async def call(
     A broker may refer an admin command to its admin listener.
     """
     answer = await remoting.request(address, code, fields or {}, bytes(body), timeout=timeout)
-    if answer.code == ResponseCode.NO_PERMISSION and (port := answer.ext.get(ADMIN_PORT, "")[:5]).isdecimal() and int(port) < 65536:
+    if (port := admin_port_of(answer)) is not None:
         ip, _ = parse_address(address) if isinstance(address, str) else address
-        answer = await remoting.request((ip, int(port)), code, fields or {}, bytes(body), timeout=timeout)
+        answer = await remoting.request((ip, port), code, fields or {}, bytes(body), timeout=timeout)
     if answer.code != 0:
         raise RemoteRefused(answer.code, answer.remark)
     return answer

@@ -123,7 +123,7 @@ def pass_on(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         raise invalid(f"the broker at {broker.public_address} is a slave, and follows no trmq master now: ask the master of its group")
     _check_size(command)
     fields = {name: command.ext[name][:1_000] for name in PASSED_ON if name in command.ext}
-    request = request_to_master(broker, master.name, command, fields, command.body)
+    request = request_to_master(broker, master.name, conn, command, fields, command.body)
 
     async def ask() -> bytes:
         answer = await request()

@@ -3,29 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
 
 from trmq.broker.access.policy import Need
 from trmq.broker.cluster.replication import TELL_S
 from trmq.broker.state import BrokerState
 from trmq.host import Buffer
-from trmq.remoting import Connection
+from trmq.remoting import Connection, parse_address
 from trmq.wire.command import Command
+from trmq.wire.signature import admin_port_of
 
 ON_BEHALF_OF = "onBehalfOf"
 """The user whose request a slave passes on."""
+CALLERS_IP = "onBehalfOfAddress"
 NOT_COPIED = "a slave does not have this change yet: if you promote it before it has caught up, make the change again"
 MASTER_S = 20.0
 
 
 def request_to_master(
-    broker: BrokerState, master: str, command: Command, fields: Mapping[str, str], body: Buffer
+    broker: BrokerState, master: str, conn: Connection, command: Command, fields: Mapping[str, str], body: Buffer
 ) -> Callable[[], Awaitable[Command]]:
     """A slave passes a change on with this, in the name of its caller."""
     caller = broker.guard.caller(command)
     name = "" if caller is None else caller.user.name
     first = command.ext.get(ON_BEHALF_OF, name)[:200] if caller is not None and caller.user.is_super else name
-    return partial(broker.remoting.request, master, command.code, {**fields, ON_BEHALF_OF: first}, body, timeout=MASTER_S)
+    passed_on = {**fields, ON_BEHALF_OF: first, CALLERS_IP: conn.peer[0]}
+
+    async def request() -> Command:
+        answer = await broker.remoting.request(master, command.code, passed_on, body, timeout=MASTER_S)
+        if (port := admin_port_of(answer)) is not None:
+            answer = await broker.remoting.request((parse_address(master)[0], port), command.code, passed_on, body, timeout=MASTER_S)
+        return answer
+
+    return request
 
 
 def check_first_caller(broker: BrokerState, conn: Connection, command: Command) -> None:
@@ -33,7 +42,7 @@ def check_first_caller(broker: BrokerState, conn: Connection, command: Command) 
     if ON_BEHALF_OF in command.ext and broker.guard.caller(command) is not None:
         first, need = broker.users.account(command.ext[ON_BEHALF_OF]), Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")
         if first is None or broker.guard.authorizes:
-            broker.guard.require(conn, command, first, need)
+            broker.guard.require(conn, command, first, need, ip=command.ext.get(CALLERS_IP, "")[:64])
 
 
 async def replicated(broker: BrokerState, path: str) -> str | None:

@@ -33,6 +33,7 @@ from .static_topic import drop_expired_parts
 
 logger = logging.getLogger("trmq.broker")
 
+ONLY_THIS_SLAVE = "the group has no master, so only this slave has the change: repeat it if another broker becomes the master"
 CORES = "clientCallbackExecutorThreads=1\n"
 """`mqadmin exportMetrics` reports this key as the number of cores that the broker uses."""
 
@@ -53,7 +54,7 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
     if not shared:
         return _set_own(broker, command, own)
     if broker.is_slave:
-        return _pass_on(broker, command, shared, own)
+        return _pass_on(broker, conn, command, shared, own)
     if newer := broker.replication.newer:
         remark = f"nothing was changed, because this broker was replaced: ask the master of {broker.config.broker_name} at {newer}"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
@@ -91,19 +92,22 @@ def _checked_values(broker: BrokerState, command: Command) -> dict[str, str]:
     return done
 
 
-def _set_own(broker: BrokerState, command: Command, values: dict[str, str]) -> Job:
+def _set_own(broker: BrokerState, command: Command, values: dict[str, str], warning: str | None = None) -> Job:
     broker.updates.set_own(values)
 
     async def answer() -> bytes:
         await broker.metadata.saved()
-        return encode_response(command, ResponseCode.SUCCESS)
+        return encode_response(command, ResponseCode.SUCCESS, remark=warning)
 
     return Job(answer)
 
 
-def _pass_on(broker: BrokerState, command: Command, shared: dict[str, str], own: dict[str, str]) -> Job:
-    """A slave without a master refuses, because the next master's settings would undo the change."""
+def _pass_on(broker: BrokerState, conn: Connection, command: Command, shared: dict[str, str], own: dict[str, str]) -> Job:
+    """In an elected group, a slave without a master refuses: the next master comes soon, and its settings would undo the change."""
     master = None if broker.replication.slave is None else broker.replication.slave.master
+    if master is None and not broker.config.elects and ON_BEHALF_OF not in command.ext:  # such as slaveReadEnable during an outage
+        broker.updates.set_provisionally(shared)
+        return _set_own(broker, command, own, ONLY_THIS_SLAVE)
     if master is None or ON_BEHALF_OF in command.ext:  # during a failover, two brokers may take each other for the master
         remark = (
             f"nothing was changed: {', '.join(shared)} belongs to the group {broker.config.broker_name}, and the slave at "
@@ -112,7 +116,7 @@ def _pass_on(broker: BrokerState, command: Command, shared: dict[str, str], own:
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     if master.token is None:  # Apache's master gives no token, and shares no settings
         return _set_own(broker, command, shared | own)
-    request = request_to_master(broker, master.name, command, {}, format_properties(shared.items()).encode())
+    request = request_to_master(broker, master.name, conn, command, {}, format_properties(shared.items()).encode())
 
     async def ask() -> bytes | None:
         try:

@@ -223,8 +223,9 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
         raise RemoteProtocolError(f"the consumer group[{group}] is forbidden for topic[{topic}]", ResponseCode.NO_PERMISSION)
     if header.sys_flag & PULL_SUBSCRIPTION:
         subscription = parse(topic, header.subscription, header.expression_type, header.sub_version)
-    elif known is None and _filters_by_itself(header, language):
-        # Its master has changed, or its proxy has restarted. Java 4 sends its next heartbeat only after up to 30 s.
+    elif known is None and _filters_by_itself(header, language) and group_config.consume_broadcast_enable and not in_doubt(broker, topic):
+        # Its master has changed, or its proxy has restarted, and Java 4 sends its next heartbeat only after up to 30 s. But only the
+        # heartbeat says whether it broadcasts, and whether its offsets are older than a lost log or a deleted topic.
         subscription = parse(topic, ALL_TAGS, TAG)
     else:
         if known is None:
