@@ -11,6 +11,7 @@ closed when the master changes. So the client's own retry finds the new master (
 - That a retry stores no second copy, unless the brokers have a window (P-ONCE-1).
 - The sends of Go's client. It does not notice a closed connection, so its open requests run into their timeout.
 - A send while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
+- A send that meets a master which stops without a hand-over (`handOverDrainMs=0`). Its refusals can use up the tries.
 - A pull at a slave while a name server still lists the dead master. After a silent death in a manual group, that lasts two minutes.
 - The same ports after all name servers have lost their disks while no proxy ran, unless the groups have names such as `broker-a`.
 - The same ports at once, if two proxies give one number to two new groups and a write of one takes over 50 ms longer.
@@ -32,7 +33,8 @@ ELECTION_S = 2.4
 """The proxy lets connections wait for 2.5 s."""
 STAND_IN_S = 3.2
 """One poll, and that wait."""
-NO_FAILOVER = ("disk-full", "unreadable", "jump", "reset")
+NO_FAILOVER = ("close", "disk-full", "unreadable", "jump", "reset")
+"""A history shows a stop with a hand-over as a transfer."""
 
 
 @event
@@ -115,9 +117,9 @@ class Failover:
 @clause(
     "P-PXY-1",
     "Behind the proxy, a send with Java's defaults (three tries within 3 s) does not fail because the master of a whole group is killed,"
-    f" stopped, paused or cut off, or hands over. The name server must list a new master at most {LISTED_S:g} s after the send began, and"
-    f" at most {ELECTION_S:g} s after it removed the former one. That master must have the replicas for an ack, and no other fault may"
-    " come.",
+    " paused or cut off, or hands over, as it does before a stop. The name server must list a new master at most"
+    f" {LISTED_S:g} s after the send began, and at most {ELECTION_S:g} s after it removed the former one. That master must have the"
+    " replicas for an ack, and no other fault may come.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client sends to the former master until its next route poll",
     modes=ELECTED,

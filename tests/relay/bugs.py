@@ -21,7 +21,7 @@ def mutant(*kills: str, story: str) -> Callable[[Seed], Seed]:
     return register
 
 
-@mutant("P-PXY-1", story="a_master_fails/kill")
+@mutant("P-PXY-1", story="a_master_fails/cut_from_peers")
 def a_connection_waits_for_no_election(patch: Patch) -> None:
     patch.setattr(Group, "patience", lambda self, broker_id, now: Patience.NONE)
 
@@ -33,7 +33,7 @@ def a_link_outlives_its_master(patch: Patch) -> None:
 
 @mutant("P-PXY-1", story="a_master_fails/cut_from_peers")
 def a_client_reconnects_to_a_deposed_master(patch: Patch) -> None:
-    patch.setattr(links, "DOUBT_S", 0.0)
+    patch.setattr(links.Links, "_doubt", lambda self, destination: None)
 
 
 @mutant("P-PXY-2", story=RESTARTS)

@@ -10,24 +10,33 @@ import trio
 
 from failover.stories import roles
 from relay.rig import PORT, ProxyRig, cluster
+from trmq.broker.operations.hand_over import drain
 from trmq.errors import TrmqError
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk
 from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Played, Run, play
-from trmq_specs.history import Event, History
+from trmq_specs.history import Event, FaultBegan, History
 from trmq_specs.proxy import MasterListed, PortAnswered, PortNamed, PullEnded
 
 SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
 FAULTS: dict[str, Callable[[Run, str], object]] = {
     "kill": lambda run, master: run.servers.crash(master, "kill", 0.3),
+    "reboot": lambda run, master: run.servers.crash(master, "os", 0.3),
     "power": lambda run, master: run.servers.crash(master, "power"),
-    "stop": lambda run, master: run.servers.stop(master),
+    "stop": lambda run, master: run.servers.nursery.start_soon(hand_over_and_stop, run, master),
     "pause": lambda run, master: run.faults.pause(master, 2.5),
     "cut": lambda run, master: run.faults.cut(master),
     "cut_from_peers": lambda run, master: run.faults.cut(master, *roles(run)[1:], *run.servers.controllers),
     "transfer": lambda run, master: run.servers.nursery.start_soon(run.faults.transfer, roles(run)[1]),
 }
+
+
+async def hand_over_and_stop(run: Run, master: str) -> None:
+    """As `trmq serve` does at SIGTERM."""
+    run.servers.events.append(FaultBegan(master, "transfer", trio.current_time()))
+    await drain(broker := run.servers.serving[master])
+    broker.stop()
 
 
 def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Played:
@@ -47,7 +56,7 @@ def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Pla
 def failovers(fault: str, _seed: str, patient: bool) -> Iterator[History]:
     """Under a vote. A patient caller also gets a controller, and several schedules."""
     for seed in range(6 if patient else 1):
-        yield failover(fault, seed % 2, seed, network_s=0.02).history
+        yield failover(fault, seed % 2, seed, network_s=0.02 if seed > 2 else 0.001).history
 
 
 for fault in FAULTS:

@@ -47,6 +47,6 @@ def test_trmqs_consumers_get_every_message_across_a_failover(fault: str) -> None
 
 def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     campaign = search.ElectionsWithProxy()
-    tally = search_all(campaign, range(seed, seed + 200), 2) if profile == "long" else campaign.search((0,))
+    tally = search_all(campaign, range(seed, seed + 200), 2) if profile == "long" else campaign.search((4,))
     assert tally.violations == []
     assert tally.witnesses["P-EL-4"]

@@ -133,6 +133,19 @@ async def test_only_a_link_that_the_master_has_ended_delays_the_next(autojump_cl
         assert 0.1 < await wait_of_a_send() <= DOUBT_S
 
 
+async def test_a_master_that_is_reached_again_is_used_only_after_the_name_servers_were_asked(autojump_clock):
+    """It may have rebooted as a slave."""
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        lab.world.net.refused.add(address := (lab.ip("broker-a"), 10911))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lab.reached)
+            await trio.sleep(0.6)
+            lab.world.net.refused.remove(address)
+            reached_at = trio.current_time()
+        assert DOUBT_S < trio.current_time() - reached_at < 3 * DOUBT_S
+
+
 @pytest.mark.parametrize(("language", "last"), [("JAVA", EMPTY_FRAME), ("GO", b"")])
 async def test_only_java_gets_an_empty_frame_before_its_link_is_reset(autojump_clock, language, last):
     async with cluster("a") as lab:
@@ -153,6 +166,7 @@ async def test_only_a_push_consumer_that_filters_by_itself_is_served_before_its_
         await lab.start_proxy()
         client = await lab.client()
         await client.send(body=b"one", properties={"TAGS": "x"})
+        lab.brokers["a"].offsets.guard.may_have_diverged = False  # as at an elected master
         request = pull(language=language, sys_flag=0, subscription=None, sub_version=1, expression_type=kind)
         (answer,) = await answers(await raw(lab, request), 1)
         assert (answer.code, bodies(answer)) == ((0, [b"one"]) if served else (ResponseCode.SUBSCRIPTION_NOT_EXIST, []))
