@@ -12,6 +12,7 @@ closed when the master changes. So the client's own retry finds the new master (
 - The sends of Go's client. It does not notice a closed connection, so its open requests run into their timeout.
 - A send while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
 - A send that meets a master which stops without a hand-over (`handOverDrainMs=0`). Its refusals can use up the tries.
+- A request that a master had read when its machine died, if that broker is the next master too. The request runs into its timeout.
 - A pull at a slave while a name server still lists the dead master. After a silent death in a manual group, that lasts two minutes.
 - The same ports after all name servers have lost their disks while no proxy ran, unless the groups have names such as `broker-a`.
 - The same ports at once, if two proxies give one number to two new groups and a write of one takes over 50 ms longer.
@@ -87,7 +88,7 @@ class Failover:
     """Model: a whole group's master has a fault, and the name server lists its successor at `ended`. A second fault ends the promise."""
 
     def __init__(self) -> None:
-        self.master, self.is_whole, self.whole_at = "", False, math.inf
+        self.master, self.former, self.is_whole, self.whole_at = "", "", False, math.inf
         self.struck: tuple[str, float] | None = None
         self.unlisted = self.ended = math.inf
 
@@ -99,10 +100,10 @@ class Failover:
                 why = one.why if isinstance(one, FaultBegan) else one.how
                 deposes = why == "transfer" or (one.node == self.master and why not in NO_FAILOVER)
                 self.struck = (one.node, one.at) if self.is_whole and deposes else None
-                self.is_whole, self.unlisted, self.ended = False, math.inf, math.inf
+                self.former, self.is_whole, self.unlisted, self.ended = self.master, False, math.inf, math.inf
             case MasterListed():
                 self.master = one.node
-                if self.ended < math.inf:
+                if self.ended < math.inf or one.node == self.former:
                     self.struck = None
                 elif one.node:
                     self.ended = one.at
@@ -117,7 +118,7 @@ class Failover:
 @clause(
     "P-PXY-1",
     "Behind the proxy, a send with Java's defaults (three tries within 3 s) does not fail because the master of a whole group is killed,"
-    " paused or cut off, or hands over, as it does before a stop. The name server must list a new master at most"
+    " paused or cut off, or hands over, as it does before a stop. The name server must list another broker as the master at most"
     f" {LISTED_S:g} s after the send began, and at most {ELECTION_S:g} s after it removed the former one. That master must have the"
     " replicas for an ack, and no other fault may come.",
     source="ref:articles#sending; ref:client#3",

@@ -130,7 +130,7 @@ async def test_only_a_link_that_the_master_has_ended_delays_the_next(autojump_cl
         assert await wait_of_a_send() + await wait_of_a_send() < 0.01
         await (await lab.client()).send()
         lab.world.net.reset("proxy", "broker-a")
-        assert 0.1 < await wait_of_a_send() <= DOUBT_S
+        assert await wait_of_a_send() == pytest.approx(DOUBT_S)
 
 
 async def test_a_master_that_is_reached_again_is_used_only_after_the_name_servers_were_asked(autojump_clock):

@@ -32,8 +32,8 @@ DIAL_AGAIN_S = 0.25
 LAST_ANSWERS_S = 0.1
 """A master that has handed over passes the waiting sends on to its successor. Without their answers the clients would send them twice."""
 DOUBT_S = 0.25
-"""A master that has ended a link, or is reached again after a failure, may be a slave by now. New connections wait this long for the name
-servers to tell of it. Otherwise that slave's refusals would use up all tries of a send."""
+"""A master that is reached again after it was lost may be a slave by now. New connections wait this long for the name servers to tell of
+it. Otherwise that slave's refusals would use up all tries of a send."""
 CLIENT_CLOSES_S, CLIENT_HAS_ENDED_S = 0.5, 0.001
 WARN_EVERY_S = 60.0
 FIRST_READ_BYTES = 4096
@@ -49,7 +49,8 @@ class Destination:
     address: str = ""
     patience: Patience = Patience.NONE
     doubted_until: float = -math.inf
-    was_unreachable: bool = False
+    was_lost: bool = False
+    """The master has ended a link, or a dial has failed."""
     _dialling: dict[trio.CancelScope, None] = attrs.Factory(dict)
     _joined: dict[trio.CancelScope, None] = attrs.Factory(dict)
 
@@ -58,7 +59,7 @@ class Destination:
             return
         moved = address != self.address
         self.address, self.patience = address, patience
-        self.doubted_until, self.was_unreachable = -math.inf, False
+        self.doubted_until, self.was_lost = -math.inf, False
         for scope in self._dialling:
             scope.cancel()
         if moved:
@@ -140,7 +141,7 @@ class Links:
                     await copy_both_ways(link.stream, broker, answers)
                 is_master = (destination.address, destination.patience) == (address, Patience.AFTER_FAILURE)
                 if is_master and not await _has_ended(link.stream):
-                    self._doubt(destination)
+                    destination.was_lost = True
             finally:
                 self._host.reset(broker)
         if answers is not None and answers.between_frames:
@@ -171,13 +172,13 @@ class Links:
                     stream = await self._dial(address, below)
                 except (OSError, ConfigError) as error:
                     self._failed(destination.group, address)
-                    destination.was_unreachable = destination.patience is Patience.AFTER_FAILURE
+                    destination.was_lost = destination.patience is Patience.AFTER_FAILURE
                     if destination.patience is Patience.NONE or trio.current_time() >= deadline:
                         self._warn(destination, "dial", f"{address or 'its broker'} of {destination.group} cannot be reached: {error}")
                         return None
                     await trio.sleep(DIAL_AGAIN_S)
                     continue
-                if destination.was_unreachable:
+                if destination.was_lost:
                     self._doubt(destination)
                 is_doubted_anew = destination.doubted_until > doubted_until and trio.current_time() < deadline
                 if address == destination.address and not is_doubted_anew:
@@ -185,7 +186,7 @@ class Links:
                 self._host.reset(stream)
 
     def _doubt(self, destination: Destination) -> None:
-        destination.doubted_until, destination.was_unreachable = trio.current_time() + DOUBT_S, False
+        destination.doubted_until, destination.was_lost = trio.current_time() + DOUBT_S, False
         self._hurry(DOUBT_S)
 
     async def _dial(self, address: str, below: int) -> trio.abc.Stream:
