@@ -88,7 +88,7 @@ class JavaProducer:
 
     async def _send(self, body: bytes, began: float) -> str:
         """Returns the errors of the tries, or "" after a success."""
-        fields, errors = replace(SEND, properties=encode_properties({UNIQ_KEY: id_of(body)}).decode()), []
+        fields, errors = replace(SEND, properties=encode_properties({UNIQ_KEY: id_of(body)}).decode()), list[str]()
         for _ in range(TRIES):
             self._clients.note_try(id_of(body), self._servers.brokers[0])  # the clause about the window needs only the group
             answer = await self._ask(self._master, RequestCode.SEND_MESSAGE_V2, fields, body)
