@@ -28,7 +28,7 @@ from hashlib import blake2s
 import attrs
 
 from trmq.credentials import Credentials
-from trmq.host import Buffer, Host
+from trmq.host import Address, Buffer, Host
 
 from .codes import ResponseCode
 from .command import Command
@@ -39,6 +39,8 @@ NOT_AUTHENTICATED = "authentication failed: check the access key and the secret 
 NONCE, BROKER_NAME = "nonce", "brokerName"
 """Fields of the answer to TRMQ_NONCE."""
 NONCE_CHARS_MAX = 100
+OWN_PORTS = "brokerPorts"
+"""Beside `ADMIN_PORT`: the port at which the broker listens for clients, and the one that it announces."""
 ADMIN_PORT = "adminPort"
 """A field of the refusal of a request that only the admin listener serves."""
 GRPC_TIME, GRPC_SIGNATURE, GRPC_VALID = "grpcDateTime", "grpcSignature", "grpcValid"
@@ -119,7 +121,10 @@ class Signer:
         return fields
 
 
-def admin_port_of(answer: Command) -> int | None:
-    """The port of the admin listener, if this answer refers its request there."""
+def admin_listener(answer: Command, dialled: Address) -> Address | None:
+    """The address of the admin listener, if this answer refers its request there.
+
+    None if the request went through a proxy. The same port at the proxy's host may be the admin listener of another broker."""
     port = answer.ext.get(ADMIN_PORT, "")[:5] if answer.code == ResponseCode.NO_PERMISSION else ""
-    return int(port) if port.isdecimal() and int(port) < 65536 else None
+    is_direct = OWN_PORTS not in answer.ext or str(dialled[1]) in answer.ext[OWN_PORTS].split(",")
+    return (dialled[0], int(port)) if is_direct and port.isdecimal() and int(port) < 65536 else None

@@ -220,7 +220,11 @@ def hints(supervisor: Supervisor, folder: Path) -> list[str]:
     return [
         f"connect   name server {supervisor.name_server}; in a shell: export NAMESRV_ADDR={supervisor.name_server}",
         *(f"gRPC      endpoint {member.node.address}" for name, member in supervisor.members.items() if name == "proxy"),
-        *(f"proxy     name server {member.node.address}" for name, member in supervisor.members.items() if name == RELAY),
+        *(
+            f"proxy     give applications the name server {member.node.address}"
+            for name, member in supervisor.members.items()
+            if name == RELAY
+        ),
         *(f"console   http://{member.node.address}" for name, member in supervisor.members.items() if name == "console"),
         "try       kill -9 PID of any node; trmq ha status; trmq bench send",
         f"stop      Ctrl-C; stores and logs are in {folder}/NODE",

@@ -54,7 +54,7 @@ RELAY = (
     ),
     Option(
         "--advertise HOST[:PORT]",
-        "Where clients reach that port, behind NAT. Default: the address that they dialled.",
+        "Where clients reach that port, behind NAT or a balancer. Default: its own address.",
         "remotingAccessAddr",
     ),
 )

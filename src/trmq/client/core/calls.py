@@ -8,7 +8,7 @@ from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Address, Buffer
 from trmq.remoting import RemotingClient, parse_address
 from trmq.wire.command import Command
-from trmq.wire.signature import admin_port_of
+from trmq.wire.signature import admin_listener
 
 API_TIMEOUT = 3.0
 SOON = 1.0
@@ -23,9 +23,8 @@ async def call(
     A broker may refer an admin command to its admin listener.
     """
     answer = await remoting.request(address, code, fields or {}, bytes(body), timeout=timeout)
-    if (port := admin_port_of(answer)) is not None:
-        ip, _ = parse_address(address) if isinstance(address, str) else address
-        answer = await remoting.request((ip, port), code, fields or {}, bytes(body), timeout=timeout)
+    if (listener := admin_listener(answer, parse_address(address) if isinstance(address, str) else address)) is not None:
+        answer = await remoting.request(listener, code, fields or {}, bytes(body), timeout=timeout)
     if answer.code != 0:
         raise RemoteRefused(answer.code, answer.remark)
     return answer

@@ -10,7 +10,7 @@ from trmq.broker.state import BrokerState
 from trmq.host import Buffer
 from trmq.remoting import Connection, parse_address
 from trmq.wire.command import Command
-from trmq.wire.signature import admin_port_of
+from trmq.wire.signature import admin_listener
 
 ON_BEHALF_OF = "onBehalfOf"
 """The user whose request a slave passes on."""
@@ -30,8 +30,8 @@ def request_to_master(
 
     async def request() -> Command:
         answer = await broker.remoting.request(master, command.code, passed_on, body, timeout=MASTER_S)
-        if (port := admin_port_of(answer)) is not None:
-            answer = await broker.remoting.request((parse_address(master)[0], port), command.code, passed_on, body, timeout=MASTER_S)
+        if (listener := admin_listener(answer, parse_address(master))) is not None:
+            answer = await broker.remoting.request(listener, command.code, passed_on, body, timeout=MASTER_S)
         return answer
 
     return request
