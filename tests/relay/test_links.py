@@ -189,25 +189,54 @@ async def test_the_vip_port_leads_to_the_brokers_vip_port(autojump_clock):
 async def test_no_route_names_a_busy_port_until_it_is_free(autojump_clock, caplog, below):
     async with cluster("a", "b") as lab:
         (stranger,) = await lab.world.host("proxy").listen(("", MASTER_PORT - below))
-        await lab.start_proxy()
+        proxy = await lab.start_proxy()
         assert await lab.ports() == {("b", 0): PORT + 30}
+        assert "the master of a cannot be opened" in proxy.problem()
         (line,) = warnings(caplog, "trmq.relay")
         assert f"broker 0 of a, which needs the ports {MASTER_PORT - 2} and {MASTER_PORT}" in line
         await stranger.aclose()
         await trio.sleep(1)
-        assert await lab.ports() == {("a", 0): MASTER_PORT, ("b", 0): PORT + 30}
+        assert (await lab.ports(), proxy.problem()) == ({("a", 0): MASTER_PORT, ("b", 0): PORT + 30}, "")
+
+
+async def test_a_stop_closes_the_ports_and_makes_java_retry(autojump_clock):
+    async with cluster("a") as lab:
+        proxy = await lab.start_proxy()
+        await answers(stream := await raw(lab, encode_request(310, 1, SEND, b"x", language="JAVA")), 1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(proxy.drain)
+            assert await stream.receive_some() == EMPTY_FRAME
+        assert proxy.problem() == "the proxy is stopping"
+        assert await lab.reached() == {}
+        assert not lab.world.host("proxy").listeners.keys() - {PORT}
+        with pytest.raises(trio.BrokenResourceError):
+            await stream.send_all(b"more")
+
+
+async def test_many_route_requests_at_once_wait_instead_of_failing(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy(requests_in_flight_max=4)
+        client, codes = await lab.client(PORT), []
+
+        async def ask():
+            codes.append((await client.ask(105, {"topic": "TBW102"})).code)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(30):
+                nursery.start_soon(ask)
+        assert codes == [0] * 30
 
 
 async def test_a_full_proxy_refuses_with_one_log_line_and_serves_again_when_a_client_leaves(autojump_clock, caplog):
     async with cluster("a") as lab:
-        await lab.start_proxy(connections_max=3)
+        await lab.start_proxy(connections_max=6)
         streams = [await raw(lab, encode_request(310, 1, SEND, b"x")) for _ in range(2)]
         kept = await lab.client()
         await kept.send()
         caplog.clear()
         assert [await lab.reached() for _ in range(3)] == [{}] * 3
         (line,) = warnings(caplog)
-        assert "there are 3 connections, the limit" in line
+        assert "there are 6 connections, the limit" in line
         assert (await kept.send()).code == 0
         await streams[0].aclose()
         await trio.sleep(0.1)

@@ -9,6 +9,8 @@ from typing import NamedTuple
 from trmq.errors import ConfigError
 from trmq.host import Address
 
+from .ports import FIRST_MASTER, GROUP_PORTS
+
 _HOST_AND_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[\w-]+(?:\.[\w-]+)*\.?))(?::(?P<port>[0-9]{1,5}))?", re.ASCII)
 
 
@@ -24,11 +26,12 @@ class Advertised(NamedTuple):
         if not text:
             return cls()
         found = _HOST_AND_PORT.fullmatch(f"[{text}]" if _is_ip(text) and ":" in text else text)
-        if found and (found["name"] or _is_ip(found["ipv6"])) and 0 < int(found["port"] or 1) <= 65535:
+        if found and (found["name"] or _is_ip(found["ipv6"])) and 0 < int(found["port"] or 1) <= 65535 - FIRST_MASTER - GROUP_PORTS:
             host = found["name"] or found["ipv6"]
             if not (_is_ip(host) and ip_address(host).is_unspecified):
                 return cls(host, int(found["port"] or 0))
-        raise ConfigError(f"--advertise (remotingAccessAddr) {text!r}: give the host or the host:port at which clients reach this proxy")
+        remedy = "give the host or the host:port at which clients reach this proxy, with room for the brokers' ports above it"
+        raise ConfigError(f"--advertise (remotingAccessAddr) {text!r}: {remedy}")
 
     def address(self, dialled: Address, step: int) -> str:
         """The address of the port that is `step` above the name server port."""

@@ -14,7 +14,7 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.signals import paced
 
-from .directory import Directory, Patience
+from .directory import MASTER_ID, Directory, Patience
 from .links import Destination
 from .ports import VIP_STEP, port_step
 
@@ -29,6 +29,7 @@ class _Port:
     destination: Destination
     scope: trio.CancelScope
     closed: trio.Event
+    accepting: trio.CancelScope = attrs.Factory(trio.CancelScope)
 
 
 class BrokerPorts:
@@ -40,6 +41,7 @@ class BrokerPorts:
         self._steps: dict[str, dict[int, int]] = {}
         self._failed: set[int] = set()
         self._following = trio.Lock()
+        self._draining = False
 
     def knows(self, name: str) -> bool:
         """Whether the ports of this group are open, or have failed to open."""
@@ -49,9 +51,25 @@ class BrokerPorts:
         """For each broker id of a group that has open ports: their distance from the name server port."""
         return self._steps.get(name, {})
 
+    def without_master_port(self) -> list[str]:
+        """The groups that no client can use, because another program has their port."""
+        return [name for name, steps in self._steps.items() if MASTER_ID not in steps]
+
+    async def drain(self) -> None:
+        """Close the listeners for good, and end each link as after a change of its master. Returns when all have ended."""
+        async with self._following:
+            self._draining = True
+            for port in self._ports.values():
+                port.accepting.cancel()
+                port.destination.lead_to("", Patience.NONE)
+        for port in self._ports.values():
+            await port.closed.wait()
+
     async def follow(self, directory: Directory, numbers: Mapping[str, int]) -> None:
         """Open, redirect and close ports."""
         async with self._following:
+            if self._draining:
+                return
             for step, port in list(self._ports.items()):
                 number = numbers.get(port.destination.group)
                 if number is None or step != port_step(number, port.destination.broker_id):  # the group is gone, or has another number
@@ -99,7 +117,10 @@ class BrokerPorts:
 
     async def _accept(self, port: _Port, listeners: Mapping[int, list[trio.abc.Listener[trio.abc.Stream]]]) -> None:
         with port.scope:
-            async with trio.open_nursery() as nursery:
-                for below, some in listeners.items():
-                    nursery.start_soon(trio.serve_listeners, partial(self._serve, port.destination, below), some)
+            async with trio.open_nursery() as links:
+                with port.accepting:
+                    async with trio.open_nursery() as accepting:
+                        for below, some in listeners.items():
+                            serve = partial(self._serve, port.destination, below)
+                            accepting.start_soon(partial(trio.serve_listeners, serve, some, handler_nursery=links))
         port.closed.set()

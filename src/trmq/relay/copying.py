@@ -12,8 +12,8 @@ READ_BYTES = 64 * 1024
 
 
 async def copy_both_ways(client: trio.abc.Stream, broker: trio.abc.Stream, answers: FrameEnds | None) -> None:
-    """Returns when the broker has ended and its last bytes are passed on, or when a connection breaks. The client's end is passed on too,
-    and it still gets its answers. A side that does not read stops the reading from the other. `answers` is fed what the client is sent.
+    """Returns when the broker has ended, or when a connection breaks. The client's end is passed on to the broker, after its last
+    requests. A side that does not read stops the reading from the other. `answers` is fed what the client is sent.
 
     A stream of the real host does all this without a task for each direction (`real_host/joining.py`).
     """

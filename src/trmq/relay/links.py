@@ -81,7 +81,7 @@ class Destination:
 
 @attrs.define(eq=False)
 class Link:
-    """A client's connection, as `Budget` counts it."""
+    """A client's connection, as `Budget` counts it. A second one stands for the connection to the broker."""
 
     stream: trio.abc.Stream
     local: Address
@@ -111,14 +111,22 @@ class Links:
     async def serve(self, destination: Destination, below: int, stream: trio.abc.Stream) -> None:
         """Serve one connection to its end. It leads to the port that is `below` under the broker's main port."""
         try:
-            if (link := self._admission.admit(stream, Link)) is not None:
-                try:
-                    with link.scope, suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+            with self._counted(stream) as link, suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+                if link is not None:
+                    with link.scope:
                         await self._serve(destination, below, link)
-                finally:
-                    self._budget.leave(link)
         finally:
             self._host.reset(stream)
+
+    @contextmanager
+    def _counted(self, stream: trio.abc.Stream) -> Iterator[Link | None]:
+        """None at the limit of connections."""
+        link = self._admission.admit(stream, Link)
+        try:
+            yield link
+        finally:
+            if link is not None:
+                self._budget.leave(link)
 
     async def _serve(self, destination: Destination, below: int, link: Link) -> None:
         first = b""
@@ -130,6 +138,12 @@ class Links:
         if not first:  # a balancer's health check, for example, which need not bother a broker
             return
         self._budget.spoke(link)
+        with self._counted(link.stream) as to_broker:
+            if to_broker is not None:
+                self._budget.spoke(to_broker)
+                await self._join(destination, below, link, first)
+
+    async def _join(self, destination: Destination, below: int, link: Link, first: bytes) -> None:
         answers = FrameEnds() if is_java(first) else None
         if (broker := await self._reach(destination, below)) is not None:
             try:
@@ -137,7 +151,6 @@ class Links:
                 address = destination.address
                 with destination.until_changed(joined=True), suppress(trio.BrokenResourceError):
                     await broker.send_all((encode_header(link.peer, link.local) if self._config.send_proxy_protocol else b"") + first)
-                    del first
                     await copy_both_ways(link.stream, broker, answers)
                 is_master = (destination.address, destination.patience) == (address, Patience.AFTER_FAILURE)
                 if is_master and not await _has_ended(link.stream):

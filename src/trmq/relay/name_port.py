@@ -9,8 +9,9 @@ from typing import Any
 from trmq.client.core.calls import API_TIMEOUT, call
 from trmq.client.core.name_servers import NameServers
 from trmq.client.core.parallel import ask_each
+from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
-from trmq.host import Address
+from trmq.host import Address, WouldBlock
 from trmq.remoting import Answer, Connection, Job, RemotingClient
 from trmq.route.answers import encode_route
 from trmq.route.views import keep_zone
@@ -55,8 +56,9 @@ ServedGroups = Callable[[Address, Collection[str]], Awaitable[Mapping[str, Serve
 class NamePort:
     """A `remoting.Service`."""
 
-    def __init__(self, remoting: RemotingClient, names: NameServers, served: ServedGroups, body_bytes_max: int) -> None:
-        self._remoting, self._names, self._served, self._body_bytes_max = remoting, names, served, body_bytes_max
+    def __init__(self, remoting: RemotingClient, names: NameServers, served: ServedGroups, config: BrokerConfig) -> None:
+        self._remoting, self._names, self._served = remoting, names, served
+        self._body_bytes_max, self._jobs_max = config.request_body_bytes_max, config.requests_in_flight_max
         self._handlers: dict[int, Handler] = {
             **dict.fromkeys(READS, self._ask_one),
             **dict.fromkeys(CHANGES, self._ask_all),
@@ -74,6 +76,8 @@ class NamePort:
         if len(command.body) > self._body_bytes_max:
             remark = f"the body has {len(command.body)} bytes, and may have {self._body_bytes_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+        if len(conn.jobs) >= self._jobs_max:  # an application that starts may ask for hundreds of routes, and a name server refuses none
+            raise WouldBlock(partial(conn.jobs.fewer_than, self._jobs_max))
         return Job(partial(handler, conn, command))
 
     async def _route(self, conn: Connection, command: Command) -> bytes:

@@ -27,17 +27,19 @@ from .numbering import Numbering
 from .routes import Served
 from .watch import Watch
 
-DESCRIPTORS_A_LINK = 2
+DRAIN_S = 1.0
 
 
 class Relay:
-    """`host` is the machine without TLS. Raises `ConfigError`."""
+    """`host` is the machine without TLS. Other servers of the process may share the `budget`. Raises `ConfigError`."""
 
-    def __init__(self, host: Host, config: BrokerConfig) -> None:
+    def __init__(self, host: Host, config: BrokerConfig, budget: Budget[Any] | None = None) -> None:
         if not config.namesrv_addr:
             raise ConfigError("the remoting port finds the brokers through their name servers: give --namesrv")
         self.host = server_host(host, config)
         self._config = config
+        self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+        self._stopping = False
         self._advertised = Advertised.parse(config.remoting_access_addr)
         self._directory = Directory()
         self._applied = Broadcast()
@@ -47,7 +49,7 @@ class Relay:
         """Serve until cancelled. Raises `ConfigError` for a busy port."""
         config, host, plain_host = self._config, self.host, without_tls(self.host)
         step_clock.set(host.step_clock)
-        budget = self._budget()
+        budget = self._budget
         limits = Limits(
             frame_bytes_max=config.frame_bytes_max,
             outbox_bytes_max=config.outbox_bytes_max,
@@ -59,7 +61,7 @@ class Relay:
             self._names = names = NameServers(host, remoting, [parse_address(one) for one in config.namesrv_addresses], 0, lambda: False)
             self._watch = Watch(remoting, names, self._directory, self._apply)
             self._numbering = Numbering(remoting, names, self._directory, self._apply)
-            name_port = NamePort(remoting, names, self._served, config.request_body_bytes_max)
+            name_port = NamePort(remoting, names, self._served, config)
             serve = partial(serve_remoting, key="remotingListenPort")
             self._address = await nursery.start(serve, host, name_port, (config.bind_address, config.remoting_listen_port), limits, budget)
             links = Links(plain_host, config, budget, self._address[1], self._dial_failed, self._watch.hurry)
@@ -70,13 +72,17 @@ class Relay:
 
     def problem(self) -> str:
         """Why a proxy that has started is not ready, or ""."""
+        if self._stopping:
+            return "the proxy is stopping"
+        if groups := self._ports.without_master_port():
+            return f"the port for the master of {groups[0]} cannot be opened; the log says why"
         return self._watch.problem()
 
-    def _budget(self) -> Budget[Any]:
-        config = self._config
-        budget = server_budget(self.host, connections_max=DESCRIPTORS_A_LINK * config.connections_max, bytes_max=config.buffer_bytes_max)
-        budget.connections_max = max(1, budget.connections_max // DESCRIPTORS_A_LINK)
-        return budget
+    async def drain(self) -> None:
+        """Call this before `run` is cancelled, so that the clients retry at another proxy at once."""
+        self._stopping = True
+        with trio.move_on_after(DRAIN_S):
+            await self._ports.drain()
 
     def _notified(self, conn: Connection, command: Command) -> None:
         """A name server's only request is the notice of a new master."""

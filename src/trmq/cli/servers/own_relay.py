@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
-from trmq.remoting import parse_address
+from trmq.remoting import Budget, parse_address
 from trmq.tls import expect_name
 
 from .running import address_text
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from trmq.relay import Relay
 
 
-def own_relay(host: Host, config: BrokerConfig, *, with_own_name_server: bool = False) -> Relay | None:
+def own_relay(host: Host, config: BrokerConfig, budget: Budget[Any] | None, *, with_own_name_server: bool = False) -> Relay | None:
     """None if it has no port. Raises `ConfigError`."""
     if config.remoting_listen_port < 0:
         if config.remoting_access_addr:
@@ -25,7 +25,7 @@ def own_relay(host: Host, config: BrokerConfig, *, with_own_name_server: bool = 
     from trmq.relay import Relay
 
     config = config.resolved(host.name, host.local_ip())
-    relay = Relay(host, config)
+    relay = Relay(host, config, budget)
     if with_own_name_server:  # the certificate need not name loopback
         expect_name(relay.host, parse_address(config.namesrv_addr), config.broker_ip1.strip("[]"))
     return relay

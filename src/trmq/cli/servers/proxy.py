@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import trio
@@ -16,6 +16,7 @@ from trmq.errors import ConfigError
 from trmq.grpc import check_installed
 from trmq.host import Host
 from trmq.real_host import RealHost, raise_file_limit
+from trmq.remoting import Budget, server_budget
 from trmq.tls import configured_host
 
 from .garbage import settle_memory
@@ -44,7 +45,8 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
     raise_file_limit()
     host = RealHost(".")
     config = proxy_settings(loaded).resolved(host.name, host.local_ip())
-    grpc, relay = _grpc_server(host, config), own_relay(host, config)
+    budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+    grpc, relay = _grpc_server(host, config, budget), own_relay(host, config, budget)
 
     def problem() -> str:
         return next((found for server in (grpc, relay) if server is not None and (found := server.problem())), "")
@@ -62,17 +64,19 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
         monitoring.started()
         settle_memory()
         await stop.wait()
-        if grpc is not None:
-            await grpc.drain()
+        async with trio.open_nursery() as draining:
+            for server in (relay, grpc):
+                if server is not None:
+                    draining.start_soon(server.drain)
         nursery.cancel_scope.cancel()
 
 
-def _grpc_server(host: Host, config: BrokerConfig) -> Proxy | None:
+def _grpc_server(host: Host, config: BrokerConfig, budget: Budget[Any]) -> Proxy | None:
     if config.grpc_server_port < 0:
         return None
     from trmq.grpc.proxy import Proxy
 
-    return Proxy(configured_host(host, config), config)
+    return Proxy(configured_host(host, config), config, budget=budget)
 
 
 def proxy_settings(loaded: Loaded[BrokerConfig]) -> BrokerConfig:

@@ -95,7 +95,7 @@ async def _serve(
             await monitoring.start(outer, broker.address, BrokerSource(broker))
         async with trio.open_nursery() as inner:
             proxy = _proxy_of(broker)
-            relay = own_relay(RealHost(folder), broker.config, with_own_name_server=broker.registration.with_own_name_server)
+            relay = own_relay(RealHost(folder), broker.config, budget, with_own_name_server=broker.registration.with_own_name_server)
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, proxy, drains)
             if beside is not None:
                 inner.start_soon(beside, broker)

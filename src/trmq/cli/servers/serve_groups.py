@@ -128,11 +128,11 @@ class Groups:
         raise_file_limit()
         config, folder, own_namesrv = self._config, store_of(self._config), None
         async with trio.open_nursery() as nursery:
+            budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
             if namesrv_port is not None:
-                budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
                 own_namesrv = await start_name_server(nursery, config, folder, namesrv_port, budget)
             named = attrs.evolve(config, namesrv_addr=own_namesrv or config.namesrv_addr)
-            if (relay := own_relay(RealHost(folder), named, with_own_name_server=own_namesrv is not None)) is not None:
+            if (relay := own_relay(RealHost(folder), named, budget, with_own_name_server=own_namesrv is not None)) is not None:
                 self._boot_lines = {RELAY: relay_line(await nursery.start(relay.run))}
             self._supervisor = Supervisor(plan_groups(config, self._options, self._count, own_namesrv), folder, True, self._changed, self)
             async with self._supervisor.open():
