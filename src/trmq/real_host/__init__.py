@@ -7,6 +7,7 @@ from .cores import usable_cores
 from .disk import RealDisk
 from .environment import environment_credentials, environment_name_servers
 from .file import RealFile
+from .joining import give_copying_priority
 from .limits import raise_file_limit
 from .locks import claim_folder
 from .machine import RealHost, SteadyClock
@@ -23,6 +24,7 @@ __all__ = [
     "claim_folder",
     "environment_credentials",
     "environment_name_servers",
+    "give_copying_priority",
     "raise_file_limit",
     "usable_cores",
 ]

@@ -2,6 +2,8 @@
 more than the read and the write together.
 
 Bytes that a full socket does not take are kept, and nothing more is read for it meanwhile. So a slow side slows the other.
+
+Rejected: `os.splice`. It saves at most a tenth of the time of a read and a write, and a full socket would need a pipe of its own.
 """
 
 from __future__ import annotations
@@ -20,8 +22,9 @@ READ_BYTES, SMALL_READ_BYTES = 64 * 1024, 4 * 1024
 KEPT_BYTES_HIGH = 64 << 20
 """While full sockets make the process keep more than this, reads are small."""
 EVENTS_MAX = 64
-STEP_S = 0.001
-"""While sockets are ready, other tasks get a turn after this time."""
+STEP_S, LONG_STEP_S = 0.001, 0.005
+"""While sockets are ready, other tasks get a turn after this time. The second applies if the copier has priority."""
+NEXT_BYTES_S = 0.002
 _current: trio.lowlevel.RunVar[Copier] = trio.lowlevel.RunVar("trmq.copier")
 
 
@@ -46,6 +49,9 @@ class Copier:
         self._epoll = select.epoll()
         self._ends: dict[int, _End] = {}
         self._kept_bytes = 0
+        self.has_priority = False
+        """Set this in a process whose other tasks can wait some ms. The copier then waits a moment for the next bytes by itself, such as
+        the answer to a request. That saves a round of the event loop, which costs several times a copy."""
         trio.lowlevel.spawn_system_task(self._run)
 
     async def join(
@@ -81,8 +87,9 @@ class Copier:
         with self._epoll as epoll:
             while True:
                 await trio.lowlevel.wait_readable(epoll.fileno())
-                until = time.monotonic() + STEP_S
-                while events := epoll.poll(0, EVENTS_MAX):
+                step_s, wait_s = (LONG_STEP_S, NEXT_BYTES_S) if self.has_priority else (STEP_S, 0)
+                until = time.monotonic() + step_s
+                while events := epoll.poll(wait_s, EVENTS_MAX):
                     self._serve(events)
                     if time.monotonic() > until:
                         break
@@ -144,3 +151,9 @@ def current_copier() -> Copier:
     except LookupError:
         _current.set(found := Copier())
         return found
+
+
+def give_copying_priority() -> None:
+    """See `Copier.has_priority`."""
+    if hasattr(select, "epoll"):
+        current_copier().has_priority = True

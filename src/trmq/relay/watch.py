@@ -77,10 +77,11 @@ class Watch:
             while True:
                 await self._poll(server)
                 await self._apply()
-                await trio.sleep(QUICK_POLL_S)
-                if trio.current_time() > max(self._quick_until, self._directory.last_loss() + QUICK_FOR_S):
+                polled_at = trio.current_time()
+                if polled_at > max(self._quick_until, self._directory.last_loss() + QUICK_FOR_S):
                     with trio.move_on_after(POLL_S):
                         await due.wait()
+                await trio.sleep_until(polled_at + QUICK_POLL_S)
                 due.clear()
 
     async def _poll(self, server: Address) -> None:

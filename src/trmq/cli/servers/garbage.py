@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import gc
+import os
 from collections.abc import Callable, Mapping
 
 import trio
@@ -15,6 +16,8 @@ GARBAGE_AT_START = 100_000
 """The collector's threshold while the broker loads its store."""
 YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.1
 """The limit of objects that the collector has not examined yet, and how often they are counted."""
+IDLE_CPU_S, IDLE_EVERY_S = 0.015, 0.5
+"""A server is idle while it has used less CPU time since the last count. It then looks less often."""
 OLD_AFTER_S = 2.0
 """A collection of all objects waits this long after a round began, so that it does not delay a failover."""
 OLD_REST = 500
@@ -54,12 +57,17 @@ async def collect_young() -> None:
     """Run the collector when many new objects exist.
 
     Python collects only when the number of objects grows. Heartbeats replace objects, so it does not grow, and the next collection is
-    long: 70 ms with 10,000 clients. No event reports this, so this task counts at intervals.
+    long: 70 ms with 10,000 clients. No event reports this, so this task counts at intervals. A count takes up to a millisecond, so an idle
+    server leaves it out.
     """
+    counted_at, is_idle = 0.0, False
     while True:
-        await trio.sleep(YOUNG_EVERY_S)
-        if keep_survivors in gc.callbacks and len(gc.get_objects()) > YOUNG_MAX:
-            gc.collect()
+        await trio.sleep(IDLE_EVERY_S if is_idle else YOUNG_EVERY_S)
+        cpu_s = sum(os.times()[:2])
+        if not (is_idle := cpu_s < counted_at + IDLE_CPU_S):
+            counted_at = cpu_s
+            if keep_survivors in gc.callbacks and len(gc.get_objects()) > YOUNG_MAX:
+                gc.collect()
 
 
 async def collect_old(round_began: Signal, is_slave: Callable[[], bool]) -> None:

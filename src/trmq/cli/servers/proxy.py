@@ -15,7 +15,7 @@ from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.errors import ConfigError
 from trmq.grpc import check_installed
 from trmq.host import Host
-from trmq.real_host import RealHost, raise_file_limit
+from trmq.real_host import RealHost, give_copying_priority, raise_file_limit
 from trmq.remoting import Budget, server_budget
 from trmq.tls import configured_host
 
@@ -47,6 +47,8 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
     config = proxy_settings(loaded).resolved(host.name, host.local_ip())
     budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     grpc, relay = _grpc_server(host, config, budget), own_relay(host, config, budget)
+    if grpc is None:
+        give_copying_priority()
 
     def problem() -> str:
         return next((found for server in (grpc, relay) if server is not None and (found := server.problem())), "")
