@@ -103,3 +103,11 @@ def test_a_group_is_forgotten_only_after_the_name_servers_have_answered_without_
 def test_an_address_is_of_another_group_only_while_that_one_alone_lists_it() -> None:
     directory = after((ONE, {"a": {0: "x"}, "b": {0: "y"}}), (OTHER, {"b": {0: "x"}}))
     assert [directory.is_of_another_group("a", address) for address in "xyz"] == [False, True, False]
+
+
+def test_a_former_master_is_believed_again_after_no_name_server_has_listed_it() -> None:
+    directory = after((ONE, X_LEADS), (OTHER, X_LEADS), (ONE, Y_LEADS), (OTHER, Y_LEADS))
+    for server in (ONE, OTHER):
+        directory.server_lost(server)
+    directory.report(ONE, X_LEADS, 0.0)
+    assert master_port(directory) == ("x", PRESENT)

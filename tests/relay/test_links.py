@@ -17,7 +17,9 @@ from relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
 from tls.certificates import Authority
 from tls.test_connections import is_closed
 from tls.test_proxied import Balancer
+from trmq.config import BrokerConfig
 from trmq.record import decode_records
+from trmq.relay import Relay
 from trmq.relay.java_ending import EMPTY_FRAME
 from trmq.relay.links import DOUBT_S
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -191,12 +193,34 @@ async def test_no_route_names_a_busy_port_until_it_is_free(autojump_clock, caplo
         (stranger,) = await lab.world.host("proxy").listen(("", MASTER_PORT - below))
         proxy = await lab.start_proxy()
         assert await lab.ports() == {("b", 0): PORT + 30}
-        assert "the master of a cannot be opened" in proxy.problem()
+        assert proxy.problem() == ""
         (line,) = warnings(caplog, "trmq.relay")
         assert f"broker 0 of a, which needs the ports {MASTER_PORT - 2} and {MASTER_PORT}" in line
         await stranger.aclose()
         await trio.sleep(1)
         assert (await lab.ports(), proxy.problem()) == ({("a", 0): MASTER_PORT, ("b", 0): PORT + 30}, "")
+
+
+async def test_a_proxy_without_any_masters_port_is_not_ready(autojump_clock):
+    async with cluster("a") as lab:
+        (stranger,) = await lab.world.host("proxy").listen(("", MASTER_PORT))
+        proxy = await lab.start_proxy()
+        assert "cannot be opened" in proxy.problem()
+        await stranger.aclose()
+        await trio.sleep(1)
+        assert proxy.problem() == ""
+
+
+async def test_an_admin_command_does_not_reach_another_broker_on_the_proxys_machine(autojump_clock):
+    async with cluster() as lab:
+        for name in "ab":
+            await lab.start_broker(name, admin_listen_port=10915)
+        keys = BrokerConfig(bind_address="0.0.0.0", namesrv_addr=lab.brokers["a"].config.namesrv_addr, remoting_listen_port=PORT)
+        await lab.nursery.start(Relay(lab.world.host("broker-a"), keys).run)
+        async with trmq.connect(f"{lab.ip('broker-a')}:{PORT}", host=lab.world.host("client")) as mq:
+            with pytest.raises(trmq.TrmqError, match="not the admin listener"):
+                await mq.admin.update_broker_config(f"{lab.ip('broker-a')}:{PORT + 30}", {"fileReservedTime": "1"})
+        assert lab.brokers["a"].config.file_reserved_time == 72
 
 
 async def test_a_stop_closes_the_ports_and_makes_java_retry(autojump_clock):
@@ -227,16 +251,17 @@ async def test_many_route_requests_at_once_wait_instead_of_failing(autojump_cloc
         assert codes == [0] * 30
 
 
-async def test_a_full_proxy_refuses_with_one_log_line_and_serves_again_when_a_client_leaves(autojump_clock, caplog):
+@pytest.mark.parametrize("limit", [6, 7])
+async def test_a_full_proxy_refuses_with_one_log_line_and_serves_again_when_a_client_leaves(autojump_clock, caplog, limit):
     async with cluster("a") as lab:
-        await lab.start_proxy(connections_max=6)
+        await lab.start_proxy(connections_max=limit)
         streams = [await raw(lab, encode_request(310, 1, SEND, b"x")) for _ in range(2)]
         kept = await lab.client()
         await kept.send()
         caplog.clear()
         assert [await lab.reached() for _ in range(3)] == [{}] * 3
         (line,) = warnings(caplog)
-        assert "there are 6 connections, the limit" in line
+        assert f"there are {limit} connections, the limit" in line
         assert (await kept.send()).code == 0
         await streams[0].aclose()
         await trio.sleep(0.1)

@@ -22,9 +22,11 @@ READ_BYTES, SMALL_READ_BYTES = 64 * 1024, 4 * 1024
 KEPT_BYTES_HIGH = 64 << 20
 """While full sockets make the process keep more than this, reads are small."""
 EVENTS_MAX = 64
-STEP_S, LONG_STEP_S = 0.001, 0.005
-"""While sockets are ready, other tasks get a turn after this time. The second applies if the copier has priority."""
-NEXT_BYTES_S = 0.002
+STEP_S, LONG_STEP_S = 0.001, 0.003
+"""While sockets are ready, other tasks get a turn after this time.
+
+The second applies if the copier has priority, and no task is waiting for its turn."""
+NEXT_BYTES_S = 0.001
 _current: trio.lowlevel.RunVar[Copier] = trio.lowlevel.RunVar("trmq.copier")
 
 
@@ -87,7 +89,8 @@ class Copier:
         with self._epoll as epoll:
             while True:
                 await trio.lowlevel.wait_readable(epoll.fileno())
-                step_s, wait_s = (LONG_STEP_S, NEXT_BYTES_S) if self.has_priority else (STEP_S, 0)
+                may_wait = self.has_priority and not trio.lowlevel.current_statistics().tasks_runnable
+                step_s, wait_s = (LONG_STEP_S, NEXT_BYTES_S) if may_wait else (STEP_S, 0)
                 until = time.monotonic() + step_s
                 while events := epoll.poll(wait_s, EVENTS_MAX):
                     self._serve(events)

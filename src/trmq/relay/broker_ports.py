@@ -51,9 +51,10 @@ class BrokerPorts:
         """For each broker id of a group that has open ports: their distance from the name server port."""
         return self._steps.get(name, {})
 
-    def without_master_port(self) -> list[str]:
-        """The groups that no client can use, because another program has their port."""
-        return [name for name, steps in self._steps.items() if MASTER_ID not in steps]
+    @property
+    def are_useless(self) -> bool:
+        """Whether there are groups, and other programs have the ports of all their masters."""
+        return bool(self._steps) and not any(MASTER_ID in steps for steps in self._steps.values())
 
     async def drain(self) -> None:
         """Close the listeners for good, and end each link as after a change of its master. Returns when all have ended."""
@@ -79,6 +80,7 @@ class BrokerPorts:
                     await port.closed.wait()
                 elif directory.is_of_another_group(port.destination.group, port.destination.address):
                     port.destination.lead_to("", Patience.NONE)
+            self._steps = {name: steps for name, steps in self._steps.items() if name in numbers}
             async for name, number in paced(numbers.items()):
                 if name in directory.groups:
                     await self._follow_group(directory, name, number)

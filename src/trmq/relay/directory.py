@@ -92,6 +92,7 @@ class Directory:
 
     def _update(self, name: str, group: Group, now: float, *, arrived: str, removed: bool) -> None:
         listed = [report[name] for report in self._reports.values() if report.get(name)]
+        group.replaced &= set(self._masters(name))
         if arrived:
             group.replaced = set(self._masters(name)) - {arrived}
         elif not group.takes_sends(now):  # no successor has come, so a name server that lists another master may be right after all

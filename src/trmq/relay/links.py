@@ -105,13 +105,13 @@ class Links:
         hurry: Callable[[float], None],
     ) -> None:
         self._host, self._config, self._budget, self._failed, self._hurry = host, config, budget, failed, hurry
-        self._admission = Admission(host, budget, port)
+        self._clients, self._to_brokers = Admission(host, budget, port), Admission(host, budget, port)  # each logs a full budget once
         self._warned_at: dict[tuple[int, str], float] = {}
 
     async def serve(self, destination: Destination, below: int, stream: trio.abc.Stream) -> None:
         """Serve one connection to its end. It leads to the port that is `below` under the broker's main port."""
         try:
-            with self._counted(stream) as link, suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+            with self._counted(self._clients, stream) as link, suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
                 if link is not None:
                     with link.scope:
                         await self._serve(destination, below, link)
@@ -119,9 +119,9 @@ class Links:
             self._host.reset(stream)
 
     @contextmanager
-    def _counted(self, stream: trio.abc.Stream) -> Iterator[Link | None]:
+    def _counted(self, admission: Admission, stream: trio.abc.Stream) -> Iterator[Link | None]:
         """None at the limit of connections."""
-        link = self._admission.admit(stream, Link)
+        link = admission.admit(stream, Link)
         try:
             yield link
         finally:
@@ -138,7 +138,7 @@ class Links:
         if not first:  # a balancer's health check, for example, which need not bother a broker
             return
         self._budget.spoke(link)
-        with self._counted(link.stream) as to_broker:
+        with self._counted(self._to_brokers, link.stream) as to_broker:
             if to_broker is not None:
                 self._budget.spoke(to_broker)
                 await self._join(destination, below, link, first)

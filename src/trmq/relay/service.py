@@ -74,8 +74,8 @@ class Relay:
         """Why a proxy that has started is not ready, or ""."""
         if self._stopping:
             return "the proxy is stopping"
-        if groups := self._ports.without_master_port():
-            return f"the port for the master of {groups[0]} cannot be opened; the log says why"
+        if self._ports.are_useless:  # one busy port is not enough: all proxies may share it, and would leave the balancer together
+            return "the ports for the masters cannot be opened; the log says why"
         return self._watch.problem()
 
     async def drain(self) -> None:

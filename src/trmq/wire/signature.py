@@ -39,8 +39,8 @@ NOT_AUTHENTICATED = "authentication failed: check the access key and the secret 
 NONCE, BROKER_NAME = "nonce", "brokerName"
 """Fields of the answer to TRMQ_NONCE."""
 NONCE_CHARS_MAX = 100
-OWN_PORTS = "brokerPorts"
-"""Beside `ADMIN_PORT`: the port at which the broker listens for clients, and the one that it announces."""
+FOR_BROKER = "trmqForBroker"
+"""The broker's address, beside `ADMIN_PORT` and then in the repeated request. Behind a proxy, that port may lead to another broker."""
 ADMIN_PORT = "adminPort"
 """A field of the refusal of a request that only the admin listener serves."""
 GRPC_TIME, GRPC_SIGNATURE, GRPC_VALID = "grpcDateTime", "grpcSignature", "grpcValid"
@@ -121,10 +121,9 @@ class Signer:
         return fields
 
 
-def admin_listener(answer: Command, dialled: Address) -> Address | None:
-    """The address of the admin listener, if this answer refers its request there.
-
-    None if the request went through a proxy. The same port at the proxy's host may be the admin listener of another broker."""
+def referral(answer: Command, dialled: Address) -> tuple[Address, dict[str, str]] | None:
+    """If this answer refers its request to an admin listener: the address of that, and further fields for the request."""
     port = answer.ext.get(ADMIN_PORT, "")[:5] if answer.code == ResponseCode.NO_PERMISSION else ""
-    is_direct = OWN_PORTS not in answer.ext or str(dialled[1]) in answer.ext[OWN_PORTS].split(",")
-    return (dialled[0], int(port)) if is_direct and port.isdecimal() and int(port) < 65536 else None
+    if not port.isdecimal() or int(port) >= 65536:
+        return None
+    return (dialled[0], int(port)), {FOR_BROKER: answer.ext[FOR_BROKER]} if FOR_BROKER in answer.ext else {}

@@ -19,7 +19,7 @@ from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import SendRun
-from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, NONCE, OWN_PORTS
+from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, FOR_BROKER, NONCE
 
 from .rules import rule_of
 
@@ -116,6 +116,5 @@ class Gate:
         config = self._broker.config
         remark = f"request {command.code} is an admin command: send it to the admin listener of this broker (adminListenPort)"
         same_address = (config.admin_bind_address or config.bind_address) in (*EVERYWHERE, conn.local[0])
-        own_ports = f"{self._broker.address[1]},{config.announced_port}"
-        fields = {ADMIN_PORT: str(config.admin_listen_port), OWN_PORTS: own_ports} if same_address else None
+        fields = {ADMIN_PORT: str(config.admin_listen_port), FOR_BROKER: self._broker.public_address} if same_address else None
         return encode_response(command, ResponseCode.NO_PERMISSION, fields, remark=remark)

@@ -26,6 +26,7 @@ from trmq.signals import paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import NeedsMaster
+from trmq.wire.signature import FOR_BROKER
 
 from .declined import not_supported
 from .gate import Gate, admin_codes
@@ -118,6 +119,14 @@ def _later(command: Command, answer: Answer) -> Answer:
     return in_steps(answer) if isinstance(answer, GeneratorType) else answer
 
 
+class AdminPort(MainPort):
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        if (meant := command.ext.get(FOR_BROKER, self.broker.public_address)) != self.broker.public_address:
+            remark = f"this is not the admin listener of the broker at {meant[:300]}: send admin commands without a proxy in between"
+            return encode_response(command, ResponseCode.NO_PERMISSION, remark=remark)
+        return super().handle(conn, command)
+
+
 def _not_supported(command: Command) -> bytes:
     return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=not_supported(command.code))
 
@@ -190,6 +199,6 @@ async def _listen(broker: BrokerState, nursery: trio.Nursery) -> None:
     if broker.local_port is not None:
         await nursery.start(serve, broker.local_port.host(broker.host), _local(MainPort(broker, forwarder)), bound, limits, budget)
     if config.admin_listen_port:
-        admin = MainPort(broker, forwarder)
+        admin = AdminPort(broker, forwarder)
         address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, admin, admin.runs, frozenset())
         await nursery.start(partial(serve, key="adminListenPort"), broker.host, gate, address, limits, budget)

@@ -8,7 +8,7 @@ from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Address, Buffer
 from trmq.remoting import RemotingClient, parse_address
 from trmq.wire.command import Command
-from trmq.wire.signature import admin_listener
+from trmq.wire.signature import referral
 
 API_TIMEOUT = 3.0
 SOON = 1.0
@@ -23,8 +23,8 @@ async def call(
     A broker may refer an admin command to its admin listener.
     """
     answer = await remoting.request(address, code, fields or {}, bytes(body), timeout=timeout)
-    if (listener := admin_listener(answer, parse_address(address) if isinstance(address, str) else address)) is not None:
-        answer = await remoting.request(listener, code, fields or {}, bytes(body), timeout=timeout)
+    if (referred := referral(answer, parse_address(address) if isinstance(address, str) else address)) is not None:
+        answer = await remoting.request(referred[0], code, {**(fields or {}), **referred[1]}, bytes(body), timeout=timeout)
     if answer.code != 0:
         raise RemoteRefused(answer.code, answer.remark)
     return answer

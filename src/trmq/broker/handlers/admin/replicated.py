@@ -10,7 +10,7 @@ from trmq.broker.state import BrokerState
 from trmq.host import Buffer
 from trmq.remoting import Connection, parse_address
 from trmq.wire.command import Command
-from trmq.wire.signature import admin_listener
+from trmq.wire.signature import referral
 
 ON_BEHALF_OF = "onBehalfOf"
 """The user whose request a slave passes on."""
@@ -30,8 +30,9 @@ def request_to_master(
 
     async def request() -> Command:
         answer = await broker.remoting.request(master, command.code, passed_on, body, timeout=MASTER_S)
-        if (listener := admin_listener(answer, parse_address(master))) is not None:
-            answer = await broker.remoting.request(listener, command.code, passed_on, body, timeout=MASTER_S)
+        # A slave without an admin listener got the request at its port for all clients, so it must not be a bridge to the master's.
+        if broker.config.admin_listen_port and (referred := referral(answer, parse_address(master))) is not None:
+            answer = await broker.remoting.request(referred[0], command.code, passed_on, body, timeout=MASTER_S)
         return answer
 
     return request
