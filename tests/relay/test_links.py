@@ -217,6 +217,7 @@ async def test_an_admin_command_does_not_reach_another_broker_on_the_proxys_mach
             await lab.start_broker(name, admin_listen_port=10915)
         keys = BrokerConfig(bind_address="0.0.0.0", namesrv_addr=lab.brokers["a"].config.namesrv_addr, remoting_listen_port=PORT)
         await lab.nursery.start(Relay(lab.world.host("broker-a"), keys).run)
+        await trio.sleep(1)  # simulated: its ports open
         async with trmq.connect(f"{lab.ip('broker-a')}:{PORT}", host=lab.world.host("client")) as mq:
             with pytest.raises(trmq.TrmqError, match="not the admin listener"):
                 await mq.admin.update_broker_config(f"{lab.ip('broker-a')}:{PORT + 30}", {"fileReservedTime": "1"})
