@@ -61,6 +61,6 @@ def test_a_server_with_an_expired_certificate_does_not_start(tmp_path):
 
 
 def test_a_broker_without_tls_does_not_load_the_layer():
-    program = "import sys, trmq.testing\nwith trmq.testing.broker(): print([m for m in sys.modules if m.startswith('trmq.tls.')])"
+    program = "import sys, trmq.testing\nwith trmq.testing.broker(): print(*[m for m in sys.modules if m.startswith('trmq.tls.')])"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
-    assert loaded == "['trmq.tls.settings', 'trmq.tls.setup']\n"
+    assert set(loaded.split()) == {f"trmq.tls.{name}" for name in ("settings", "setup", "proxied", "refusals")}, "none of these needs `ssl`"
