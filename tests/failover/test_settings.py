@@ -191,3 +191,12 @@ def test_a_slave_leaves_out_a_setting_that_it_cannot_use(key, value):
     slave, values = table_of(None)
     slave.take(key, value, 1)
     assert (values, slave.table) == ({}, {})
+
+
+async def test_a_slave_that_confirms_no_setting_does_not_make_an_earlier_client_time_out(monkeypatch, autojump_clock):
+    """A slave of an earlier release is such a one, and that release's client waits 3 s."""
+    async with pair() as made:
+        await trio.sleep(2)
+        monkeypatch.setattr(SlaveRole, "_have_copied", lambda *_: trio.sleep_forever())
+        answer = await (await made.client()).conn.request(RequestCode.UPDATE_BROKER_CONFIG, None, b"fileReservedTime=99", timeout=2)
+        assert (answer.code, "a slave does not have this change" in answer.remark) == (OK, True)

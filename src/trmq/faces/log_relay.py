@@ -16,7 +16,22 @@ from queue import SimpleQueue
 
 logger = logging.getLogger("trmq.client")
 
-_PARTS = ("access", "broker", "cli", "client", "console", "controller", "grpc", "metrics", "raft", "remoting", "replica", "testing", "tls")
+_PARTS = (
+    "access",
+    "broker",
+    "cli",
+    "client",
+    "console",
+    "controller",
+    "grpc",
+    "metrics",
+    "raft",
+    "relay",
+    "remoting",
+    "replica",
+    "testing",
+    "tls",
+)
 LOGGERS = ("trmq", *(f"trmq.{part}" for part in _PARTS))
 """Every logger outside the name server, whether a client uses it or not. A test compares this with the source."""
 RECORDS_MAX = 10_000

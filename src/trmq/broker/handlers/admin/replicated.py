@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 
 from trmq.broker.access.policy import Need
@@ -46,7 +47,7 @@ def check_first_caller(broker: BrokerState, conn: Connection, command: Command) 
             broker.guard.require(conn, command, first, need, ip=command.ext.get(CALLERS_IP, "")[:64])
 
 
-async def replicated(broker: BrokerState, path: str) -> str | None:
+async def replicated(broker: BrokerState, path: str, wait_s_max: float = math.inf) -> str | None:
     """Wait until the changes of a table are on the disk, at the connected slaves, and under elections committed.
 
     Returns a warning if a slave of a manual group lacks them. Raises `RemoteProtocolError`.
@@ -55,6 +56,6 @@ async def replicated(broker: BrokerState, path: str) -> str | None:
         await broker.changes.answer(None)
     await broker.metadata.confirmed()
     replication, config = broker.replication, broker.config
-    copies = await replication.tables_copied((path,), TELL_S if config.elects else config.slave_timeout / 1000)
+    copies = await replication.tables_copied((path,), min(wait_s_max, TELL_S if config.elects else config.slave_timeout / 1000))
     slaves = max(len(replication.joined), len(replication.policy.registered), config.broker_role == "SYNC_MASTER")
     return None if config.elects or copies >= slaves else NOT_COPIED

@@ -33,6 +33,8 @@ from .static_topic import drop_expired_parts
 
 logger = logging.getLogger("trmq.broker")
 
+SLAVES_S = 1.0
+"""How long a setting waits for the slaves. One of an earlier release does not confirm it, and clients give this request only 3 s."""
 ONLY_THIS_SLAVE = "the group has no master, so only this slave has the change: repeat it if another broker becomes the master"
 CORES = "clientCallbackExecutorThreads=1\n"
 """`mqadmin exportMetrics` reports this key as the number of cores that the broker uses."""
@@ -63,7 +65,7 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
     broker.updates.set_own(own)
 
     async def answer() -> bytes:
-        if (warning := await replicated(broker, PATH)) is not None:
+        if (warning := await replicated(broker, PATH, SLAVES_S)) is not None:
             logger.warning("%s: %s", as_words(shared), warning)
         return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=warning)
 
