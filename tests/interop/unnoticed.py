@@ -31,6 +31,8 @@ from .elections import WINDOW, elected_master, three_brokers
 from .pair import now_ms, wait_for
 
 FAULTS = ("kill", "stop", "transfer", "pause", "cut")
+STOP_S = 5
+"""A master that has handed over may serve on as a slave for 35 s, if a producer has connected to it. It is then killed."""
 PROXY_PORTS = 48
 """Enough for two groups."""
 
@@ -112,8 +114,11 @@ class Failovers:
         print(f"{fault}: {pauses}{''.join(words)}", flush=True)
 
     def _strike(self, master: Broker, fault: str, healing: ExitStack) -> None:
-        if fault in ("kill", "stop"):
-            getattr(master, fault)()
+        if fault == "kill":
+            master.kill()
+            healing.callback(master.start_and_wait)
+        elif fault == "stop":
+            master.stop(STOP_S)
             healing.callback(master.start_and_wait)
         elif fault == "pause":
             master.pause()

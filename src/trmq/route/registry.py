@@ -20,7 +20,6 @@ through it (Java: the first), and liveness is checked at the deadline instead of
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
-from functools import cached_property
 from itertools import islice
 
 import attrs
@@ -66,6 +65,8 @@ class Registry:
     config: NamesrvConfig = attrs.field(factory=NamesrvConfig)
     order_conf: Callable[[str], str | None] = lambda topic: None
     """Returns the order configuration of a topic. Called only with `orderMessageEnable`."""
+    balancers: dict[str, str] = attrs.field(default=attrs.Factory(lambda self: self.config.balancers, takes_self=True), init=False)
+    """Read once: the key cannot change while the server runs."""
     queues: QueueTable = attrs.field(factory=QueueTable, init=False)
     _groups: dict[str, BrokerData] = attrs.field(factory=dict, init=False)
     _clusters: dict[str, dict[str, None]] = attrs.field(factory=dict, init=False)
@@ -309,11 +310,6 @@ class Registry:
             self.queues.drop(topic, name)
 
     # ------------------------------------------------------------------------------------------------------ routes
-    @cached_property
-    def balancers(self) -> dict[str, str]:
-        """Read once: the key cannot change while the server runs."""
-        return self.config.balancers
-
     def route(self, topic: str) -> TopicRouteData | None:
         """The route of `topic`, or None. The answer shares no mutable part with the tables."""
         queues = self.queues.topics.get(topic)
