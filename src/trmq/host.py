@@ -245,6 +245,11 @@ class Host(Protocol):
         ...
 
 
+def address_text(ip: str, port: int) -> str:
+    """An address as clients take it: an IPv6 one has brackets."""
+    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+
+
 def close_and_take(listener: trio.abc.Listener[trio.abc.Stream]) -> list[trio.abc.Stream]:
     """Stop listening, and return the connections that wait to be accepted. `aclose` would reset them, although their clients may have sent
     a request already. No task may be inside `accept`. Call `aclose` afterwards, because a listener need not have this method."""

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from failover.mutants import Patch
 from store_faults.mutants import Mutant, Seed
 from trmq.relay import links, numbering
-from trmq.relay.directory import MASTER_ID, Directory, Group, Patience
+from trmq.relay.directory import Directory, Group, Patience
+from trmq.route.views import MASTER_ID
 
 MUTANTS: dict[str, Mutant] = {}
 RESTARTS = "a_group_is_added_and_servers_restart"

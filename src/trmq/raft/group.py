@@ -13,7 +13,7 @@ import msgspec
 
 from trmq.durable_file import read_file
 from trmq.errors import ConfigError, StoreMismatch
-from trmq.host import Address, Disk
+from trmq.host import Address, Disk, address_text
 from trmq.remoting import parse_address
 
 REMEDY = "remove the file, and this member joins again when all others are reachable"
@@ -39,8 +39,7 @@ class Group:
     keys: str = "dLeger"
 
     def address_text(self, member: str) -> str:
-        host, port = self.addresses[member]
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return address_text(*self.addresses[member])
 
     def entry(self, member: str) -> str:
         return f"{member}-{self.address_text(member)}"

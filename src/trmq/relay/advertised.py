@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 from trmq.errors import ConfigError
-from trmq.host import Address
+from trmq.host import Address, address_text
 
 from .ports import FIRST_MASTER, GROUP_PORTS
 
@@ -35,8 +35,7 @@ class Advertised(NamedTuple):
 
     def address(self, dialled: Address, step: int) -> str:
         """The address of the port that is `step` above the name server port."""
-        host, port = self.host or dialled[0], (self.port or dialled[1]) + step
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return address_text(self.host or dialled[0], (self.port or dialled[1]) + step)
 
 
 def _is_ip(text: str) -> bool:

@@ -12,9 +12,10 @@ import trio
 
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
+from trmq.route.views import MASTER_ID
 from trmq.signals import paced
 
-from .directory import MASTER_ID, Directory, Patience
+from .directory import Directory, Patience
 from .links import Destination
 from .ports import VIP_STEP, port_step
 

@@ -16,8 +16,8 @@ from enum import Enum, auto
 import attrs
 
 from trmq.host import Address
+from trmq.route.views import MASTER_ID
 
-MASTER_ID = 0
 ELECTION_S = 2.5
 """Java's default timeout of 3 s then leaves a try at another group."""
 FORGET_S = 600.0

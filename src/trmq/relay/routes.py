@@ -8,9 +8,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from trmq.message import WRITE
+from trmq.route.views import MASTER_ID
 from trmq.wire.bodies.route import BrokerData, ClusterInfo, TopicRouteData
-
-from .directory import MASTER_ID
 
 
 class Served(NamedTuple):

@@ -14,13 +14,14 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.pacing import step_clock
 from trmq.remoting import Budget, Connection, Limits, RemotingClient, parse_address, serve_remoting, server_budget
+from trmq.route.views import MASTER_ID
 from trmq.signals import Broadcast
 from trmq.tls import server_host, without_tls
 from trmq.wire.command import Command
 
 from .advertised import Advertised
 from .broker_ports import BrokerPorts
-from .directory import ELECTION_S, MASTER_ID, Directory
+from .directory import ELECTION_S, Directory
 from .links import Links
 from .name_port import NamePort
 from .numbering import Numbering

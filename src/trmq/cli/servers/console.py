@@ -9,11 +9,12 @@ import trio
 from trmq.cli.base.session import addresses, client_machine
 from trmq.console import check_installed
 from trmq.console.port import LOOPBACK, listen
+from trmq.host import address_text
 from trmq.real_host import environment_credentials
 from trmq.remoting import parse_address
 from trmq.tls import expect_name
 
-from .running import address_text, run_until_signal
+from .running import run_until_signal
 
 
 def console(options: Namespace) -> int:

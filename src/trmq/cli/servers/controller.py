@@ -11,11 +11,12 @@ import trio
 from trmq.cli.base.common import folder_of, text_of
 from trmq.config import ControllerConfig, load_controller
 from trmq.controller.service import Controller
+from trmq.host import address_text
 from trmq.real_host import RealHost, raise_file_limit
 
 from .garbage import settle_memory
 from .monitoring import Monitoring
-from .running import address_text, report_keys, run_until_signal
+from .running import report_keys, run_until_signal
 
 
 def controller(options: Namespace) -> int:

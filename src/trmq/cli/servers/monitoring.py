@@ -7,12 +7,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from trmq.config.metrics import MetricsConfig
-from trmq.host import Address
+from trmq.host import Address, address_text
 from trmq.metrics import missing_extra, obstacle
 from trmq.real_host import RealHost
 from trmq.real_host.systemd import notify_started
-
-from .running import address_text
 
 if TYPE_CHECKING:
     from trmq.metrics.collector import Collector

@@ -9,13 +9,13 @@ import trio
 
 from trmq.config import BrokerConfig, Loaded, load_namesrv
 from trmq.errors import ConfigError
-from trmq.host import Address
+from trmq.host import Address, address_text
 from trmq.nursery import first_cause
 from trmq.real_host import RealHost
 from trmq.remoting import Budget, Connection
 from trmq.route import NameServer
 
-from .running import address_text, say_namesrv
+from .running import say_namesrv
 
 DEFAULT_NAMESRV_PORT = 9876
 

@@ -6,17 +6,15 @@ from typing import TYPE_CHECKING, Any
 
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
-from trmq.host import Address, Host
+from trmq.host import Address, Host, address_text
 from trmq.remoting import Budget, parse_address
 from trmq.tls import expect_name
-
-from .running import address_text
 
 if TYPE_CHECKING:
     from trmq.relay import Relay
 
 
-def own_relay(host: Host, config: BrokerConfig, budget: Budget[Any] | None, *, with_own_name_server: bool = False) -> Relay | None:
+def own_relay(host: Host, config: BrokerConfig, budget: Budget[Any], *, with_own_name_server: bool = False) -> Relay | None:
     """None if it has no port. Raises `ConfigError`."""
     if config.remoting_listen_port < 0:
         if config.remoting_access_addr:

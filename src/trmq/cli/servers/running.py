@@ -15,6 +15,7 @@ import trio
 from trmq.cli.base.exit_codes import EXIT_FAILED, EXIT_INTERRUPTED
 from trmq.config import Loaded
 from trmq.errors import ConfigError
+from trmq.host import address_text
 from trmq.log_output import background_log
 from trmq.metrics import exporter_warnings
 from trmq.real_host import SteadyClock
@@ -98,11 +99,6 @@ def say_namesrv(address: tuple[str, int]) -> None:
 
 def grpc_line(address: tuple[str, int]) -> str:
     return f"The gRPC proxy boot success. endpoint {address_text(*address)}"
-
-
-def address_text(ip: str, port: int) -> str:
-    """An address as clients take it: an IPv6 one has brackets."""
-    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
 
 
 def report_keys(loaded: Loaded[Any]) -> None:

@@ -21,6 +21,7 @@ from trmq.broker.operations.hand_over import drain
 from trmq.broker.service import Broker
 from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
 from trmq.config import BrokerConfig, Loaded
+from trmq.host import address_text
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.remoting import parse_address, server_budget
 from trmq.tls import expect_name
@@ -31,7 +32,7 @@ from .monitoring import Monitoring
 from .own_console import own_console, run_console
 from .own_namesrv import own_name_server, start_name_server
 from .own_relay import own_relay, relay_line
-from .running import address_text, grpc_line, report_keys, run_until_signal
+from .running import grpc_line, report_keys, run_until_signal
 from .server_options import WITH_NAMESRV
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ import trio
 
 from trmq.client.values.messages import BODY_BYTES_MAX
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
-from trmq.host import Address, Buffer, Host
+from trmq.host import Address, Buffer, Host, address_text
 from trmq.message import MessageQueue
 from trmq.remoting import Answer, Connection, Limits, RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -202,7 +202,7 @@ class Instance:
         self._reached.add(address)
         if address not in self.name_servers:
             ip, port = address
-            self.health.lost(f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}")
+            self.health.lost(address_text(ip, port))
         else:
             self.name_servers.disconnected(address)
 

@@ -16,6 +16,7 @@ from typing import Any, TypedDict, TypeVar
 import attrs
 
 from trmq.errors import CorruptRecord, MessageIllegal
+from trmq.host import address_text
 from trmq.inner_batch import InnerBatch
 from trmq.message import (
     COMPRESSED,
@@ -383,8 +384,7 @@ class Received:
 
 
 def host_text(host: bytes) -> str:
-    ip, port = decode_host(host)
-    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+    return address_text(*decode_host(host))
 
 
 R = TypeVar("R", bound=Received)

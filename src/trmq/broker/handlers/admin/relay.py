@@ -17,6 +17,7 @@ from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.operations.records import permitted_record
 from trmq.broker.state import BrokerState
 from trmq.errors import ConnectionLost, MessageIllegal, RemoteProtocolError, RequestTimeout
+from trmq.host import address_text
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue, decode_message_id
 from trmq.pacing import Pace
@@ -37,13 +38,8 @@ CONNECTIONS_MAX = 32
 """Of one client id, for one relayed request."""
 
 
-def address_text(conn: Connection) -> str:
-    ip, port = conn.peer
-    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
-
-
 def _connections(members: Iterable[ClientMembership[Connection]]) -> list[ConnectionBody]:
-    return [ConnectionBody(one.client_id, address_text(one.conn), one.language, one.version) for one in members]
+    return [ConnectionBody(one.client_id, address_text(*one.conn.peer), one.language, one.version) for one in members]
 
 
 def consumer_connections(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
@@ -75,7 +71,9 @@ def all_producers(broker: BrokerState, conn: Connection, command: Command) -> Ha
     table, pace = {}, Pace()
     for group, members in list(broker.clients.producers.items()):
         table[group] = [
-            ProducerInfo(one.client_id, f"/{address_text(one.conn)}", one.language, one.version, now_ms - int((now - one.heard) * 1000))
+            ProducerInfo(
+                one.client_id, f"/{address_text(*one.conn.peer)}", one.language, one.version, now_ms - int((now - one.heard) * 1000)
+            )
             for one in members.values()
         ]
         if pace.due():

@@ -14,10 +14,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from trmq.broker.handlers.admin.relay import CLIENT_TIMEOUT_S, address_text
+from trmq.broker.handlers.admin.relay import CLIENT_TIMEOUT_S
 from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError, TrmqError
+from trmq.host import address_text
 from trmq.message import PROPERTIES_BYTES_MAX, REPLY_TOPIC_SUFFIX, decode_properties, encode_properties
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -103,7 +104,7 @@ def _push_header(broker: BrokerState, conn: Connection, header: SendMessage, pro
         sys_flag=header.sys_flag,
         born_timestamp=header.born_timestamp,
         flag=header.flag,
-        born_host=address_text(conn),
+        born_host=address_text(*conn.peer),
         store_host=f"{broker.own_ip}:{broker.public_port}",
         store_timestamp=broker.now_ms(),
         properties=encode_properties({**properties, PUSH_REPLY_TIME: str(broker.now_ms())}).decode(),
