@@ -8,10 +8,10 @@ from itertools import pairwise
 import pytest
 import trio
 
-from failover.group import MODES, group
+from failover.group import MODES, OK, group
 from trmq import SendStatus
-from trmq.broker.operations.hand_over import drain
-from trmq.errors import SendFailed
+from trmq.broker.operations.hand_over import drain, transfer
+from trmq.errors import ConfigError, RemoteRefused, SendFailed
 
 SYNC_S = 0.015
 """A slow disk. Most of the time goes into syncs that follow one another."""
@@ -91,3 +91,40 @@ async def test_a_send_waits_for_the_end_of_a_failing_transfer_unless_another_gro
         for _ in range(2):
             assert (await producer.send("T", b"x")).status is SendStatus.SEND_OK
         assert (trio.current_time() - began < 0.05) == other_group
+
+
+@pytest.mark.parametrize("planned", [0, 1])
+async def test_a_stop_has_one_successor_so_the_other_voter_takes_the_next_transfer(autojump_clock, planned, seed):
+    """The election of a stopping master may choose a successor before the planned hand-over does. A loser would decline for 10 s."""
+    async with group("vote", seed=seed) as made, made.lab.connect() as mq:
+        old = await made.master()
+        await trio.sleep(1)
+        for host in made.world.hosts.values():
+            host.disk.latency = SYNC_S
+        failover = made[old].failover
+        failover.stopping, rule = True, failover.serving.rule
+        while not rule.transferring:
+            await trio.sleep(0.001)
+        with suppress(ConfigError):
+            await failover.transfer(made[made.others(old)[planned]].config.broker_id)
+        new = await made.master(but=old)
+        (other,) = set(made.names) - {old, new}
+        await trio.sleep(0.5)
+        await mq.admin.elections.transfer(made.lab.address(new), made.lab.address(other))
+        assert await made.master(but=new) == other
+
+
+async def test_a_transfer_that_cannot_succeed_says_why(autojump_clock, caplog):
+    async with group("vote") as made, made.lab.connect() as mq:
+        master = await made.master()
+        await trio.sleep(1)
+        away, stopping = made.others(master)
+        made[stopping].failover.stopping = True
+        await trio.sleep(0.3)
+        with pytest.raises(RemoteRefused, match=f"n{stopping} takes no transfer now"):
+            await mq.admin.elections.transfer(made.lab.address(master), made.lab.address(stopping))
+        assert await made.send(master, b"x") == [OK]
+        made.cut(away)
+        await transfer(made[master], made[away].config.broker_id)
+        await trio.sleep(1.1)
+        assert f"slave {made[away].config.broker_id} has not taken over" in caplog.text

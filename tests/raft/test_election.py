@@ -85,6 +85,22 @@ def test_a_transfer_waits_until_the_follower_has_caught_up(seed):
     assert group.run(0.03, lambda: group.leaders == [target])
 
 
+@pytest.mark.parametrize("then", ["transfer", "resign"])
+def test_a_running_transfer_keeps_its_follower(seed, then):
+    group = Voters(seed)
+    leader = group.up[group.elect()]
+    target, better = group.others(leader.me)
+    group.logs[leader.me] = group.logs[better] = (1, 100)
+    group.run(0.3)
+    assert leader.transfer(target, group.now)
+    if then == "transfer":
+        assert not leader.transfer(better, group.now)
+    else:
+        leader.resign(group.now)
+    group.logs[target] = (1, 100)
+    assert group.run(0.03, lambda: group.leaders == [target])
+
+
 def test_a_transfer_to_a_silent_follower_is_given_up(seed):
     group = Voters(seed)
     leader = group.up[group.elect()]

@@ -180,6 +180,10 @@ class Election:
         """For a leader: the connected followers that have answered within an election timeout."""
         return [member for member, answer in self._followers.answers.items() if answer.sent > now - self.timeouts.election]
 
+    def declines(self, member: str) -> bool:
+        """For a leader: the last answer of this follower says that it takes no transfer."""
+        return member in self._followers.answers and not self._followers.answers[member].eligible
+
     def heir(self, now: float) -> str | None:
         """For a leader: a follower with older records than this member had at its election. It takes over when it has caught up."""
         return self._followers.with_older_records(self._began, now - self.timeouts.election) if self._began else None
@@ -270,8 +274,11 @@ class Election:
         return self._followers.beat
 
     def transfer(self, member: str, now: float) -> bool:
-        """Hand the leadership to `member` when it has caught up. Gives up after one election timeout. Returns whether it has begun."""
-        if self.role is not Role.LEADER or member not in self._others:
+        """Hand the leadership to `member` when it has caught up. Gives up after one election timeout. Returns whether it has begun.
+
+        A running transfer keeps its member, which may be campaigning already. A second one would compete with it for the votes.
+        """
+        if self.role is not Role.LEADER or member not in self._others or self.transferring not in (None, member):
             return False
         self.transferring, self._transfer_ends = member, now + self.timeouts.election
         self._beat(now)
@@ -281,7 +288,7 @@ class Election:
         """For an orderly stop: never campaign again, and hand over to the best follower. The member still votes. The shell should go on
         until `role` is no longer LEADER, which takes at most one election timeout, and then send the last messages."""
         self._resigned = True
-        successor = self._followers.best(now - self.timeouts.election)
+        successor = self.transferring or self._followers.best(now - self.timeouts.election)
         if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
             self._step_down(now)
 

@@ -187,6 +187,13 @@ class GroupVote:
     async def _transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
         election, member = self._election, f"n{broker_id - 1}"
+        if election.declines(member):
+            raise ConfigError(
+                f"{member} takes no transfer now, because it is stopping, lacks disk space or records, or has just failed to take over: "
+                "name another voter, or look at its log and try again later"
+            )
+        if election.transferring not in (None, member):
+            raise ConfigError(f"{election.me} is handing over to {election.transferring} already: try again later")
         if not election.transfer(member, trio.current_time()):
             raise ConfigError(f"{election.me} cannot hand over to {member}: ask the master, and name another voter of dLegerPeers")
         self._failover.wake.set()

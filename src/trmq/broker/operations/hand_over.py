@@ -58,12 +58,14 @@ async def transfer(broker: BrokerState, broker_id: int) -> None:
     failover.wake.set()
     replaced = broker.config.enable_controller_mode and not asking.cancelled_caught
     if not rule.over and not replaced:
-        broker.nursery.start_soon(_resume, rule)
+        broker.nursery.start_soon(_resume, rule, broker_id)
 
 
-async def _resume(rule: CommitRule) -> None:
+async def _resume(rule: CommitRule, broker_id: int) -> None:
     """The round ends first, unless the transfer fails."""
     await trio.sleep(ELECTION_S)
+    if not rule.over:
+        logger.warning("slave %d has not taken over within %g s, so this broker remains the master: see its log", broker_id, ELECTION_S)
     rule.set_draining(rule.over)
 
 
