@@ -29,7 +29,7 @@ NOT_THROUGH = {
 }
 """The tests that cannot run through a face, and why."""
 SEARCHES = ("test_consumer_runs.py", "test_seeded_bugs.py")
-"""Random searches, and the tests of the tests. They use the two other faces only with `--profile long`."""
+"""Random searches, and the tests of the tests. Like the slow tests, they use the two other faces only with `--profile long`."""
 OPENERS = {"connect", "played", "BUGS"}
 """Names by which a test opens a client. Functions of this folder that use such a name count too."""
 
@@ -56,7 +56,8 @@ def openers() -> set[str]:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     name = metafunc.function.__name__
     if name in openers():
-        long = [pytest.mark.long] if metafunc.definition.path.name in SEARCHES else []
+        costly = metafunc.definition.path.name in SEARCHES or metafunc.definition.get_closest_marker("slow")
+        long = [pytest.mark.long] if costly else []
         as_guest = [pytest.mark.trio(run=run_as_guest)] if inspect.iscoroutinefunction(metafunc.function) else []
         others = {"aio": [*as_guest, *long, pytest.mark.slow], "sync": [*long, pytest.mark.slow]}
         faces = [pytest.param(face, marks=[*marks, pytest.mark.repeat]) for face, marks in others.items() if name not in NOT_THROUGH[face]]
