@@ -111,11 +111,12 @@ def bad_ones_wait(history: History) -> Witnesses:
     mutants=("sends_once", "gives_up_without_trying"),
 )
 def sends_get_through(history: History) -> Witnesses:
+    """Counts no master that has once fallen silent, as stopped or as healthy. A producer may keep a dead connection from before that."""
     staying = {event.producer for event in history.all(ProducerStays)}
     stays = {attempt.id for attempt in history.all(SendAttempted) if attempt.producer in staying}  # P-ONCE-3
     masters: dict[str, str] = {}
     down: set[str] = set()
-    fell_silent: set[str] = set()  # a producer may keep a connection from before that, which the next stop does not close
+    fell_silent: set[str] = set()
     without = 0.0  # until then there was no master at all
     troubles: set[str] = set()
     calm = 0.0  # since then the running nodes have had no other fault
@@ -136,7 +137,7 @@ def sends_get_through(history: History) -> Witnesses:
             else:
                 fell_silent.add(event.node)
                 without = float("inf")  # a send to a silent machine uses up its whole timeout
-        elif (
-            isinstance(event, SendFinished) and not event.chosen and down and masters and not troubles and event.began > max(without, calm)
-        ):
-            yield event, event.status not in ("FAILED", "UNKNOWN") or (event.status == "UNKNOWN" and event.id in stays)
+        elif isinstance(event, SendFinished) and not event.chosen:
+            healthy = masters.keys() - fell_silent
+            if down and healthy and not troubles and event.began > max(without, calm):
+                yield event, event.status not in ("FAILED", "UNKNOWN") or (event.status == "UNKNOWN" and event.id in stays)

@@ -326,3 +326,22 @@ def test_a_disk_is_lost_while_its_log_is_torn():
     state.cut_the_power(during_a_send=True, node="a0")
     state.lose_a_disk(during_a_send=True, node="a0")
     state.teardown()
+
+
+def test_a_dead_connection_to_the_other_master_costs_a_try():
+    """The other master had restarted after a power cut. P-Q-3 took it for healthy, but the send's try there met a dead connection."""
+    state = ConsumerGroups()
+    state.start(deployment="two masters", seed=188592, queues=3, orderly=True)
+    state.crash(how="power cut", node="b0")
+    state.restart()
+    state.send(kind="delayed", messages=1)
+    state.send(kind="flaky", messages=1)
+    state.crash(how="cleanly", node="a0")
+    state.send(kind="fine", messages=3)
+    state.restart()
+    state.crash(how="power cut", node="b0")
+    state.crash(how="cleanly", node="a0")
+    state.restart()
+    state.crash(how="killed", node="a0")
+    state.send(kind="flaky", messages=3)
+    state.teardown()

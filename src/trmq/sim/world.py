@@ -156,7 +156,8 @@ class SimHost(Endpoint):
     def crash(self, how: Crash | Literal["disk"] = "kill", *, kept: Kept | None = None) -> None:
         """End this incarnation: disconnect its disk and network, then cancel its tasks.
 
-        * "kill": the kernel survives. Peers see closed connections, and the page cache stays.
+        * "kill": the kernel survives. Peers see closed connections, and the page cache stays. Unlike a real kernel, it does not refuse
+          new connections: they wait for the next incarnation.
         * "os", "power": peers see nothing. `kept` chooses which unsynced writes survive (None: random).
         * "disk": like "power", and the next incarnation has an empty disk.
         """
