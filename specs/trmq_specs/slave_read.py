@@ -35,6 +35,7 @@ from .history import (
     NodeStopped,
     PullAnswered,
     QueueName,
+    QueuesUnlocked,
     SendAnswered,
     SlaveConnected,
     SlaveDisconnected,
@@ -185,6 +186,7 @@ def slaves_do_not_correct(history: History) -> Witnesses:
     faults=("close", "kill", "machine"),
 )
 def consumers_go_on(history: History) -> Witnesses:
+    """An orderly consumer goes on only with the queues that it has locked: the next owner of a released queue must lock it at a master."""
     serving: dict[str, BrokerStarted] = {}
     died: dict[str, NodeStopped] = {}
     stopped: set[str] = set()
@@ -210,9 +212,12 @@ def consumers_go_on(history: History) -> Witnesses:
                 readers.setdefault(group, set()).add(consumer)
             case ConsumerLeft(consumer=consumer):
                 readers = {group: who - {consumer} for group, who in readers.items()}
+            case QueuesUnlocked(client=client, node=node) if node in serving:
+                readers.get(serving[node].group, set()).discard(client)
             case PullAnswered(node=node, client=client, group=group) if client in readers.get(group, ()):
-                if group in died and node in serving and serving[node].broker_id != MASTER and event.code in ("FOUND", "EMPTY"):
-                    yield event, event.at - died.pop(group).at <= GOES_ON_S + HELD_S * (event.code == "EMPTY")
+                nothing_new = event.code == "EMPTY" or (event.code == "RETRY" and event.asked == event.max_offset)
+                if group in died and node in serving and serving[node].broker_id != MASTER and (event.code == "FOUND" or nothing_new):
+                    yield event, event.at - died.pop(group).at <= GOES_ON_S + HELD_S * nothing_new
     end = max((e.at for e in history.events if isinstance(e, PullAnswered | NodeStopped | LogSnapshot)), default=0.0)
     for event in died.values():
         yield event, end - event.at <= GOES_ON_S + HELD_S
