@@ -16,8 +16,11 @@ from interop.cluster import broker_ports, is_free
 from process.groups import serving
 from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq, wait_until
 from tls.certificates import Authority
-from trmq.cli.servers.serve_groups import group_count
-from trmq.config import BrokerConfig
+from trmq.cli.servers.running import grpc_line
+from trmq.cli.servers.serve_groups import group_count, plan_groups
+from trmq.cli.servers.server_options import parse_options
+from trmq.cli.servers.supervisor import Supervisor
+from trmq.config import BrokerConfig, load_broker
 from trmq.real_host import usable_cores
 
 pytestmark = pytest.mark.slow
@@ -213,3 +216,16 @@ def test_a_process_imports_only_its_own_part_and_no_extra(module: str, spared: s
     program = f"import sys, trmq.cli.servers.{module}; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], env=CLEAN_ENV, capture_output=True, text=True, check=True)
     assert not {spared, "cyclopts", "rich"} & set(done.stdout.split())
+
+
+def test_a_group_is_up_only_after_the_boot_line_of_its_grpc_endpoint(tmp_path: Path) -> None:
+    """The two lines may arrive in two reads. After the first alone, the command would print its boot lines without the endpoint."""
+    options = parse_options("serve", ["--groups", "2", "--grpc-port", "0", "--store", str(tmp_path)])
+    nodes = plan_groups(load_broker(flags=options.flags).config, options, 2, None)
+    supervisor = Supervisor(nodes, tmp_path, False, lambda _: None)
+    first, last = supervisor.members.values()
+    for member in (first, last):
+        supervisor._heard(member, "The broker[b, 127.0.0.1:10911] boot success.")
+    assert (first.came_up, last.came_up) == (True, False)
+    supervisor._heard(last, grpc_line(("127.0.0.1", 8081)))
+    assert last.came_up

@@ -34,6 +34,8 @@ class NodePlan:
     """Its role changes with each election."""
     environment: Mapping[str, str] | None = attrs.field(default=None, repr=False)
     """None: that of this process."""
+    boot_lines: int = 1
+    """It is up after this many lines "boot success", one for each server in the process."""
 
     @property
     def address(self) -> str:

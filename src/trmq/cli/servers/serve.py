@@ -124,7 +124,6 @@ def _proxy_of(broker: Broker) -> Proxy | None:
 
 
 def _say_broker(config: BrokerConfig, port: int, folder: Path, proxy_lines: list[str]) -> None:
-    """A supervisor gets all boot lines in one read."""
     address = address_text(config.broker_ip1.strip("[]"), config.announced_port or port)
     line = (
         f"The broker[{config.broker_name}, {address}] boot success. "

@@ -101,13 +101,13 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
             own |= {"remotingListenPort": -1, "remotingAccessAddr": ""}
         if number > 1:
             own |= {"brokerName": name, **ports, "storePathRootDir": store_of(config, number), "storePathCommitLog": log_of(config, number)}
-        rank = min(number, 2)
+        rank, boot_lines = min(number, 2), 1
         if config.grpc_server_port >= 0 and number < count:
             own["grpcServerPort"] = -1
         elif config.grpc_server_port >= 0:  # it opens last: with a part of the groups, a message group would get another queue
-            rank += 1
+            rank, boot_lines = rank + 1, 2
         keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
-        nodes.append(NodePlan(name, config.broker_role, ports["listenPort"], rank, (*shared, *keys), name))
+        nodes.append(NodePlan(name, config.broker_role, ports["listenPort"], rank, (*shared, *keys), name, boot_lines=boot_lines))
     return nodes
 
 

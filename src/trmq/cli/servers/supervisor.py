@@ -53,6 +53,7 @@ class NodeProcess:
     ended: str = ""
     starts: int = 0
     came_up: bool = False
+    boot_lines_heard: int = 0
     wanted: Signal = attrs.field(factory=Signal)
     unsent: bytearray = attrs.field(factory=bytearray)
     """Lines for its standard input. They wait while the node is not up."""
@@ -178,7 +179,7 @@ class Supervisor:
 
     async def _run_once(self, member: NodeProcess) -> None:
         """Start the node's process and wait until it ends."""
-        member.came_up = False
+        member.came_up, member.boot_lines_heard = False, 0
         if not self._stopping:
             member.wanted.clear()
         command = [*self._command, *member.node.arguments]
@@ -211,7 +212,8 @@ class Supervisor:
         else:
             with open_log(member.log) as log:
                 log.write(f"{line}\n".encode())
-        if BOOTED in line and not member.came_up:
+        member.boot_lines_heard += BOOTED in line
+        if member.boot_lines_heard == member.node.boot_lines and not member.came_up:
             member.came_up = True
             self._change(member, "up")
 
