@@ -189,7 +189,7 @@ def dead_letters(history: History) -> Witnesses:
     tries = Tries()
     last: dict[tuple[str, str], int] = {}
     waited: dict[tuple[str, str], int] = {}
-    seen: set[tuple[str, GroupQueue, int]] = set()
+    handed_out: dict[tuple[str, GroupQueue, int], tuple[str, int]] = {}  # a copy -> the member that had it last, and as which try
     crashes = 0
     for event in history.events:
         tries.step(event)
@@ -203,12 +203,14 @@ def dead_letters(history: History) -> Witnesses:
                     last[of, event.id] = event.times
             case MessageDelivered(consumer_group=of, id=id) if event.queue[0] == RETRY + of:
                 place = (id, (of, event.group, event.queue), event.queue_offset)
-                if (of, id) in dead:
+                # While its nack is not confirmed, a member hands the same copy out again, and counts each time (P-RTY-2).
+                repeats_locally = handed_out.get(place) == (event.consumer, event.times - 1)
+                if (of, id) in dead and not repeats_locally:
                     # An earlier try may repeat if its offset (P-DUP-R3, P-SLV-R1) or its delivery (P-DUP-R4) was lost. It has two copies
                     # if a member sent the message back and died before its commit, and the next member sent it back too (P-DUP-R2).
-                    may_repeat = place in seen or crashes > waited[of, id] or len(tries.before(event)) > 1
+                    may_repeat = place in handed_out or crashes > waited[of, id] or len(tries.before(event)) > 1
                     yield event, event.times <= last[of, id] and may_repeat
-                seen.add(place)
+                handed_out[place] = event.consumer, event.times
             case CopyStored(queue=(topic, _)) if topic.startswith(DEAD):
                 key = (topic.removeprefix(DEAD), event.id)
                 lying[key] = lying.get(key, 0) + 1
