@@ -401,7 +401,7 @@ def test_a_master_stops_while_an_ordered_queue_changes_its_owner():
 
 
 def test_a_member_repeats_a_retry_locally_after_another_copy_became_a_dead_letter():
-    """Both masters stop during a nack, so the member repeats its copies locally and counts up. P-RTY-4 took that for a try beyond the last."""
+    """Both masters stop during a nack, so the member repeats its copies and counts up. P-RTY-4 took that for tries beyond the last."""
     state = ConsumerGroups()
     state.start(orderly=False, seed=247178, deployment="two masters", queues=1)
     state.send(kind="flaky", messages=1)
