@@ -1,6 +1,7 @@
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -8,6 +9,7 @@ import java.util.concurrent.Semaphore;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientException;
 import org.apache.rocketmq.client.apis.ClientServiceProvider;
+import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.message.Message;
@@ -18,7 +20,8 @@ import org.apache.rocketmq.client.apis.producer.Producer;
 /**
  * The loads of grpc_proxy.py, through the official gRPC client with its default settings. Messages and output are those of Bench.java.
  *   --scenario send --inflight N, --scenario receive --threads N: each line of the standard input asks for a window of that many ms.
- *     Both need --endpoint HOST:PORT and --pid of the broker.
+ *   --scenario shop: the same for the load of Shop.java, with plain messages only.
+ *     All three need --endpoint HOST:PORT and --pid of the broker.
  *   --scenario first: each line of the standard input is an endpoint, to which a new producer sends one message.
  */
 public class GrpcLoad {
@@ -36,6 +39,7 @@ public class GrpcLoad {
             switch (Bench.O.get("scenario")) {
                 case "send": send(); break;
                 case "receive": receive(); break;
+                case "shop": shop(); break;
                 case "first": first(); break;
                 default: throw new IllegalArgumentException(Bench.O.get("scenario"));
             }
@@ -108,6 +112,34 @@ public class GrpcLoad {
         }, () -> { });
     }
 
+    static void shop() throws Exception {
+        ClientConfiguration config = at(Bench.O.get("endpoint"));
+        Map<String, FilterExpression> topics = new HashMap<>();
+        for (int topic = 0; topic < Shop.TOPICS; topic++) topics.put("shop-" + topic, FilterExpression.SUB_ALL);
+        Producer producer = CLIENTS.newProducerBuilder().setClientConfiguration(config).setTopics(topics.keySet().toArray(new String[0])).build();
+        for (int group = 0; group < Shop.GROUPS; group++) {
+            CLIENTS.newPushConsumerBuilder().setClientConfiguration(config).setConsumerGroup("shop_c" + group).setSubscriptionExpressions(topics)
+                .setMessageListener(message -> {
+                    Shop.received(message.getBody(), false);
+                    return ConsumeResult.SUCCESS;
+                }).build();
+        }
+        Thread.sleep(8000);   // a push consumer asks for its queues every 5 s, and a new group begins at their ends
+        watchProcesses();
+        Shop.drive(1_000, (m, inTransaction) -> {
+            MessageBuilder builder = CLIENTS.newMessageBuilder().setTopic(m.getTopic()).setTag(m.getTags()).setKeys(m.getKeys().split(" "));
+            for (String name : List.of("traceparent", "contentType")) builder.addProperty(name, m.getUserProperty(name));
+            return producer.send(builder.setBody(m.getBody()).build()) != null;
+        });
+    }
+
+    /** Also lets the senders wait for the first window. */
+    static void watchProcesses() {
+        Bench.PIDS.put("broker", List.of(Bench.O.get("pid")));
+        Bench.PIDS.put("client", List.of(String.valueOf(ProcessHandle.current().pid())));
+        Bench.resting = true;
+    }
+
     static Throwable fault(MessageView message) {
         if (message.getDeliveryAttempt() > 1) return new IllegalStateException("delivered again");
         return message.getBody().remaining() == Bench.filler.length ? null : new IllegalStateException("a wrong body");
@@ -124,9 +156,7 @@ public class GrpcLoad {
 
     /** The workers repeat `step` in each window. `drain` waits for open calls, which would time out while the processes are stopped. */
     static void windows(int workers, Step step, Step drain) throws Exception {
-        Bench.PIDS.put("broker", List.of(Bench.O.get("pid")));
-        Bench.PIDS.put("client", List.of(String.valueOf(ProcessHandle.current().pid())));
-        Bench.resting = true;
+        watchProcesses();
         for (int k = 0; k < workers; k++) {
             new Thread(() -> {
                 while (true) {

@@ -15,89 +15,21 @@ import json
 import random
 import subprocess
 import sys
-import tempfile
 import time
 from contextlib import ExitStack
-from pathlib import Path
 
-from compare import resident
+from grpc_sides import CREATE_GROUP, QUEUES, TOPIC, GrpcSide, Servers, start_client
 from ordinary import Shape, shape_of
-from pairs import BATCH, OK, Connection, create_topic, listens, messages_in, part, send_fields, wait_until
-from sides import Kind, Side, Window, classes, prepared
+from pairs import BATCH, OK, Connection, messages_in, part, send_fields, wait_until
+from sides import Kind, Side, Window
 from turns import Line, Result, Results, Turns, add_options, kinds_of, report
-
-from interop import jvm
-from interop.cluster import Cluster, ServerProcess, call, free_ports
 
 SEND = Line("send", "send, 64 in flight", "send --inflight 64")
 RECEIVE = Line("receive", "receive 32 and ack each, 4 workers", "receive --threads 4")
 START = Line("start", "name server and broker with gRPC", "")
 LINES = {line.name: line for line in (SEND, RECEIVE, START)}
-TOPIC = GROUP = "bench"
-QUEUES = 8
-COMMIT_OFFSET, ROUTE, CREATE_GROUP = 15, 105, 200
-
-
-def class_path() -> str:
-    source, target = Path(__file__).with_name("GrpcLoad.java"), jvm.CACHE / "bench-grpc"
-    libraries, compiled = f"{jvm.grpc_class_path()}:{classes()}:{jvm.jars()}/*", target / "GrpcLoad.class"
-    changed = max(path.stat().st_mtime for path in (source, source.with_name("Bench.java")))
-    with jvm.locked():
-        if not compiled.exists() or compiled.stat().st_mtime < changed:
-            jvm.run("javac", "-proc:none", "-nowarn", "-cp", libraries, "-d", str(target), str(source))
-    return f"{target}:{libraries}"
-
-
-def start_client(stack: ExitStack, *load: str) -> subprocess.Popen[str]:
-    home = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))
-    java = ["java", "-Xms256m", "-Xmx1g", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError", f"-Duser.home={home}", "-cp", class_path()]
-    command = [*java, "GrpcLoad", "--scenario", *load]
-    client = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
-    stack.callback(client.kill)
-    return client
-
-
-def pid_of(node: ServerProcess) -> int:
-    assert node.process is not None
-    return node.process.pid
-
-
-class Servers:
-    """trmq is one process. Apache has a name server beside its broker. `stack` ends them."""
-
-    def __init__(self, stack: ExitStack, kind: Kind) -> None:
-        cluster = stack.enter_context(prepared(kind, "single", {}))
-        assert isinstance(cluster, Cluster)
-        cluster.choose_ports()
-        self.cluster, broker = cluster, cluster.broker
-        self.grpc_port, remoting_port = free_ports(2)
-        self.endpoint = f"127.0.0.1:{self.grpc_port}"
-        if kind.system == "trmq":
-            cluster.name_servers.clear()
-            del broker.settings["namesrvAddr"]
-            broker.env["NAMESRV_ADDR"] = ""
-            broker.command += ["--namesrv-port", str(cluster.ns_port), "--grpc-port", str(self.grpc_port)]
-        else:
-            path, ports = cluster.folder / "proxy.json", {"grpcServerPort": self.grpc_port, "remotingListenPort": remoting_port}
-            path.write_text(json.dumps({"rocketMQClusterName": "DefaultCluster", "localServeAddr": "127.0.0.1", **ports}))
-            java = broker.command[: broker.command.index("-cp")]
-            main = ["-cp", f"{jvm.jars(proxy=True)}/*", "org.apache.rocketmq.proxy.ProxyStartup"]
-            broker.command = [*java, *main, "-pm", "local", "-pc", str(path), "-bc", str(broker.conf), "-n", cluster.name_server]
-            broker.env["RMQ_PROXY_HOME"] = str(broker.folder)
-
-    def start(self) -> None:
-        """Returns when the gRPC port listens and the topic has a route."""
-        cluster, broker = self.cluster, self.cluster.broker
-        if cluster.name_servers:
-            cluster.start_name_servers()
-        broker.start()
-        broker.wait_until(lambda: listens(self.grpc_port) and listens(cluster.port), "broker", 180, pause=0.005)
-        with Connection(cluster.port) as connection:
-            create_topic(connection, TOPIC, QUEUES)
-        broker.wait_until(lambda: call(cluster.ns_port, ROUTE, {"topic": TOPIC})[0] == OK, "route", pause=0.005)
-
-    def memory(self) -> float:
-        return sum(resident(pid_of(node), "VmRSS") for node in (self.cluster.broker, *self.cluster.name_servers))
+GROUP = "bench"
+COMMIT_OFFSET = 15
 
 
 class Backlog:
@@ -132,31 +64,29 @@ class Backlog:
             raise RuntimeError(f"request {code} was refused: {status} {answer['remark']}")
 
 
-class GrpcSide(Side):
-    def __init__(self, stack: ExitStack, kind: Kind, line: Line, shape: Shape) -> None:
-        servers = Servers(stack, kind)
-        servers.start()
-        self.kind, self.layout, self.cluster, self.port = kind, line.layout, servers.cluster, servers.cluster.port
-        self.backlog = Backlog(self.port, shape) if line is RECEIVE else None
-        pid = pid_of(servers.cluster.broker)
-        print(f"the broker of {kind.title} has pid {pid}", file=sys.stderr)
-        self.client = start_client(stack, *line.load.split(), "--endpoint", servers.endpoint, "--pid", str(pid), *shape.for_java())
+class ReceivingSide(GrpcSide):
+    def __init__(self, stack: ExitStack, kind: Kind, load: list[str], shape: Shape) -> None:
+        self._shape = shape
+        super().__init__(stack, kind, load)
+
+    def prepare(self, load: list[str]) -> None:
+        self._backlog = Backlog(self.port, self._shape)
 
     def window(self, request: str) -> Window:
-        if self.backlog is None:
-            return super().window(request)
-        self.backlog.fill(int(request) / 1000)
+        self._backlog.fill(int(request) / 1000)
         window = super().window(request)
-        self.backlog.subtract(window)
+        self._backlog.subtract(window)
         return window
 
     def puts(self) -> tuple[int, int]:
-        return (0, 0) if self.backlog else super().puts()
+        return 0, 0
 
 
 class GrpcTurns(Turns):
     def new_side(self, stack: ExitStack, kind: Kind) -> Side:
-        return GrpcSide(stack, kind, self.line, shape_of(self.options))
+        shape = shape_of(self.options)
+        load = [*self.line.load.split(), *shape.for_java()]
+        return ReceivingSide(stack, kind, load, shape) if self.line is RECEIVE else GrpcSide(stack, kind, load)
 
 
 def expect(client: subprocess.Popen[str], word: str) -> None:

@@ -21,6 +21,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from shop import MIXED, open_shop
 from sides import Kind, classes, prepared
 
 import trmq.sync
@@ -34,7 +35,6 @@ from trmq.real_host import raise_file_limit
 from trmq.relay.ports import port_step
 
 IDLE_CONNECTIONS, IDLE_S = 2000, 20
-SHOP_TOPICS, SHOP_QUEUES = 20, 8
 POLL_MS = 30_000
 
 
@@ -47,7 +47,7 @@ def behind_proxy() -> Iterator[tuple[Cluster, ServerProcess, str]]:
             yield cluster, proxy, address
 
 
-def java(cluster: Cluster, proxy: ServerProcess, main: str, *options: str) -> list[dict[str, Any]]:
+def java(cluster: Cluster, proxy: ServerProcess, *options: str) -> list[dict[str, Any]]:
     """The windows that a load generator has measured."""
     assert cluster.broker.process is not None
     assert proxy.process is not None
@@ -61,14 +61,14 @@ def java(cluster: Cluster, proxy: ServerProcess, main: str, *options: str) -> li
         f"{classes()}:{jvm.jars()}/*",
     ]
     pids = f"broker={cluster.broker.process.pid},proxy={proxy.process.pid}"
-    done = subprocess.run([*command, main, "--pids", pids, *options], stdout=subprocess.PIPE, text=True, check=True)
+    done = subprocess.run([*command, "Bench", "--pids", pids, *options], stdout=subprocess.PIPE, text=True, check=True)
     return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
 
 
 def delay(options: argparse.Namespace) -> None:
     with behind_proxy() as (cluster, proxy, address):
         turns = "--warm", "5", "--millis", "1000", "--runs", str(options.turns)
-        windows = java(cluster, proxy, "Bench", "--ns", f"{cluster.name_server},{address}", "--scenario", "sync", *turns)
+        windows = java(cluster, proxy, "--ns", f"{cluster.name_server},{address}", "--scenario", "sync", *turns)
     direct, proxied = ([window["p50_us"] for window in windows[side::2]] for side in (0, 1))
     more = median(later - first for first, later in zip(direct, proxied, strict=True))
     print(f"a send of 1 KiB, p50: {median(direct):.0f} µs directly, {median(proxied):.0f} µs by the proxy; in paired turns {more:+.0f} µs")
@@ -76,13 +76,12 @@ def delay(options: argparse.Namespace) -> None:
 
 def cpu(options: argparse.Namespace) -> None:
     with behind_proxy() as (cluster, proxy, address):
-        with trmq.sync.connect(address) as mq:
-            for number in range(SHOP_TOPICS):
-                mq.admin.create_topic(f"shop-{number}", queues=SHOP_QUEUES)
-        windows = java(cluster, proxy, "Shop", "--ns", address, "--phases", "full load:32:0:5:2:20,1000 msg/s:32:1000:5:2:3")
-    for phase in dict.fromkeys(window["scenario"] for window in windows):
+        open_shop(cluster.port, cluster.ns_port, [])
+        shop = "--ns", address, "--scenario", *MIXED.split(), "--warm", "20", "--secs", "4"
+        phases = {"full load": java(cluster, proxy, *shop), "1000 msg/s": java(cluster, proxy, *shop, "--rate", "1000")}
+    for phase, windows in phases.items():
         seconds, messages, at_proxy, at_broker = (
-            sum(window[key] for window in windows if window["scenario"] == phase) for key in ("secs", "msgs", "cpu_s_proxy", "cpu_s_broker")
+            sum(one[key] for one in windows) for key in ("secs", "msgs", "cpu_s_proxy", "cpu_s_broker")
         )
         costs = f"proxy {at_proxy / messages * 1e6:.0f} µs, broker {at_broker / messages * 1e6:.0f} µs a message"
         print(f"Shop, {phase}: {messages / seconds:,.0f} msg/s; {costs}: {at_proxy / at_broker:.0%}")

@@ -100,14 +100,17 @@ def classes() -> Path:
     return target
 
 
+def broker_pids(cluster: Group | Pair) -> str:
+    brokers = (cluster.master, cluster.slave) if isinstance(cluster, Pair) else cluster.brokers
+    return "+".join(str(broker.process.pid) for broker in brokers if broker.process is not None)
+
+
 def generator(cluster: Group | Pair, *options: str) -> list[str]:
     """The command that loads this cluster."""
-    brokers = (cluster.master, cluster.slave) if isinstance(cluster, Pair) else cluster.brokers
-    pids = "+".join(str(broker.process.pid) for broker in brokers if broker.process is not None)
     java = ["java", "-Xms256m", "-Xmx1g", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError", f"-Duser.home={cluster.folder}"]
     java += ["-Drocketmq.log.level=error", "-Drocketmq.client.rebalance.minInterval=10"]  # or each new consumer waits for a second
     java += ["-cp", f"{classes()}:{jvm.jars()}/*"]
-    return [*java, "Bench", "--ns", cluster.name_server, "--pids", f"broker={pids}", "--scenario", *options]
+    return [*java, "Bench", "--ns", cluster.name_server, "--pids", f"broker={broker_pids(cluster)}", "--scenario", *options]
 
 
 def touch_memory(size: int) -> None:
@@ -129,9 +132,13 @@ class Side:
         self.cluster = cluster = stack.enter_context(prepared(kind, layout, settings))
         cluster.start()
         self.port = cluster.port if isinstance(cluster, Pair | Cluster) else elected_master(cluster).port
+        self.prepare(load)
         command = generator(cluster, *load, "--turns", "1")
         self.client = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         stack.callback(self.client.kill)
+
+    def prepare(self, load: list[str]) -> None:
+        """Called when the servers run, before the client starts."""
 
     def window(self, request: str) -> Window:
         assert self.client.stdout is not None

@@ -1,4 +1,4 @@
-"""Paired turns: how `compare.py`, `against.py`, `features.py` and `elections.py` measure a line.
+"""Paired turns: how `shop.py`, `compare.py`, `against.py`, `features.py` and `elections.py` measure a line.
 
 Two runs differ by tens of percent on a shared machine. So all sides are up at once, each with its own Java client, and take turns of one
 short window. The others are stopped meanwhile. So all meet the same machine, and work that a broker puts off falls into its own turns.
@@ -21,7 +21,7 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from ordinary import add_shape_options, shape_of
+from ordinary import ORDINARY, add_shape_options, shape_of
 from sides import Kind, Side, Window, touch_memory
 
 RATE, CPU, CLIENT_CPU = "rate", "cpu_us_per_msg_broker", "cpu_us_per_msg_client"
@@ -64,7 +64,7 @@ Results = dict[str, Result]
 """By the side's title. Ratios refer to the last side."""
 
 
-def add_options(parser: argparse.ArgumentParser, kinds: str | None = "trmq,apache") -> None:
+def add_options(parser: argparse.ArgumentParser, kinds: str | None = "trmq,apache", *, shapes: bool = True) -> None:
     if kinds:
         text = "the sides: trmq, pure, apache, or the folder of another checkout; ratios refer to the last (default: %(default)s)"
         parser.add_argument("--kinds", default=kinds, help=text)
@@ -79,7 +79,10 @@ def add_options(parser: argparse.ArgumentParser, kinds: str | None = "trmq,apach
     parser.add_argument("--latency", action="store_true", help="show p50 and p99 of all lines")
     parser.add_argument("--markdown", type=Path)
     parser.add_argument("--json", type=Path)
-    add_shape_options(parser)
+    if shapes:
+        add_shape_options(parser)
+    else:  # the load builds its own messages
+        parser.set_defaults(**ORDINARY._asdict())
 
 
 def kinds_of(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Kind]:
@@ -127,6 +130,9 @@ class Turns:
         load = ["features", "--timeout", "60000"] if line.count else line.load.split()
         return Side(stack, kind, line.layout, dict(line.settings), [*load, *shape_of(self.options).for_java()])
 
+    def warm_window_s(self, kind: Kind) -> float:
+        return WARM_WINDOW_S[kind.system]
+
     def _warm_side(self, stack: ExitStack, kind: Kind) -> Side:
         side, options = self.new_side(stack, kind), self.options
         least = options.warm if kind.system == "apache" else min(options.warm, options.warm_trmq)
@@ -137,7 +143,7 @@ class Turns:
             if spent >= least + more:
                 self._note(side, f"still got faster or still compiled when its warm-up was ended after {spent:.0f} s")
                 break
-            windows.append(self._window(side, WARM_WINDOW_S[kind.system], f"warm {spent:.0f} s"))
+            windows.append(self._window(side, self.warm_window_s(kind), f"warm {spent:.0f} s"))
             if kind.system == "apache" and len(windows) == 4:  # what its JVMs compile again after a stop belongs to the warm-up
                 side.pause()
                 time.sleep(2)
@@ -240,7 +246,7 @@ def machine(python: str) -> str:
     return f"{os.cpu_count()} cores, {platform.system()} {platform.machine()}, Python {version} {pgo} PGO"
 
 
-def report(measured: Iterator[tuple[Line, Results]], kinds: list[Kind], options: argparse.Namespace) -> None:
+def report(measured: Iterator[tuple[Line, Results]], kinds: list[Kind], options: argparse.Namespace, messages: str = "") -> None:
     """Print one table at the end. The files are written after each line, so that a late failure does not lose the earlier ones."""
     titles, where = [kind.title for kind in kinds], machine(options.python)
     head = ["line", "figure", *titles, *(f"{title} / {titles[-1]}" for title in titles[:-1])]
@@ -254,7 +260,7 @@ def report(measured: Iterator[tuple[Line, Results]], kinds: list[Kind], options:
             table += [[line.text, unit, *cells([[one[unit] for one in side.windows] for side in results.values()])] for unit in units]
         saved[line.name] = {title: asdict(result) for title, result in results.items()}
         body = [f"| {' | '.join(row)} |" for row in table]
-        text = "\n".join([f"Machine: {where}. Messages: {shape_of(options)}.", "", *body, *([""] if remarks else []), *remarks])
+        text = "\n".join([f"Machine: {where}. Messages: {messages or shape_of(options)}.", "", *body, *([""] if remarks else []), *remarks])
         if options.markdown:
             options.markdown.write_text(f"Command: `python {' '.join(sys.argv)}`\n\n{text}\n")
         if options.json:

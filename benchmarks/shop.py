@@ -1,0 +1,104 @@
+"""Producers beside push consumers that keep up: trmq and Apache RocketMQ in paired turns, as a table of ratios.
+
+    python benchmarks/shop.py [--only full,paced,...] [--kinds trmq,apache] [--markdown FILE] [--json FILE]
+    python benchmarks/shop.py --only full --kinds trmq --secs 20      one side alone; it prints the broker's pid for a profiler
+
+The official Java clients run with their defaults. `Shop.java` describes the load, and `turns.py` the method. A message counts when all
+groups have received it. Needs a JDK and Maven.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from contextlib import ExitStack
+
+from compare import SYNC_FLUSH
+from grpc_sides import CREATE_GROUP, ROUTE, GrpcSide
+from pairs import OK, Connection, create_topic, wait_until
+from sides import Kind, Side, broker_pids
+from turns import Line, Turns, add_options, kinds_of, report
+
+from interop.cluster import call
+
+QUEUES = 8
+TOPICS, GROUPS = 20, 2
+"""The defaults of `Shop.java`."""
+MIXED = "shop --timers 5 --transactions 2"
+MESSAGES = "80 to 3,900 bytes, one of six tags, two keys, two user properties"
+GRPC = [Line("grpc", "gRPC, full load", "shop"), Line("grpc-paced", "gRPC at 200 msg/s", "shop --rate 200")]
+MAIN = [
+    Line("full", "full load, 5 % timers, 2 % transactions", MIXED),
+    Line("paced", "the same at 1,000 msg/s", f"{MIXED} --rate 1000"),
+    Line("topics200", "200 topics, full load", f"{MIXED} --topics 200"),
+    Line("timers", "only timers", "shop --timers 100"),
+    Line("transactions", "only transactions", "shop --transactions 100"),
+    Line("pair", "SYNC_MASTER with a slave, full load", MIXED, "pair"),
+    *GRPC,
+]
+MORE = [
+    Line("topics600", "600 topics, full load", f"{MIXED} --topics 600"),
+    Line("groups20", "20 groups, full load", f"{MIXED} --groups 20"),
+    Line("flush", "SYNC_FLUSH, full load", MIXED, settings=SYNC_FLUSH),
+    Line("orderly", "orderly consumers, full load", f"{MIXED} --orderly 1"),
+]
+LINES = {line.name: line for line in MAIN + MORE}
+
+
+def option_of(load: list[str], name: str, default: int) -> int:
+    return int(load[load.index(name) + 1]) if name in load else default
+
+
+def open_shop(port: int, name_server_port: int, load: list[str]) -> None:
+    """Create the topics and groups of this load. Returns when the name server knows all topics."""
+    topics = [f"shop-{number}" for number in range(option_of(load, "--topics", TOPICS))]
+    with Connection(port) as master:
+        for topic in topics:
+            create_topic(master, topic, QUEUES)
+        for number in range(option_of(load, "--groups", GROUPS)):
+            code, answer, _ = master.call(CREATE_GROUP, {}, json.dumps({"groupName": f"shop_c{number}"}).encode())
+            if code != OK:
+                raise SystemExit(f"a consumer group was refused: {code} {answer['remark']}")
+    wait_until(lambda: all(call(name_server_port, ROUTE, {"topic": topic})[0] == OK for topic in topics), "the topics have routes", 60, 0.1)
+
+
+class ShopSide(Side):
+    def prepare(self, load: list[str]) -> None:
+        open_shop(self.port, int(self.cluster.name_server.rpartition(":")[2]), load)
+
+
+class GrpcShopSide(ShopSide, GrpcSide):
+    pass
+
+
+class ShopTurns(Turns):
+    WARM_WINDOW_S = 8.0
+    """A window with timers takes 4 s more, in which the load is not full."""
+
+    def new_side(self, stack: ExitStack, kind: Kind) -> Side:
+        line = self.line
+        if line in GRPC:
+            return GrpcShopSide(stack, kind, line.load.split())
+        side = ShopSide(stack, kind, line.layout, dict(line.settings), line.load.split())
+        print(f"the brokers of {kind.title} have the pids {broker_pids(side.cluster)}", file=sys.stderr)
+        return side
+
+    def warm_window_s(self, kind: Kind) -> float:
+        return self.WARM_WINDOW_S
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", default=",".join(line.name for line in MAIN), help=f"of {', '.join(LINES)} (default: %(default)s)")
+    add_options(parser, shapes=False)
+    parser.set_defaults(pairs=6, secs=3, warm_trmq=30, warm_more=90)
+    options = parser.parse_args()
+    if unknown := set(wanted := options.only.split(",")) - set(LINES):
+        parser.error(f"unknown: {', '.join(sorted(unknown))}; the lines are {', '.join(LINES)}")
+    kinds = kinds_of(parser, options)
+    report(((LINES[name], ShopTurns(LINES[name], kinds, options).measure()) for name in wanted), kinds, options, MESSAGES)
+
+
+if __name__ == "__main__":
+    main()
