@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from kernel.frames import mostly, ordinary, properties
 from kernel.paths import files, needs_kernel, on_both_paths
 from log.store_world import BORN, Machine
+from trmq import kernel
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import StoreConfig, open_store, unit_gatherer
 from trmq.log.base.dispatch import tags_and_keys
@@ -106,6 +107,26 @@ def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed):
     keys = b"".join(PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for topic, (key,), phy, store_ms in records)
     index.put_all([keys] if packed else records)
     assert index.query("T", "k1", 1, now - 101_000, now - 99_000) == [1001]
+
+
+def test_the_kernel_packs_any_keys_as_python_hashes_them(seed):
+    text = st.text(st.characters(), max_size=80)  # with lone surrogates
+    record = st.tuples(text, st.lists(text, max_size=4), st.integers(0, 1 << 62), st.integers(0, 1 << 62))
+
+    def packed(one):
+        topic, keys, phy, store_ms = one
+        return b"".join(PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for key in keys)
+
+    @hypothesis.seed(seed)
+    @given(st.lists(record, max_size=5), record)
+    @hypothesis.example([("T", ["\ud800"], 1, 2)], ("T", [], 3, 4))
+    def check(records, packed_before):
+        texts = "".join(topic + "".join(keys) for topic, keys, _, _ in records)
+        has_surrogate = any(0xD800 <= ord(char) <= 0xDFFF for char in texts)
+        expected = None if has_surrogate else b"".join(map(packed, [packed_before, *records]))
+        assert kernel.native.pack_keys([packed(packed_before), *records]) == expected
+
+    check()
 
 
 def test_recovery_reads_any_log(seed):
