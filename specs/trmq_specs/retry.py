@@ -14,6 +14,7 @@ ref:ha-semantics#P-RTY-1, #P-RTY-2; ref:client#6.
 
 - The order of retried messages.
 - That a message is not handled twice when the answer to a send-back is lost (P-DUP-R5).
+- That the handler gets a message no more often than its retries allow, while no broker takes it back.
 - Anything for orderly consumers (they retry locally) or broadcasting consumers (they drop a failed message).
 """
 
@@ -203,12 +204,13 @@ def dead_letters(history: History) -> Witnesses:
                     last[of, event.id] = event.times
             case MessageDelivered(consumer_group=of, id=id) if event.queue[0] == RETRY + of:
                 place = (id, (of, event.group, event.queue), event.queue_offset)
-                # While its nack is not confirmed, a member hands the same copy out again, and counts each time (P-RTY-2).
-                repeats_locally = handed_out.get(place) == (event.consumer, event.times - 1)
+                # If a broker's stop has left a nack unconfirmed, the member hands the same copy out again, and counts each time (P-RTY-2).
+                follows_a_stop = crashes > waited.get((of, id), crashes)
+                repeats_locally = follows_a_stop and handed_out.get(place) == (event.consumer, event.times - 1)
                 if (of, id) in dead and not repeats_locally:
                     # An earlier try may repeat if its offset (P-DUP-R3, P-SLV-R1) or its delivery (P-DUP-R4) was lost. It has two copies
                     # if a member sent the message back and died before its commit, and the next member sent it back too (P-DUP-R2).
-                    may_repeat = place in handed_out or crashes > waited[of, id] or len(tries.before(event)) > 1
+                    may_repeat = place in handed_out or follows_a_stop or len(tries.before(event)) > 1
                     yield event, event.times <= last[of, id] and may_repeat
                 handed_out[place] = event.consumer, event.times
             case CopyStored(queue=(topic, _)) if topic.startswith(DEAD):
