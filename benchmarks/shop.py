@@ -3,8 +3,8 @@
     python benchmarks/shop.py [--only full,paced,...] [--kinds trmq,apache] [--markdown FILE] [--json FILE]
     python benchmarks/shop.py --only full --kinds trmq --secs 20      one side alone; it prints the broker's pid for a profiler
 
-The official Java clients run with their defaults. `Shop.java` describes the load, and `turns.py` the method. A message counts when all
-groups have received it. Needs a JDK and Maven.
+The official Java clients run with their defaults. `Shop.java` describes the load, and `turns.py` the method. The messages are the
+deliveries, divided by the groups. Needs a JDK and Maven.
 """
 
 from __future__ import annotations

@@ -230,6 +230,10 @@ def notes(line: Line, results: Results) -> Iterator[str]:
         found, windows = list(result.notes), result.windows
         if failed := sum(one["err"] + one["notok"] for one in windows):
             found.append(f"had {failed:,} sends without SEND_OK, which do not count")
+        if (growth := sum(one.get("backlog_growth", 0) for one in windows) / max(1, sum(one["msgs"] for one in windows))) > 0.05:
+            found.append(f"took {growth:.0%} more sends than its consumers received, and paid for them")
+        if surplus := max(one.get("surplus", 0) for one in windows):
+            found.append(f"delivered {surplus:,} more messages than it has acknowledged")
         if still := sum(not one["msgs"] for one in windows):
             found.append(f"stood still in {still} turns, which are left out")
         if (compiling := statistics.mean(one["compiling"] for one in windows)) > COMPILING:
