@@ -99,7 +99,8 @@ def test_a_slave_copies_any_log(seed):
 
 
 @pytest.mark.parametrize("packed", [False, True])
-def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed):
+def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed, monkeypatch):
+    monkeypatch.setattr(kernel, "compiled", packed)
     _, store = trio.run(filled, [], None)
     index, now = store.index, store.last_store_ms
     index.put_more()
@@ -127,6 +128,13 @@ def test_the_kernel_packs_any_keys_as_python_hashes_them(seed):
         assert kernel.native.pack_keys([packed(packed_before), *records]) == expected
 
     check()
+
+
+def test_a_key_that_the_kernel_cannot_pack_is_indexed_with_its_neighbours():
+    _, store = trio.run(filled, [], None)
+    keys = "before", "\ud800", "after"
+    store.index.put_all([("T", [key], 1000 + number, store.last_store_ms) for number, key in enumerate(keys)])
+    assert [store.index.query("T", key, 1, 0, 1 << 62) for key in keys] == [[1000], [1001], [1002]]
 
 
 def test_recovery_reads_any_log(seed):

@@ -39,7 +39,7 @@ class Blocks:
         """The log offset and the bytes of the last write. Replication reads them next."""
 
     def clear(self) -> None:
-        """Call this after a truncation."""
+        """Call this when the log has lost bytes, at either end."""
         self._kept.clear()
         self._recent.clear()
         self.last_write = -1, b""

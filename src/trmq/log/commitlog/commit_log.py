@@ -446,6 +446,7 @@ class CommitLog:
         assert len(self.segments) > 1
         segment = self.segments.pop(0)
         self.min_phy = self.segments[0].base
+        self.blocks.clear()
         self._remove(segment)
         return segment
 
