@@ -99,15 +99,18 @@ class SimulatedMachine(RuleBasedStateMachine):
         return verdict
 
 
-def search(machine: type[SimulatedMachine], seed: int, examples: int, *, shrink: bool = True, heal: bool = True) -> Counter[str]:
-    """Let Hypothesis play this many examples. Returns the witnesses of each clause. A failure has its steps as notes.
+def search(
+    machine: type[SimulatedMachine], seed: int, examples: int, *, steps: int = STEPS_MAX, shrink: bool = True, heal: bool = True
+) -> Counter[str]:
+    """Let Hypothesis play this many examples, of at most `steps` each. Returns the witnesses of each clause.
 
-    Without `heal`, only the invariants judge. That halves the time of a search that is meant to break one of them.
+    A failure has its steps as notes. Without `heal`, only the invariants judge. That halves the time of a search that is meant to break
+    one of them.
     """
     witnesses = Counter[str]()
     chosen = settings(
         max_examples=examples,
-        stateful_step_count=STEPS_MAX,
+        stateful_step_count=steps,
         phases=(Phase.generate, Phase.shrink) if shrink else (Phase.generate,),
         report_multiple_bugs=False,
         derandomize=False,

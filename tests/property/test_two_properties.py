@@ -15,6 +15,8 @@ from trmq_specs.clause import Verdict, checks
 
 PATIENCE = 300
 """Examples. A search ends at its first failure, mostly within ten."""
+STEPS = 10
+"""Of an example in a search that is meant to fail. Hypothesis plays hundreds of variants to shrink it, so its length decides the time."""
 
 
 class StoredOnce(SyncMaster):
@@ -50,7 +52,7 @@ def test_no_ack_before_the_slaves_write(seed, report):
     with pytest.MonkeyPatch.context() as patch:
         ack_before_report(patch)
         with pytest.raises(Violation) as found:
-            search(SyncMaster, seed, PATIENCE, heal=False)
+            search(SyncMaster, seed, PATIENCE, steps=STEPS, heal=False)
     assert "P-ACK-8" in found.value.clauses
     program = printed_steps(found.value)
     assert len(without_checks(program)) <= 5, program
@@ -65,7 +67,7 @@ def test_no_ack_before_the_slaves_write(seed, report):
 @checks("P-DUP-R6")
 def test_duplicates_are_possible_after_a_lost_ack(seed, report):
     with pytest.raises(AssertionError, match="a message is stored twice") as found:
-        search(StoredOnce, seed, PATIENCE, heal=False)
+        search(StoredOnce, seed, PATIENCE, steps=STEPS, heal=False)
     program = printed_steps(found.value)
     assert len(without_checks(program)) <= 6, program
     assert any("lose_an_ack" in step for step in program), program
