@@ -20,6 +20,7 @@ ref:ha-semantics#P-RTY-1, #P-RTY-2; ref:client#6.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from .clause import Witnesses, clause
@@ -186,6 +187,7 @@ def comes_again(history: History) -> Witnesses:
 def dead_letters(history: History) -> Witnesses:
     dead: dict[tuple[str, str], int] = {}
     lying: dict[tuple[str, str], int] = {}
+    unconfirmed = Counter[tuple[str, str]]()  # the send-backs of a message that no broker has answered with success
     firsts = {copy.own: copy for copy in history.all(CopyStored)}  # a dead letter may be in another broker group than its origin
     tries = Tries()
     last: dict[tuple[str, str], int] = {}
@@ -199,9 +201,12 @@ def dead_letters(history: History) -> Witnesses:
                 crashes += 1
             case SendBackReceived(consumer_group=of):
                 waited.setdefault((of, event.id), crashes)
+                unconfirmed[of, event.id] += 1
                 if event.level < 0 or event.times >= event.limit:
                     dead[of, event.id] = dead.get((of, event.id), 0) + 1
                     last[of, event.id] = event.times
+            case SendBackAnswered(consumer_group=of, good=True, late=False):
+                unconfirmed[of, event.id] -= 1
             case MessageDelivered(consumer_group=of, id=id) if event.queue[0] == RETRY + of:
                 place = (id, (of, event.group, event.queue), event.queue_offset)
                 # If a broker's stop has left a nack unconfirmed, the member hands the same copy out again, and counts each time (P-RTY-2).
@@ -219,4 +224,5 @@ def dead_letters(history: History) -> Witnesses:
                 first = firsts.get(event.origin)
                 yield event, first is not None and (first.id, first.body, first.queue[0]) == (event.id, event.body, event.first_topic)
             case FinalRead():
-                yield from ((key, lying.get(key, 0) == count) for key, count in dead.items())
+                # A send-back that was refused, or cut short by a stop, may have stored nothing. Its member tries again (P-RTY-2).
+                yield from ((key, count - unconfirmed[key] <= lying.get(key, 0) <= count) for key, count in dead.items())
