@@ -209,13 +209,14 @@ def dead_letters(history: History) -> Witnesses:
                 unconfirmed[of, event.id] -= 1
             case MessageDelivered(consumer_group=of, id=id) if event.queue[0] == RETRY + of:
                 place = (id, (of, event.group, event.queue), event.queue_offset)
-                # If a broker's stop has left a nack unconfirmed, the member hands the same copy out again, and counts each time (P-RTY-2).
-                follows_a_stop = crashes > waited.get((of, id), crashes)
-                repeats_locally = follows_a_stop and handed_out.get(place) == (event.consumer, event.times - 1)
+                # After a nack without a confirmation, the member hands its copy out again and counts each time (P-RTY-2). The broker may
+                # have stored a further copy all the same (P-DUP-R5). A stop may also keep a nack from reaching any broker.
+                nack_in_doubt = unconfirmed[of, id] > 0 or crashes > waited.get((of, id), crashes)
+                repeats_locally = nack_in_doubt and handed_out.get(place) == (event.consumer, event.times - 1)
                 if (of, id) in dead and not repeats_locally:
                     # An earlier try may repeat if its offset (P-DUP-R3, P-SLV-R1) or its delivery (P-DUP-R4) was lost. It has two copies
                     # if a member sent the message back and died before its commit, and the next member sent it back too (P-DUP-R2).
-                    may_repeat = place in handed_out or follows_a_stop or len(tries.before(event)) > 1
+                    may_repeat = place in handed_out or nack_in_doubt or len(tries.before(event)) > 1
                     yield event, event.times <= last[of, id] and may_repeat
                 handed_out[place] = event.consumer, event.times
             case CopyStored(queue=(topic, _)) if topic.startswith(DEAD):
