@@ -18,6 +18,7 @@ ref:client#4, #5.
 
 - Exactly-once delivery (see the page `duplicates`).
 - That a commit survives an immediate crash of the broker, or of a member that keeps its own offsets (broadcasting, readers).
+- That a commit counts if its member dies before the broker reads it.
 - That a commit is on disk within 5 s if the disk is slow. Saving it takes several fsyncs.
 - Anything for messages that were filtered out, or that expired before they were read.
 - Offsets after the loss of a disk, or offsets that changed while the broker could write no file.
@@ -235,6 +236,7 @@ class ServedClients:
         self.master: dict[str, str] = {}  # broker group → node
         self.struck: set[str] = set()  # nodes whose log may lack messages that members have read
         self.clients: dict[str, set[tuple[str, QueueName]]] = {}
+        self.dead: set[str] = set()  # members
 
     def step(self, event: Event) -> None:
         match event:
@@ -247,11 +249,16 @@ class ServedClients:
                 self.struck.add(node)
             case PullAnswered(node=node, code="FOUND" | "EMPTY") if node in self.clients:
                 self.clients[node].add((event.client, event.queue))
+            case ConsumerLeft(consumer=consumer) if event.how != "close":
+                self.dead.add(consumer)
+            case ConsumerJoined(consumer=consumer):
+                self.dead.discard(consumer)
 
     def doubts(self, event: OffsetCommitted) -> bool:
         """Whether the master may take this commit for one of a lost log, or refuse it because it also lost the topic. Slaves forward the
-        commits of members."""
-        return event.node in self.struck and (event.client, event.queue) not in self.clients.get(event.node, ())
+        commits of members. A dead member's commit may be dropped with its connection, when the answer to an earlier request fails."""
+        may_be_of_a_lost_log = event.node in self.struck and (event.client, event.queue) not in self.clients.get(event.node, ())
+        return may_be_of_a_lost_log or event.client in self.dead
 
 
 class RetryCopies:
