@@ -77,9 +77,6 @@ def sound_end(data: bytes, base: int, room: int, checked_from: int, phy: int) ->
     """The end of the whole, undamaged records from `phy` on. `data` begins at log offset `base`, and no record ends after `room`. Bodies
     below `checked_from` are compared with their CRC. It may stop before any record."""
 
-def pack_keys(records: Sequence[tuple[str, Sequence[str], int, int] | bytes]) -> bytes | None:
-    """The packed keys of all these `Indexed`, in order. None if a text has a lone surrogate."""
-
 def link_keys(
     keys: bytes, first: int, begin_ms: int, slots: int, pages: dict[int, array[int]], dirty: set[int], load: Callable[[int], array[int]]
 ) -> tuple[bytes, int]:

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from kernel.frames import mostly, ordinary, properties
 from kernel.paths import files, needs_kernel, on_both_paths
 from log.store_world import BORN, Machine
-from trmq import kernel
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import StoreConfig, open_store, unit_gatherer
 from trmq.log.base.dispatch import tags_and_keys
@@ -99,8 +98,7 @@ def test_a_slave_copies_any_log(seed):
 
 
 @pytest.mark.parametrize("packed", [False, True])
-def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed, monkeypatch):
-    monkeypatch.setattr(kernel, "compiled", packed)
+def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed):
     _, store = trio.run(filled, [], None)
     index, now = store.index, store.last_store_ms
     index.put_more()
@@ -108,33 +106,6 @@ def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed, mo
     keys = b"".join(PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for topic, (key,), phy, store_ms in records)
     index.put_all([keys] if packed else records)
     assert index.query("T", "k1", 1, now - 101_000, now - 99_000) == [1001]
-
-
-def test_the_kernel_packs_any_keys_as_python_hashes_them(seed):
-    text = st.text(st.characters(), max_size=80)  # with lone surrogates
-    record = st.tuples(text, st.lists(text, max_size=4), st.integers(0, 1 << 62), st.integers(0, 1 << 62))
-
-    def packed(one):
-        topic, keys, phy, store_ms = one
-        return b"".join(PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for key in keys)
-
-    @hypothesis.seed(seed)
-    @given(st.lists(record, max_size=5), record)
-    @hypothesis.example([("T", ["\ud800"], 1, 2)], ("T", [], 3, 4))
-    def check(records, packed_before):
-        texts = "".join(topic + "".join(keys) for topic, keys, _, _ in records)
-        has_surrogate = any(0xD800 <= ord(char) <= 0xDFFF for char in texts)
-        expected = None if has_surrogate else b"".join(map(packed, [packed_before, *records]))
-        assert kernel.native.pack_keys([packed(packed_before), *records]) == expected
-
-    check()
-
-
-def test_a_key_that_the_kernel_cannot_pack_is_indexed_with_its_neighbours():
-    _, store = trio.run(filled, [], None)
-    keys = "before", "\ud800", "after"
-    store.index.put_all([("T", [key], 1000 + number, store.last_store_ms) for number, key in enumerate(keys)])
-    assert [store.index.query("T", key, 1, 0, 1 << 62) for key in keys] == [[1000], [1001], [1002]]
 
 
 def test_recovery_reads_any_log(seed):

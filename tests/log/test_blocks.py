@@ -10,9 +10,6 @@ from trmq.log import StoreConfig
 from trmq.log.commitlog.blocks import BLOCK_BYTES
 from trmq.log.commitlog.checksums import KeptChecksums
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.recent_writes import RecentWrites
-from trmq.record import decode_records
-from trmq.sim.file import SimFile
 
 WIDE = StoreConfig(segment_size=5 * BLOCK_BYTES + 100, queue_units=1000, index_slots=100, index_entries=10_000)
 QUEUES, MESSAGES = 8, 400
@@ -89,42 +86,3 @@ async def test_each_batch_of_a_queue_is_read_with_one_call(autojump_clock: objec
         assert log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False) == single
         with pytest.raises(CorruptRecord):
             log.blocks.records([starts[0], log.max_phy, starts[2]], sizes[:3], sum(sizes[:3]), log.max_phy, merged=False)
-
-
-async def test_a_consumer_that_keeps_up_causes_no_read_of_the_log(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with serving(Machine(), WIDE) as service:
-        service.store.log.blocks.keeps_writes = True
-        for number in range(3 * QUEUES):
-            put(service, "A", number % QUEUES, body(number))
-            if number % 5 == 3:  # so a pull has records of several writes, and a write those of several queues
-                service.store.commit()
-        with monkeypatch.context() as patch:
-            patch.setattr(SimFile, "read_at", lambda *_: pytest.fail("a file was read"))
-            pulled = [service.store.pull("A", queue_id, 0, 32, 1 << 20) for queue_id in range(QUEUES)]
-        for queue_id, pull in enumerate(pulled):
-            assert [one.body for one in decode_records(b"".join(pull.slices))] == [body(queue_id + QUEUES * n) for n in range(3)]
-
-
-def test_recent_writes_are_bounded_and_answer_only_for_whole_ranges() -> None:
-    recent, size = RecentWrites(400), 100
-    writes = [number for number in range(20) if number != 17]  # the system has delayed that one
-    for number in writes:
-        recent.add(number * size, bytes([number]) * size)
-    kept = [number for number in range(20) if recent.records([number * size], [size]) is not None]
-    assert {18, 19} <= set(kept) <= set(writes[-8:])
-    assert recent.records([19 * size - 2, 19 * size], [2, 1]) == [bytes([18, 18]), bytes([19])]
-    assert recent.records([19 * size - 1], [2]) is None
-    assert recent.records([18 * size, 20 * size], [1, 1]) is None
-
-
-async def test_a_record_in_the_place_of_one_that_was_cut_off_is_not_taken_for_it(autojump_clock: object) -> None:
-    async with serving(Machine(), WIDE, close=False) as service:
-        log = service.store.log
-        log.blocks.keeps_writes = True
-        for data in (b"old one", b"old two"):
-            log.place_raw(data)
-            log.commit()
-        log.truncate(0, KeptChecksums(0, 0, []))
-        log.place_raw(memoryview(b"new onenew two"))  # as a slave copies it
-        log.commit()
-        assert b"".join(log.blocks.records([7], [7], 7, log.max_phy)) == b"new two"

@@ -103,10 +103,10 @@ def test_the_formatted_send_answer_reads_like_an_assembled_one(
 @pytest.mark.parametrize("kind", [0, 1])
 def test_a_pull_answer_carries_its_slices_in_order(kind: int) -> None:
     slices = [memoryview(b"xx abc")[3:], b"def"]
-    data = pull_answer(Command(code=11, opaque=9, serialize=kind), 21, 'bad "offset" %d', 0, 5, 1, 7, slices, 6)
+    data = pull_answer(Command(code=11, opaque=9, serialize=kind), 21, 'bad "offset"', 0, 5, 1, 7, slices, 6)
     (answer,) = FrameDecoder().feed(data)
     assert answer.body == b"abcdef"
-    assert answer.remark == 'bad "offset" %d'
+    assert answer.remark == 'bad "offset"'
     assert answer.header(PullMessageResponse) == PullMessageResponse(0, 5, 1, 7)
 
 

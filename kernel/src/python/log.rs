@@ -3,11 +3,10 @@
 use std::num::NonZeroU32;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PySet, PyString};
+use pyo3::types::{PyBytes, PyDict, PySet};
 
-use crate::gathered::Gathered;
 use crate::key_index;
-use crate::properties::{Names, key_hash, topic_hash};
+use crate::properties::Names;
 use crate::walk::{Unusual, Window};
 
 type Bytes<'py> = Bound<'py, PyBytes>;
@@ -47,23 +46,6 @@ impl Walker {
         let runs = found.runs.iter().map(|run| (bytes(run.topic), run.queue_id, run.first, run.phy, run.end, bytes(&run.units)));
         (walked.end > phy).then(|| (walked.end, walked.store_ms, found.checksums, runs.collect(), bytes(&found.keys)))
     }
-}
-
-#[pyfunction]
-pub fn pack_keys<'py>(py: Python<'py>, records: Vec<Bound<'py, PyAny>>) -> PyResult<Option<Bytes<'py>>> {
-    let mut packed = Gathered::default();
-    for record in records {
-        if let Ok(keys) = record.cast::<PyBytes>() {
-            packed.keys.extend(keys.as_bytes());
-            continue;
-        }
-        let (topic, keys, phy, store_ms): (Bound<PyString>, Vec<Bound<PyString>>, i64, i64) = record.extract()?;
-        let Ok(start) = topic.to_str().map(|topic| topic_hash(topic.as_bytes())) else { return Ok(None) };
-        let hashes: PyResult<Vec<i32>> = keys.iter().map(|key| Ok(key_hash(start, key.to_str()?.as_bytes()))).collect();
-        let Ok(hashes) = hashes else { return Ok(None) };
-        packed.add_keys(hashes.into_iter(), phy, store_ms);
-    }
-    Ok(Some(PyBytes::new(py, &packed.keys)))
 }
 
 #[pyfunction]

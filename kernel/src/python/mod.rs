@@ -19,7 +19,6 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<grpc::GrpcTranslator>()?;
     module.add_class::<log::Walker>()?;
     module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
-    module.add_function(wrap_pyfunction!(log::pack_keys, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
     select::register(module)?;
     Ok(())

@@ -362,7 +362,6 @@ class BrokerState:
     def _commit(self) -> int:
         """Commit the appended records, and serve the pulls that waited for them."""
         self.holds.quiet = True
-        self.store.log.blocks.keeps_writes = len(self.holds.holds) > 0
         try:
             end = self.store.commit()
         except DiskFull:

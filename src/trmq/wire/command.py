@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -350,14 +350,6 @@ def send_ok_for(region: str, trace_on: bool) -> Callable[..., bytes]:
     return send_ok if region == DEFAULT_REGION and trace_on else partial(send_ok, region=region, trace_on=trace_on)
 
 
-@lru_cache(maxsize=256)
-def _pull_answer_form(code: int, remark: str | None, suggest: int) -> bytes:
-    """The JSON header, with a placeholder for each offset and for the opaque."""
-    note = b"" if remark is None else b',"remark":' + _quote(remark).replace(b"%", b"%%")
-    start = b'{"code":%d,"extFields":{"suggestWhichBrokerId":"%d",' % (code, suggest)
-    return start + b'"nextBeginOffset":"%d","maxOffset":"%d","minOffset":"%d"},"flag":1,"language":"JAVA","opaque":%d' + note + HEADER_END
-
-
 def pull_answer(
     request: Command,
     code: int,
@@ -389,6 +381,10 @@ def pull_answer(
             },
         )
     else:
-        header = _pull_answer_form(code, remark, suggest) % (next_offset, max_offset, min_offset, request.opaque)
+        note = "" if remark is None else f',"remark":{_quote(remark).decode()}'
+        header = (
+            f'{{"code":{code},"extFields":{{"suggestWhichBrokerId":"{suggest}","nextBeginOffset":"{next_offset}",'
+            f'"maxOffset":"{max_offset}","minOffset":"{min_offset}"}},"flag":1,"language":"JAVA","opaque":{request.opaque}{note}{_TAIL}'
+        ).encode()
     length = len(header)
     return b"".join((_PREFIX.pack(4 + length + size, request.serialize << 24 | length), header, *slices))

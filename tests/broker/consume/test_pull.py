@@ -215,19 +215,6 @@ async def test_a_held_pull_gets_the_next_message_at_once(autojump_clock: MockClo
         assert len(lab.broker.holds.holds) == 0
 
 
-async def test_a_held_pull_gets_its_message_without_a_read_of_the_log(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running() as lab, trio.open_nursery() as nursery:
-        client = await filled(lab, 3)
-        later = BackgroundPull(nursery, client, offset=3, sys_flag=SUSPEND)
-        await trio.sleep(1)
-        with monkeypatch.context() as patch:
-            patch.setattr(lab.broker.store.log.blocks, "_read", lambda start, size: None)
-            await client.send("T", b"here")
-            await trio.sleep(1)
-        assert later.answer is not None
-        assert bodies(later.answer) == [b"here"]
-
-
 @pytest.mark.parametrize(("asked_ms", "waited_s"), [(15_000, 15.0), (20_000_000_000, 30.0), (0, 0.0), (-5, 0.0)])
 async def test_a_held_pull_ends_at_its_time_or_ours(autojump_clock: MockClock, asked_ms: int, waited_s: float) -> None:
     async with running() as lab:

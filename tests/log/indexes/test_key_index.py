@@ -182,13 +182,7 @@ class TestVeryManyKeys:
 
     def test_they_are_put_in_steps(self, monkeypatch: pytest.MonkeyPatch):
         sizes, put_all, steps = [], IndexFile.put_all, []
-
-        def counted(file, entries):
-            before = file.count
-            put_all(file, entries)
-            sizes.append(file.count - before)
-
-        monkeypatch.setattr(IndexFile, "put_all", counted)
+        monkeypatch.setattr(IndexFile, "put_all", lambda file, entries: (sizes.append(len(entries)), put_all(file, entries)))
         index = index_on(SimDisk(), 1000, 6000)
         index.put_all(self.RECORDS)
         while sizes:

@@ -206,7 +206,6 @@ class HoldDriver(Generic[C]):
         self._write = write
         self._work = Signal()
         self._armed = math.inf
-        self._now = trio.current_time
         self.quiet = False
         """Set around a commit that is followed by `serve_at_once`: arrivals are marked but do not wake the task."""
 
@@ -243,9 +242,9 @@ class HoldDriver(Generic[C]):
     def _serve(self, arrived: list[Hold[C]]) -> int:
         """Retry holds for at most `STEP_S`. Returns how many were retried."""
         answered: dict[C, None] = {}
-        done, until = 0, self._now() + STEP_S if len(arrived) > 1 else math.inf
+        done, until = 0, trio.current_time() + STEP_S if len(arrived) > 1 else math.inf
         for hold in arrived:
-            if done and self._now() > until:
+            if done and trio.current_time() > until:
                 break
             done += 1
             if hold.alive and hold.request.look(hold):
@@ -257,7 +256,7 @@ class HoldDriver(Generic[C]):
 
     def _serve_due(self) -> None:
         """Retry or end due holds for one step. The connection that is served last goes to the end of the line."""
-        holds, now = self.holds, self._now()
+        holds, now = self.holds, trio.current_time()
         answered: dict[C, None] = {}
         done = 0
         while holds.due:
@@ -268,7 +267,7 @@ class HoldDriver(Generic[C]):
                 answered[hold.conn] = None
                 holds.forget(hold)
             done += 1
-            if holds.due and (done == HOLDS_A_STEP or self._now() > now + STEP_S):
+            if holds.due and (done == HOLDS_A_STEP or trio.current_time() > now + STEP_S):
                 if hold.conn in holds.due:
                     holds.due.move_to_end(hold.conn)
                 break
@@ -286,7 +285,6 @@ class HoldDriver(Generic[C]):
 
     async def run(self) -> None:
         holds = self.holds
-        self._now = trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         arrived: deque[Hold[C]] = deque()
         while True:
             self._armed = holds.next_deadline
@@ -296,7 +294,7 @@ class HoldDriver(Generic[C]):
                 with trio.move_on_at(self._armed):
                     await self._work.wait()
             self._work.clear()
-            holds.make_due(holds.take_expired(self._now(), DUE_A_STEP))
+            holds.make_due(holds.take_expired(trio.current_time(), DUE_A_STEP))
             if not arrived:
                 arrived.extend(holds.take_arrived())
             holds.make_due([arrived.popleft() for _ in range(min(len(arrived), DUE_A_STEP))])

@@ -11,7 +11,6 @@ from itertools import pairwise
 
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Buffer
-from trmq.log.commitlog.recent_writes import RecentWrites
 
 BLOCK_BYTES = 64 * 1024
 BLOCKS_MAX = 64
@@ -19,12 +18,9 @@ OVERLAP_BYTES = 2 * 1024
 """A block includes this many bytes of the next block, for a record that crosses the border."""
 SPARSE_BYTES = 16 * 1024
 MANY = 8
-"""Blocks are used for at least `MANY` records that are at most `SPARSE_BYTES` apart on average. Others are read one by one, and
-fewer are first looked for among the recent writes."""
+"""Blocks are used for at least `MANY` records that are at most `SPARSE_BYTES` apart on average. Others are read one by one."""
 NEAR_BYTES = 4 * 1024
 """Records that are this close on average, and span at most a block, are read with one call."""
-RECENT_BYTES_MAX = 1 << 20
-"""A consumer that is further behind the log's end pulls many records at once."""
 
 
 class Blocks:
@@ -32,23 +28,13 @@ class Blocks:
         self._read = read
         self._segment_size = segment_size
         self._kept: dict[int, memoryview] = {}  # by log offset, most recently used last
-        self._recent = RecentWrites(min(RECENT_BYTES_MAX, segment_size // 4))
-        self.keeps_writes = False
-        """Set this while consumers wait for new records. Otherwise nobody is likely to read a write soon."""
         self.last_write: tuple[int, Buffer] = -1, b""
         """The log offset and the bytes of the last write. Replication reads them next."""
 
     def clear(self) -> None:
-        """Call this when the log has lost bytes, at either end."""
+        """Call this after a truncation."""
         self._kept.clear()
-        self._recent.clear()
         self.last_write = -1, b""
-
-    def wrote(self, start: int, data: Buffer) -> None:
-        """These bytes are now in the log, at its end."""
-        self.last_write = start, data
-        if self.keeps_writes and type(data) is bytes:  # a slave writes views of its connection's buffer
-            self._recent.add(start, data)
 
     def just_written(self, start: int, size: int) -> memoryview | None:
         """These bytes of the log, if they are exactly the last write."""
@@ -60,8 +46,6 @@ class Blocks:
         `CorruptRecord` for an offset where no record can be."""
         first, count = starts[0], len(starts)
         span = starts[-1] + sizes[-1] - first
-        if count < MANY and first + span <= log_end and (recent := self._recent.records(starts, sizes)) is not None:
-            return recent
         if span == total or span <= min(BLOCK_BYTES, count * NEAR_BYTES):
             view = self._try_read(first, span)
             if view is not None:

@@ -25,7 +25,6 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, TypeAlias
 
-from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
 from trmq.log.base.index_files import CorruptIndex, FileCache, ToSync
@@ -173,10 +172,6 @@ class KeyIndex:
                 return
 
     def _put_all(self, records: Sequence[Indexed]) -> None:
-        if kernel.compiled and (packed := kernel.native.pack_keys(records)) is not None:
-            if packed:
-                self._put_packed(packed)
-            return
         mixed: Iterable[Any] = records
         for kind, some in groupby(mixed, type):
             if kind is bytes:

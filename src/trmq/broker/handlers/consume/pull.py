@@ -253,9 +253,9 @@ def read(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         size = header.max_msg_bytes
     unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
     source = broker.compaction if broker.compaction.used else broker.store
-    began = (now := broker.commits.now)()
+    began = trio.current_time()
     pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
-    if (ms := (now() - began) * 1000) > broker.stats.get_max_ms:
+    if (ms := (trio.current_time() - began) * 1000) > broker.stats.get_max_ms:
         broker.stats.get_max_ms = ms
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
         return without_deleted(pull, broker.deleted)
@@ -378,10 +378,9 @@ def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullM
         return False
     if broker.is_slave and broker.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
         wait_ms = min(wait_ms, ELSEWHERE_MS)
-    deadline = broker.commits.now() + wait_ms / 1000
+    deadline = trio.current_time() + wait_ms / 1000
     lean = Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
-    if header.last_read is not None or header.proxy_froward_client_id is not None:
-        header = replace(header, last_read=None, proxy_froward_client_id=None)
+    header = replace(header, last_read=None, proxy_froward_client_id=None)
     request = HeldPull(broker, lean, header, broker.deleted.seen.get(header.topic, 0))
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
     return broker.holds.hold(Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight))
