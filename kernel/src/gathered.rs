@@ -17,6 +17,8 @@ pub struct UnitRun<'a> {
     pub phy: i64,
     pub end: i64,
     pub units: Vec<u8>,
+    /// Of their records.
+    pub bytes: usize,
 }
 
 #[derive(Default)]
@@ -40,7 +42,7 @@ impl<'a> Gathered<'a> {
             Entry::Vacant(place) => place,
         };
         let (first, number) = (first()?, self.runs.len());
-        self.runs.push(UnitRun { topic, queue_id, first, next: first, phy: 0, end: 0, units: Vec::new() });
+        self.runs.push(UnitRun { topic, queue_id, first, next: first, phy: 0, end: 0, units: Vec::new(), bytes: 0 });
         Some(*place.insert(number))
     }
 
@@ -53,6 +55,7 @@ impl<'a> Gathered<'a> {
         if run.units.is_empty() {
             run.phy = phy;
         }
+        run.bytes += size;
         run.units.reserve(UNIT_SIZE);
         run.units.extend(phy.to_be_bytes());
         run.units.extend((size as i32).to_be_bytes());

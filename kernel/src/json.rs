@@ -1,4 +1,4 @@
-//! As much JSON as the header of a send has: objects, strings, whole numbers and booleans.
+//! As much JSON as the header of a request has: objects, strings, whole numbers and booleans.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! The work that a broker does for each message: bytes in, bytes out. No policy, no I/O, and no state between two calls.
+//! The work that a broker does for each message: bytes in, bytes out. No policy, no I/O, and no state that Python cannot drop.
 //!
 //! The Python code is the meaning. A function here gives the same bytes, or `None` for input that it does not know. Python then takes that
 //! frame or record, and also words every error.
@@ -8,14 +8,17 @@ pub mod append;
 pub mod bytes;
 pub mod gathered;
 pub mod grpc;
-mod header;
+pub mod header;
 mod json;
 pub mod key_index;
 pub mod properties;
+pub mod pulls;
 #[cfg(feature = "python")]
 mod python;
 pub mod record;
 pub mod select;
+mod send_fields;
 pub mod sends;
 pub mod sql;
+pub mod waiting;
 pub mod walk;

@@ -30,6 +30,8 @@ fn split_at(text: &[u8], at: Option<usize>) -> Option<(&[u8], &[u8])> {
 pub struct Names(pub Vec<Vec<u8>>);
 
 impl Names {
+    pub const NONE: Self = Names(Vec::new());
+
     pub fn contains(&self, name: &[u8]) -> bool {
         self.0.iter().any(|known| known.len() == name.len() && known.first() == name.first() && known == name)
     }

@@ -6,6 +6,10 @@ const MAGIC_V1: u32 = 0xDAA3_20A7;
 const CRC_MASK: u32 = 0x7FFF_FFFF;
 const BORN_HOST_V6: i32 = 0x10;
 const STORE_HOST_V6: i32 = 0x20;
+/// The bits of sysFlag that only describe the message: compressed, how, and MULTI_TAGS.
+pub const PLAIN_FLAGS: i32 = 0x703;
+pub const TRANSACTION_PREPARED: i32 = 4;
+pub const TRANSACTION_COMMIT: i32 = 8;
 const HOST_V4_SIZE: usize = 8;
 const HOST_V6_SIZE: usize = 20;
 /// Bytes of a record without hosts, body, topic and properties.
@@ -17,6 +21,7 @@ pub const PROPERTIES_BYTES_MAX: usize = 32767;
 pub struct Record<'a> {
     pub size: usize,
     pub queue_id: i32,
+    pub flag: i32,
     pub queue_offset: i64,
     pub phy: i64,
     pub sys_flag: i32,
@@ -40,7 +45,7 @@ impl<'a> Record<'a> {
         let whole = data.get(..size)?;
         let mut fields = Reader(whole.get(4..)?);
         need(fields.array()? == MAGIC_V1.to_be_bytes())?;
-        let (body_crc, queue_id, _flag) = (u32::from_be_bytes(fields.array()?), fields.i32()?, fields.i32()?);
+        let (body_crc, queue_id, flag) = (u32::from_be_bytes(fields.array()?), fields.i32()?, fields.i32()?);
         let (queue_offset, phy, sys_flag) = (fields.i64()?, fields.i64()?, fields.i32()?);
         let host_size = |bit: i32| if sys_flag & bit == 0 { HOST_V4_SIZE } else { HOST_V6_SIZE };
         let (born_ms, born_host) = (fields.i64()?, fields.take(host_size(BORN_HOST_V6))?);
@@ -54,6 +59,7 @@ impl<'a> Record<'a> {
         Some(Record {
             size,
             queue_id,
+            flag,
             queue_offset,
             phy,
             sys_flag,
@@ -89,6 +95,7 @@ fn checksum(head: &[u8], tail: &[u8]) -> u32 {
 }
 
 /// The fields that all records of one request share.
+#[derive(Default)]
 pub struct Shared<'a> {
     pub topic: &'a [u8],
     pub queue_id: i32,
@@ -98,6 +105,8 @@ pub struct Shared<'a> {
     pub store_ms: i64,
     pub store_host: &'a [u8],
     pub reconsume_times: i32,
+    /// The log offset of a committed message's half message.
+    pub prepared_offset: i64,
     /// The properties that follow the message's own.
     pub suffix: &'a [u8],
 }
@@ -125,7 +134,7 @@ impl Shared<'_> {
         out.extend(self.store_ms.to_be_bytes());
         out.extend(self.store_host);
         out.extend(self.reconsume_times.to_be_bytes());
-        out.extend(0i64.to_be_bytes());
+        out.extend(self.prepared_offset.to_be_bytes());
         out.extend((body.len() as i32).to_be_bytes());
         let body_at = out.len();
         out.extend(body);

@@ -54,19 +54,35 @@ pub struct Walk {
     pub kib: i64,
 }
 
-/// Chooses units by their tags code, until the room is full or `kib_max` is reached. `None` if one is lost, expired or out of order.
-pub fn walk(units: &[u8], min_phy: i64, mut room: Room, kib_max: i64, mut is_wanted: impl FnMut(i64) -> Option<bool>) -> Option<Walk> {
-    let (mut walk, mut end) = (Walk::default(), min_phy);
+/// Chooses units by their tags code until the room is full, and returns how many it has passed. `None` if one is lost, expired or out of
+/// order. `take` gets the log offset and the size of each chosen record, and says whether to go on.
+pub fn choose(
+    units: &[u8],
+    min_phy: i64,
+    mut room: Room,
+    mut is_wanted: impl FnMut(i64) -> Option<bool>,
+    mut take: impl FnMut(i64, i64) -> Option<bool>,
+) -> Option<usize> {
+    let (mut passed, mut end, mut goes_on) = (0, min_phy, true);
     for unit in units.chunks(UNIT_SIZE) {
         let Unit { start, size, tags_code } = Unit::read(unit)?;
-        if walk.kib >= kib_max || !room.fits(size) {
+        if !goes_on || !room.fits(size) {
             break;
         }
-        walk.passed += 1;
-        if !is_wanted(tags_code)? {
-            continue;
+        passed += 1;
+        if is_wanted(tags_code)? {
+            need(start >= end)?;
+            room.take(size);
+            (end, goes_on) = (start + size, take(start, size)?);
         }
-        need(start >= end)?;
+    }
+    Some(passed)
+}
+
+/// Like `choose`, and it also ends when `kib_max` is reached.
+pub fn walk(units: &[u8], min_phy: i64, room: Room, kib_max: i64, is_wanted: impl FnMut(i64) -> Option<bool>) -> Option<Walk> {
+    let (mut walk, mut end) = (Walk::default(), min_phy);
+    let passed = choose(if kib_max > 0 { units } else { &[] }, min_phy, room, is_wanted, |start, size| {
         match walk.sizes.last_mut() {
             Some(run) if start == end => *run += size,
             _ => {
@@ -74,10 +90,10 @@ pub fn walk(units: &[u8], min_phy: i64, mut room: Room, kib_max: i64, mut is_wan
                 walk.sizes.push(size);
             }
         }
-        room.take(size);
         (end, walk.count, walk.kib) = (start + size, walk.count + 1, walk.kib + 1 + (size >> 10));
-    }
-    Some(walk)
+        Some(walk.kib < kib_max)
+    })?;
+    Some(Walk { passed, ..walk })
 }
 
 /// The records that a filter has selected.

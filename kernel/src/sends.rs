@@ -1,16 +1,16 @@
-//! Cuts a run of plain sends out of a read, and does all the work on them that does not depend on the broker's state.
+//! Cuts a run of plain sends and commits out of a read, and does all the work on them that does not depend on the broker's state.
 //!
 //! The meaning: `trmq.wire.frame`, `trmq.wire.batch`, `trmq.broker.handlers.produce.send`.
 
 use std::ops::Range;
 
 use crate::bytes::{Reader, need};
-use crate::header::Header;
+use crate::header::{Envelope, Frame, FrameLimits};
 use crate::properties::{NAME_END, Names, Summary, VALUE_END, pairs, topic_hash};
-use crate::record::{PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::record::{PLAIN_FLAGS, PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX, TRANSACTION_COMMIT, TRANSACTION_PREPARED};
+use crate::send_fields::{EndFields, SendFields};
+use crate::waiting::{Pairs, Wait};
 
-/// The bits of sysFlag that only describe the message: compressed, how, and MULTI_TAGS.
-const PLAIN_FLAGS: i32 = 0x703;
 /// Properties of a batch that its messages get too.
 const COMMON_MAX: usize = 16;
 /// These limits keep the work for one run near a millisecond. Python stores a larger batch, in steps.
@@ -20,18 +20,46 @@ const KEYS_MAX: usize = 8192;
 const TEXT_BYTES_MAX: usize = 512 << 10;
 
 pub struct Limits {
-    pub frame_bytes_max: usize,
-    pub header_bytes_max: usize,
-    /// A send with one of these properties is not plain.
+    pub frame: FrameLimits,
+    /// A send with one of these properties is not plain, unless it is a timer or a half message.
     pub rare: Names,
+    /// The same for these two.
+    pub rare_in_waiting: Names,
 }
 
-/// One request. `frame` lies in the read, `topic`, `unique` and `common` in `Sends::text`.
+pub enum Request {
+    Send(Send),
+    Commit(Commit),
+}
+
+impl Request {
+    pub fn frame(&self) -> &Range<usize> {
+        match self {
+            Request::Send(Send { frame, .. }) | Request::Commit(Commit { frame, .. }) => frame,
+        }
+    }
+}
+
+/// A one-way END_TRANSACTION. `frame` lies in the read, the other ranges in `Sends::text`.
+pub struct Commit {
+    pub frame: Range<usize>,
+    /// Of the half message, in its queue and in the log.
+    pub offset: i64,
+    pub phy: i64,
+    pub group: Range<usize>,
+    /// One of them must be the UNIQ_KEY.
+    pub keys: [Range<usize>; 2],
+    /// Empty if the request names none.
+    pub topic: Range<usize>,
+}
+
+/// `frame` lies in the read, `topic`, `unique` and `common` in `Sends::text`.
 pub struct Send {
     pub frame: Range<usize>,
     pub binary: bool,
     pub opaque: i32,
     pub batch: bool,
+    pub wait: Option<Wait>,
     pub topic: Range<usize>,
     /// The UNIQ_KEY of the first message.
     pub unique: Range<usize>,
@@ -53,67 +81,89 @@ pub struct Message {
     pub keys: Range<usize>,
 }
 
-/// Consecutive sends whose answers are treated alike.
+/// Consecutive sends whose answers are treated alike, and the commits between them.
 #[derive(Default)]
 pub struct Sends {
     pub oneway: bool,
     pub waits: bool,
-    pub sends: Vec<Send>,
+    pub has_timers: bool,
+    /// It has a half message or a commit.
+    pub has_transactions: bool,
+    pub requests: Vec<Request>,
     pub messages: Vec<Message>,
     pub text: Vec<u8>,
     pub key_hashes: Vec<i32>,
 }
 
 impl Sends {
-    /// The whole, plain sends from `at` on. `None` if the first frame is none.
+    /// The whole, plain requests from `at` on. `None` if the first frame is none.
     pub fn cut(data: &[u8], mut at: usize, limits: &Limits) -> Option<Self> {
         let mut run = Sends::default();
-        while run.sends.len() < SENDS_MAX
-            && let Some(send) = run.read_send(data, at, limits)
+        while run.requests.len() < SENDS_MAX
+            && let Some(request) = run.read_request(data, at, limits)
         {
-            at = send.frame.end;
-            run.sends.push(send);
+            at = request.frame().end;
+            run.requests.push(request);
         }
-        need(!run.sends.is_empty()).map(|()| run)
+        need(!run.requests.is_empty()).map(|()| run)
     }
 
     pub fn text(&self, range: &Range<usize>) -> &[u8] {
         self.text.get(range.clone()).unwrap_or_default()
     }
 
-    /// After `None`, some text and messages may be left over that no send names.
-    fn read_send(&mut self, data: &[u8], at: usize, limits: &Limits) -> Option<Send> {
-        let mut frame = Reader(Reader(data.get(at..)?).field()?);
-        let (size, mark) = (frame.0.len(), u32::from_be_bytes(frame.array()?));
-        let text = frame.take((mark & 0xFF_FFFF) as usize)?;
-        need(size <= limits.frame_bytes_max && text.len() <= limits.header_bytes_max)?;
-        let header = match mark >> 24 {
-            0 => Header::from_json(text)?,
-            1 => Header::from_binary(text)?,
-            _ => return None,
-        };
-        need(header.sys_flag & !PLAIN_FLAGS == 0 && header.queue_id >= 0 && !frame.0.is_empty())?;
-        need(header.topic.len() <= TOPIC_BYTES_MAX && header.properties.len() <= PROPERTIES_BYTES_MAX)?;
-        let own = Summary::of(&header.properties, &limits.rare)?;
-        if self.sends.is_empty() {
-            (self.oneway, self.waits) = (header.oneway, own.waits);
-        }
-        need((self.oneway, self.waits) == (header.oneway, own.waits))?;
+    /// After `None`, some text and messages may be left over that no request names.
+    fn read_request(&mut self, data: &[u8], at: usize, limits: &Limits) -> Option<Request> {
+        let frame = Frame::read(data, at, limits.frame)?;
+        self.read_send(data, &frame, limits).map(Request::Send).or_else(|| self.read_commit(&frame).map(Request::Commit))
+    }
 
-        let (end, first, topic_hash) = (at + 4 + size, self.messages.len(), topic_hash(&header.topic));
-        let body = end - frame.0.len()..end;
-        let unique = if header.batch {
-            self.add_batch(data, body, topic_hash, &limits.rare)?
+    fn read_send(&mut self, data: &[u8], frame: &Frame, limits: &Limits) -> Option<Send> {
+        let mut fields = SendFields::default();
+        let Envelope { opaque, oneway, .. } = frame.read_header(&mut fields)?;
+        let (&SendFields { queue_id, born_ms, reconsume_times, .. }, batch) = (&fields, fields.is_batch());
+        need(fields.is_complete() && queue_id >= 0 && !frame.body.is_empty())?;
+        need(fields.topic.len() <= TOPIC_BYTES_MAX && fields.properties.len() <= PROPERTIES_BYTES_MAX)?;
+        let (own, wait) = match Summary::of(&fields.properties, &limits.rare) {
+            Some(own) => (own, None),
+            None => {
+                let own = Summary::of(&fields.properties, &Names::NONE)?;
+                need(!batch && !own.unique.is_empty() && reconsume_times == 0)?;
+                (own, Some(Pairs::of(&fields.properties, &limits.rare_in_waiting)?.wait()?))
+            }
+        };
+        let is_half = matches!(wait, Some(Wait::Commit));
+        let sys_flag = if is_half { fields.sys_flag & !TRANSACTION_PREPARED } else { fields.sys_flag };
+        need(sys_flag & !PLAIN_FLAGS == 0)?;
+        if self.messages.is_empty() {
+            (self.oneway, self.waits) = (oneway, own.waits);
+        }
+        need((self.oneway, self.waits) == (oneway, own.waits))?;
+
+        let (first, topic_hash) = (self.messages.len(), topic_hash(wait.map_or(&fields.topic, |wait| wait.topic())));
+        let unique = if batch {
+            self.add_batch(data, frame.body.clone(), topic_hash, &limits.rare)?
         } else {
             // The answer repeats the key.
             need(own.unique.iter().all(|byte| (b' '..=b'~').contains(byte) && !b"\"\\".contains(byte)))?;
-            self.add_message(header.flag, body, &header.properties, &own, topic_hash)?;
+            self.add_message(fields.flag, frame.body.clone(), &fields.properties, &own, topic_hash)?;
             own.unique
         };
-        let common = if header.batch { self.add_text(&common_properties(&header.properties)?) } else { 0..0 };
-        let Header { binary, opaque, batch, queue_id, sys_flag, born_ms, reconsume_times, .. } = header;
-        let (topic, unique, messages) = (self.add_text(&header.topic), self.add_text(unique), first..self.messages.len());
-        Some(Send { frame: at..end, binary, opaque, batch, topic, unique, common, queue_id, sys_flag, born_ms, reconsume_times, messages })
+        let common = if batch { self.add_text(&common_properties(&fields.properties)?) } else { 0..0 };
+        let (topic, unique, messages) = (self.add_text(&fields.topic), self.add_text(unique), first..self.messages.len());
+        let (binary, frame) = (frame.binary, frame.whole.clone());
+        self.has_transactions |= is_half;
+        self.has_timers |= matches!(wait, Some(Wait::Timer(_)));
+        Some(Send { frame, binary, opaque, batch, wait, topic, unique, common, queue_id, sys_flag, born_ms, reconsume_times, messages })
+    }
+
+    fn read_commit(&mut self, frame: &Frame) -> Option<Commit> {
+        let mut fields = EndFields::default();
+        need(frame.read_header(&mut fields)?.oneway && fields.outcome? == TRANSACTION_COMMIT && self.text.len() < TEXT_BYTES_MAX)?;
+        let (offset, phy, group) = (fields.half_offset?, fields.half_phy?, self.add_text(&fields.group?));
+        let keys = [self.add_text(&fields.message_id?), self.add_text(&fields.transaction_id.unwrap_or_default())];
+        self.has_transactions = true;
+        Some(Commit { frame: frame.whole.clone(), offset, phy, group, keys, topic: self.add_text(&fields.topic.unwrap_or_default()) })
     }
 
     /// Returns the UNIQ_KEY of the first message.

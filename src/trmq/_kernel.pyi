@@ -1,7 +1,7 @@
 """The functions of the kernel. See `trmq.kernel`."""
 
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol, TypeAlias, TypeVar
 
 class _Queue(Protocol):
@@ -10,12 +10,14 @@ class _Queue(Protocol):
 
 _Q = TypeVar("_Q", bound=_Queue)
 
-class SendCutter:
-    def __init__(self, frame_bytes_max: int, header_bytes_max: int, rare: Sequence[bytes]) -> None:
-        """A send with one of the `rare` properties is not plain."""
+class RunCutter:
+    def __init__(
+        self, frame_bytes_max: int, header_bytes_max: int, rare: Sequence[bytes], rare_in_waiting: Sequence[bytes], cuts_pulls: bool
+    ) -> None:
+        """A send with one of the `rare` properties is not plain, unless it is a timer or a half message without `rare_in_waiting`."""
 
-    def cut(self, data: bytes, at: int) -> Sends | None:
-        """The whole, plain sends from `at` on. Python would decode each of their frames without an error."""
+    def cut(self, data: bytes, at: int) -> Sends | Pulls | None:
+        """The whole, plain requests of one kind from `at` on. Python would decode each of their frames without an error."""
 
 class Stamp:
     """What a broker adds to each message and answer, and its limits."""
@@ -29,35 +31,80 @@ class Stamp:
         id_prefix: bytes,
         fields: Sequence[tuple[bytes, bytes, bytes]],
         version: int,
+        rare_in_copies: Sequence[bytes],
     ) -> None:
-        """`suffix`: encoded properties. `fields`: of each answer, as name, value, and value in JSON without its quotes."""
+        """`suffix`: encoded properties. `fields`: of each answer, as name, value, and value in JSON without its quotes. A timer or a half
+        message with one of the properties `rare_in_copies` is not copied into its own topic."""
+
+Target: TypeAlias = tuple[Stamp, int, int, int, Mapping[str, tuple[int, int, int] | None], Callable[[tuple[str, int]], _Q | None]]
+"""The log offset of the next record, that at which the last must end, the store time, `PlainTopics`, and the finder of open queues."""
+Encoded: TypeAlias = tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], list[int]]
+"""Records, checksums, `QueueUnits`, packed keys, the end of each request or copy in the log, and the bytes of each queue's records."""
+TimerRules: TypeAlias = tuple[int, int, bytes]
+"""The length of a slot and the longest delay, in ms, and the broker's name."""
+Waiting: TypeAlias = tuple[int, TimerRules | None, bool, Callable[[int, int], bytes | None] | None]
+"""The wall clock in ms, the rules if timers are taken, whether half messages are, and `Transactions.open_half` if commits are."""
 
 class Sends:
-    """Consecutive sends of one read. They are all one-way or none is, and they agree on `waits`."""
+    """Consecutive sends and one-way commits of one read. The sends are all one-way or none is, and they agree on `waits`."""
 
     end: int
     count: int
     waits: bool
+    has_timers: bool
+    has_transactions: bool
 
     def frame(self, number: int) -> bytes: ...
     def append(
         self,
         first: int,
-        stamp: Stamp,
+        target: Target[_Q],
         born_host: bytes,
-        phy: int,
-        room: int,
-        store_ms: int,
-        plain_queues: Callable[[str], int],
-        find_queue: Callable[[tuple[str, int]], _Q | None],
         admit: Callable[[int, str, str | None, int], str | None],
         ask_each: bool,
-    ) -> tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], bytes]:
-        """Encode the sends from number `first` on, for the log from `phy` up to `room`. It stops before a send that breaks a limit, has no
-        queue, has a queue id from `plain_queues(topic)` on, or is not admitted. `admit(number, topic, first UNIQ_KEY, log offset)` returns
-        that key, or a new one in place of None, and the send is then taken. Without `ask_each` it is called only for new keys.
+        waiting: Waiting | None,
+    ) -> tuple[Encoded[_Q], bytes, list[tuple[str, int]], list[tuple[int, int, str, int]]]:
+        """Encode the requests from number `first` on. It stops before one that breaks a limit, has no open queue in a plain topic, or is
+        not admitted. `admit(number, topic, first UNIQ_KEY, log offset)` returns that key, or a new one in place of None, and the send is
+        then taken. Without `ask_each` it is called only for new keys.
 
-        Returns records, checksums, `QueueUnits`, packed keys, the end of each send in the log, and the answers."""
+        Also returns the answers, and the arguments of `TimerService.note_admitted` and of `Transactions.note_committed`."""
+
+def deliver_timers(records: bytes, at: int, target: Target[_Q]) -> Encoded[_Q]:
+    """Copy the timers from byte `at` on into their own topics. It stops before one that is damaged or unusual."""
+
+PullRequest: TypeAlias = tuple[bytes, int, int, int]
+"""Shape, opaque, queueOffset and commitOffset. The shape is the header without these numbers and without a signature."""
+
+class Pulls:
+    """Consecutive pulls of one read."""
+
+    end: int
+    count: int
+    requests: list[PullRequest]
+
+    def frame(self, number: int) -> bytes: ...
+
+class PullForm:
+    """The header form, the limits and the tags codes that the pulls of one shape share."""
+
+    def __init__(self, binary: bool, version: int, messages: int, bytes: int, codes: frozenset[int] | None) -> None: ...
+
+class RecentWrites:
+    """The newest writes of a log, up to `bytes_max`. It copies none."""
+
+    def __init__(self, bytes_max: int) -> None: ...
+    def add(self, start: int, data: bytes) -> None:
+        """`start` is a log offset behind all earlier writes."""
+
+    def clear(self) -> None: ...
+    def get(self, start: int, size: int) -> bytes | None: ...
+    def answer(
+        self, form: PullForm, opaque: int, units: bytes, offset: int, min_offset: int, max_offset: int, min_phy: int
+    ) -> tuple[bytes | None, int, int, int] | None:
+        """A master's answer FOUND for `units`, which begin at queue offset `offset`. Also the count and the bytes of its records, and the
+        next offset. There is no answer if the filter rejects all. None without units, for an inner batch, and if a chosen record is not
+        here or lies below `min_phy`."""
 
 _Units: TypeAlias = tuple[bytes, int, int, int, int, bytes]
 """Topic, queue id, first queue offset, start and end in the log, units."""

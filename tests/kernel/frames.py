@@ -37,7 +37,7 @@ def fields(topic: str = "T", queue_id: Any = 0, properties: str = "", **other: A
 
 
 def frame(opaque: int, ext: dict[str, Any], body: bytes = b"hello", code: int = 310, form: str = "java", flag: int = 0) -> bytes:
-    if code != 10:
+    if code >= 310:
         ext = {LETTERS.get(name, name): value for name, value in ext.items()}
     if form == "binary":
         return encode_request(code, opaque, {name: str(value) for name, value in ext.items()}, body, oneway=flag == 2, serialize=1)

@@ -2,6 +2,7 @@
 
 mod grpc;
 mod log;
+mod pulls;
 mod select;
 mod sends;
 
@@ -9,9 +10,13 @@ use pyo3::prelude::*;
 
 #[pymodule]
 fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<sends::SendCutter>()?;
+    module.add_class::<sends::RunCutter>()?;
     module.add_class::<sends::Sends>()?;
     module.add_class::<sends::Stamp>()?;
+    module.add_function(wrap_pyfunction!(sends::deliver_timers, module)?)?;
+    module.add_class::<pulls::Pulls>()?;
+    module.add_class::<pulls::PullForm>()?;
+    module.add_class::<pulls::RecentWrites>()?;
     module.add_function(wrap_pyfunction!(grpc::cut_send_answers, module)?)?;
     module.add_class::<grpc::SendAnswers>()?;
     module.add_class::<grpc::HeaderReader>()?;

@@ -32,6 +32,7 @@ from .tables.offsets import OffsetTable
 from .tables.topics import TopicTable
 from .write.batcher import WriteBatcher
 from .write.disk_full import DiskFullReporter
+from .write.kernel_writer import KernelWriter
 from .write.put_hooks import Encoded, PutHooks, PutRequest
 
 NOTHING = 1 << 63
@@ -59,6 +60,7 @@ class BrokerServices(Protocol):
     commits: WriteBatcher
     disk_full: DiskFullReporter
     put_hooks: PutHooks
+    kernel_writer: KernelWriter | None
 
     def put(self, draft: PutRequest) -> Put: ...
     def put_as_it_is(self, draft: PutRequest) -> Put: ...
@@ -75,6 +77,8 @@ class Feature:
     """Its system topic. No client may send to it. A new one begins with `rmq_sys_`."""
     properties: frozenset[str] = frozenset()
     """The message properties that ask for `put_hook`."""
+    private_properties: frozenset[str] = frozenset()
+    """Those that it changes or removes when it copies a message from `topic` into its own topic. The kernel leaves such a copy to it."""
     waiting = ""
     """What waits in the log, in the words of a warning. With it, retention asks `needed_from`."""
 

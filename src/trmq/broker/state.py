@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import attrs
+import msgspec
 import trio
 from msgspec.structs import astuple
 
+from trmq import kernel
 from trmq.config import BrokerConfig, Loaded, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
@@ -33,7 +35,9 @@ from trmq.message import (
     READ,
     RETRY_TOPIC,
     TAGS,
+    TIMERS,
     TRACE_ON,
+    TRAN_MSG,
     WRITE,
     encode_host,
     encode_properties,
@@ -45,7 +49,7 @@ from trmq.remoting.lookup import fixed_ip
 from trmq.signals import Signal
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok_for
 from trmq.wire.names import NOT_SENDABLE_TOPICS
 from trmq.wire.unique_key import UniqueKeys
@@ -95,8 +99,12 @@ from .transactions.service import Transactions
 from .write.ack_service import AckService
 from .write.batcher import WriteBatcher
 from .write.disk_full import DiskFullReporter
+from .write.kernel_writer import KernelWriter
 from .write.pending_acks import PendingBatch
 from .write.put_hooks import Encoded, PutHooks, PutRequest
+
+if TYPE_CHECKING:
+    from trmq._kernel import Stamp
 
 ROLE_FROM_UPDATE = f"A role change set one of the two: set both in the configuration, or remove {updates.PATH} and its .bak from the store"
 Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
@@ -253,6 +261,15 @@ class BrokerState:
         service, holders = self.store_service, rule or self.replication.replicas
         frames = PendingBatch.frames if rule is None else partial(committed_frames, rule)
         self.acks = AckService(self.config, holders, service.flushed, service.request_flush, self.stats.stored, frames)
+        parts = self.store, self.stats, self.topics, self.deleted, self.not_sendable, self._stamp
+        self.kernel_writer = KernelWriter(*parts) if kernel.compiled else None
+
+    def _stamp(self) -> Stamp:
+        config, own = self.store.config, self.own_properties
+        fields = [(name.encode(), own[name].encode(), msgspec.json.encode(own[name])[1:-1]) for name in (TRACE_ON, MSG_REGION)]
+        of_records = config.store_host, self.properties_suffix, config.max_message_size, config.batch_bytes_max
+        rare = self.put_hooks.alone - {TRAN_MSG, *TIMERS} | {name for feature in self.features for name in feature.private_properties}
+        return kernel.native.Stamp(*of_records, self.message_id_prefix.encode(), fields, VERSION, [name.encode() for name in rare])
 
     # --- for handlers and services
 

@@ -169,12 +169,12 @@ class BrokerStats:
         if self.requests is not None and count:
             self.topic_sizes[topic][bisect_left(SIZE_BOUNDS, size // count)] += count
 
-    def note(self, event: Event, topic: str, at_ms: int = 0) -> None:
+    def note(self, event: Event, topic: str, at_ms: int = 0, count: int = 1) -> None:
         """Its histogram gets the time between now and `at_ms`."""
         if self.requests is not None:
             if (seconds := self.events.get((event, topic))) is None:
                 seconds = self.events[event, topic] = Histogram(EVENT_BOUNDS_S.get(event, ()))
-            seconds.add(at_ms and abs(self._wall_ms() - at_ms) / 1000)
+            seconds.add(at_ms and abs(self._wall_ms() - at_ms) / 1000, count)
 
     def dead_letter(self, group: str, topic: str) -> None:
         self.dead_letters += 1

@@ -88,6 +88,8 @@ class Store(StoreReader):
         self.opened_queue = self._queues.get
         """Finds a queue by (topic, queue id) if it is open."""
         self._opened = 0
+        self.queues_dropped = 0
+        """Grows when a `Queue` may have become invalid."""
         self._batch: list[Entry] = []
         self._touched: dict[Queue, None] = {}
         self._held: tuple[list[Entry], list[tuple[Queue, int]]] = [], []
@@ -255,7 +257,7 @@ class Store(StoreReader):
         return self._group_ms if self._batch else self._begin_group()
 
     def append_run(self, records: bytes, checks: list[int], units: list[QueueUnits], keys: bytes, ends: list[int]) -> None:
-        """Gather sends that the kernel has encoded for `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues."""
+        """Gather records that the kernel has encoded for `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues."""
         log, touched = self.log, self._touched
         self._batch.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
         log.parts.append(records)
@@ -467,8 +469,10 @@ class Store(StoreReader):
         if (index := self.indexes.get(topic, queue_id)) is not None:
             index.truncate(at)
         self._queues.pop((topic, queue_id), None)
+        self.queues_dropped += 1
 
     def _forget(self, keys: Iterable[tuple[str, int]]) -> None:
+        self.queues_dropped += 1
         for key in keys:
             queue = self._queues.pop(key, None)
             if queue is not None and queue.next_offset > queue.index.max_offset:

@@ -23,7 +23,7 @@ from trmq.remoting.jobs import Jobs
 from trmq.remoting.limits import Limits
 from trmq.signals import Broadcast
 from trmq.wire.command import Command, encode_request, fields_of
-from trmq.wire.frame import FrameDecoder, SendRun
+from trmq.wire.frame import FrameDecoder, FrameRun
 from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers import Header
 from trmq.wire.signature import Signer
@@ -61,8 +61,9 @@ class Connection:
     language: str = ""  # of the peer's first frame
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
     signer: Signer | None = None
-    take_sends: Callable[[Connection, SendRun], Any] | None = None
-    """Set this together with `decoder.cut_sends`. It handles the next sends of the run, and returns one `Deferred` or None."""
+    take_run: Callable[[Connection, FrameRun], Any] | None = None
+    """Set this together with `decoder.cut_run`. It handles the next frames of the run, and returns their answers: bytes, a list of
+    `Deferred`, or None."""
     closed: bool = False
     reason: str = ""
     used: bool = True  # since the hub's last idle check

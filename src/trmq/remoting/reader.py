@@ -26,7 +26,7 @@ from trmq.remoting.jobs import Jobs
 from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, failure
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.frame import SendRun, in_turn
+from trmq.wire.frame import FrameRun, in_turn
 from trmq.wire.proxy_protocol import NOT_TRUSTED
 
 FREE_JOB_BYTES = 8 * 1024
@@ -115,16 +115,20 @@ class ConnectionReader:
         size, after_run = 0, False
         if not self._spoke:
             self._spoke, first = True, commands[0]
-            conn.language = (first.command(0) if type(first) is SendRun else first).language
+            conn.language = (first.command(0) if type(first) is FrameRun else first).language
             self._hub.budget.spoke(conn)
         for number, command in enumerate(in_turn(commands), 1):
             if (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
                 await hub.next_round()
-            if after_run := type(command) is SendRun:
-                if (stored := conn.take_sends(conn, command)) is not None:  # type: ignore[misc]  # it is set if there are runs
-                    deferred.append(stored)
+            if after_run := type(command) is FrameRun:
+                taken = conn.take_run(conn, command)  # type: ignore[misc]  # it is set if there are runs
+                if type(taken) is bytes:
+                    ready.append(taken)
+                    size += len(taken)
+                elif taken is not None:
+                    deferred += taken
                 continue
             if command.flag & FLAG_RESPONSE:
                 conn.answered(command)

@@ -21,7 +21,7 @@ from .command import Command, decode_binary_header, decode_header, decode_odd_he
 from .proxy_protocol import NOT_TRUSTED, begins_header
 
 if TYPE_CHECKING:
-    from trmq._kernel import SendAnswers, Sends
+    from trmq._kernel import Pulls, SendAnswers, Sends
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 """Largest value of the length field, i.e. without its own four bytes; as in Java."""
@@ -52,8 +52,8 @@ class FrameDecoder:
         """The last call stopped at `commands_max`. The next call returns more commands, even without new data."""
         self.frame_bytes_max = frame_bytes_max
         self.header_bytes_max = header_bytes_max
-        self.cut_sends: Callable[[bytes, int], Sends | SendAnswers | None] | None = None
-        """If this is set, plain sends or their answers come as a `SendRun`."""
+        self.cut_run: Callable[[bytes, int], Sends | Pulls | SendAnswers | None] | None = None
+        """If this is set, plain requests or answers come as a `FrameRun`."""
         self.failed: RemoteProtocolError | None = None
         self.pending = 0
         """The received bytes of the incomplete frame."""
@@ -125,9 +125,9 @@ class FrameDecoder:
             if end > size:
                 self.size = 4 + length
                 return at
-            if self.cut_sends is not None and (sends := self.cut_sends(data, at)) is not None:
-                commands.append(SendRun(0, 0, sends=sends))
-                at, room = sends.end, room - sends.count + 1
+            if self.cut_run is not None and (frames := self.cut_run(data, at)) is not None:
+                commands.append(FrameRun(0, 0, frames=frames))
+                at, room = frames.end, room - frames.count + 1
                 continue
             body_at = at + 8 + header_size
             if kind == JSON:
@@ -176,28 +176,28 @@ class FrameDecoder:
         return RemoteProtocolError(text, ResponseCode.SYSTEM_ERROR, fatal=True)
 
 
-class SendRun(Command, gc=False):
-    """Consecutive plain sends, or their answers, that the kernel has decoded. They stand in a read's commands as one. `at` are handled."""
+class FrameRun(Command, gc=False):
+    """Consecutive frames of one kind that the kernel has decoded. They stand in a read's commands as one. `at` are handled."""
 
-    sends: Any = None
-    """A `trmq._kernel.Sends` or `SendAnswers`."""
+    frames: Any = None
+    """A `trmq._kernel.Sends`, `Pulls` or `SendAnswers`."""
     at: int = 0
     decoded: Command | None = None
     decoded_at: int = -1
 
     def command(self, number: int) -> Command:
-        """One send as Python decodes it. The last one is kept, because access control marks a command that it has checked."""
+        """One frame as Python decodes it. The last one is kept, because access control marks a command that it has checked."""
         if self.decoded is None or self.decoded_at != number:
-            (self.decoded,), self.decoded_at = FrameDecoder(1 << 32).feed(self.sends.frame(number)), number
+            (self.decoded,), self.decoded_at = FrameDecoder(1 << 32).feed(self.frames.frame(number)), number
         return self.decoded
 
 
 def in_turn(commands: list[Command]) -> Iterator[Command]:
-    """The commands in order. If the receiver of a `SendRun` leaves sends, the next one comes as a command, and then the run again."""
+    """The commands in order. If the receiver of a `FrameRun` leaves frames, the next one comes as a command, and then the run again."""
     for command in commands:
         yield command
-        while type(command) is SendRun and command.at < command.sends.count:
+        while type(command) is FrameRun and command.at < command.frames.count:
             command.at += 1
             yield command.command(command.at - 1)
-            if command.at < command.sends.count:
+            if command.at < command.frames.count:
                 yield command

@@ -43,7 +43,7 @@ def test_an_agenda_is_a_sorted_list(seed: int) -> None:
         assert len(agenda) == len(model)
 
 
-def test_an_agenda_gives_runs_in_the_order_of_its_entries(seed: int) -> None:
+def test_an_agenda_gives_its_due_entries_in_order(seed: int) -> None:
     rng, agenda, model = random.Random(seed), TimerHeap(), list[tuple[int, int]]()
     for start in range(BLOCK - 320, BLOCK + 320, 16):
         at_ms = rng.randrange(5)
@@ -51,13 +51,12 @@ def test_an_agenda_gives_runs_in_the_order_of_its_entries(seed: int) -> None:
         model = sorted(model + new)
         while model and (rng.random() < 0.6 or start == BLOCK + 304):
             assert agenda.lowest() == min(offset for _, offset in model)
-            run = agenda.run(until := model[0][0] + rng.randrange(2), count_max := rng.choice((1, 5, 40)))
-            assert list(run) == [offset for at_ms, offset in model[:count_max] if at_ms <= until][: len(run)]
-            count = rng.randint(1, len(run))
-            assert agenda.pop(count) == model[count - 1]
+            due = agenda.due(until := model[0][0] + rng.randrange(2), count_max := rng.choice((1, 5, 40)))
+            assert due == [entry for entry in model[:count_max] if entry[0] <= until]
+            count = rng.randint(1, len(due))
+            agenda.remove(due[:count])
             del model[:count]
-    agenda.add([(7, offset) for offset in range(2 * BLOCK, 2 * BLOCK + 9)])
-    assert len(agenda.run(7, 8)) == 8
+            assert len(agenda) == len(model)
 
 
 async def some_timers(lab: BrokerRig) -> None:

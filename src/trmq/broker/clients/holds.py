@@ -20,6 +20,7 @@ from itertools import count, islice
 from typing import Generic, Protocol, TypeVar
 
 import trio
+from msgspec import Struct
 
 from trmq.signals import Signal
 
@@ -43,20 +44,17 @@ class HeldRequest(Protocol[C]):
         ...
 
 
-class Hold(Generic[C]):
+class Hold(Struct, Generic[C], eq=False):
     """One held pull. `offset` moves past the messages that its filter rejected, so each is checked once. `weight` is its share of
     `holds_max`."""
 
-    __slots__ = ("alive", "conn", "deadline", "key", "offset", "request", "weight")
-
-    def __init__(self, conn: C, key: QueueKey, offset: int, deadline: float, request: HeldRequest[C], weight: int = 1) -> None:
-        self.conn = conn
-        self.key = key
-        self.offset = offset
-        self.deadline = deadline
-        self.request = request
-        self.weight = weight
-        self.alive = True
+    conn: C
+    key: QueueKey
+    offset: int
+    deadline: float
+    request: HeldRequest[C]
+    weight: int = 1
+    alive: bool = True
 
 
 class SuspendedPulls(Generic[C]):
@@ -99,11 +97,12 @@ class SuspendedPulls(Generic[C]):
         hold.alive = False
         self._size -= 1
         self._weight -= hold.weight
-        for table, key in ((self._by_queue, hold.key), (self._by_conn, hold.conn)):
-            group: dict[Hold[C], None] = table[key]  # type: ignore[index]  # two tables of one shape
-            del group[hold]
-            if not group:
-                del table[key]  # type: ignore[arg-type]  # as above
+        of_queue, of_conn = self._by_queue[hold.key], self._by_conn[hold.conn]
+        del of_queue[hold], of_conn[hold]
+        if not of_queue:
+            del self._by_queue[hold.key]
+        if not of_conn:
+            del self._by_conn[hold.conn]
         if self.due and hold in self.due.get(hold.conn, ()):
             self._not_due(hold)
 

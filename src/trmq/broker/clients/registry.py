@@ -176,6 +176,8 @@ class Clients(Generic[C]):
         self.producers: dict[str, dict[C, ClientMembership[C]]] = {}
         self.consumers: dict[str, ConsumerGroup[C]] = {}
         self.conflicts = Conflicts()
+        self.changes = 0
+        """Grows when a consumer group comes or goes, or gets another model or subscription. Most heartbeats change nothing."""
         self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> its weight, in members
         self._heard: dict[C, float] = {}
         self._producer_ids: dict[C, str] = {}
@@ -241,6 +243,8 @@ class Clients(Generic[C]):
         if group is None:
             group = ConsumerGroup(data.group_name, data.consume_type, data.message_model, data.consume_from_where)
             self.consumers[data.group_name] = group
+            self.changes += 1
+        self.changes += group.message_model != data.message_model
         group.consume_type = data.consume_type
         group.message_model = data.message_model
         group.consume_from_where = data.consume_from_where
@@ -249,7 +253,9 @@ class Clients(Generic[C]):
         self._weight += after - before
         group.weight = after
         if not without_subscriptions:
+            former = dict(group.subscriptions)
             changed |= group.subscribe((from_heartbeat(one) for one in data.subscription_data_set), member.conn)
+            self.changes += group.subscriptions != former
         return changed
 
     def unregister_producer(self, group: str, conn: C) -> None:
@@ -267,6 +273,7 @@ class Clients(Generic[C]):
         if not known.members:
             self._weight -= known.weight
             del self.consumers[group]
+            self.changes += 1
         return True
 
     def drop(self, conn: C, count_max: int = GROUPS_MAX) -> list[str]:

@@ -9,7 +9,7 @@ from collections.abc import Generator
 
 from trmq.broker.access.guard import Session, allows
 from trmq.broker.server.requests import REQUESTS, Request, in_steps
-from trmq.broker.server.send_runs import SEND_CODES, SendRuns
+from trmq.broker.server.runs import RUN_CODES, Runs
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
@@ -18,7 +18,7 @@ from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Service
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.frame import SendRun
+from trmq.wire.frame import FrameRun
 from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, FOR_BROKER, NONCE
 
 from .rules import rule_of
@@ -42,7 +42,7 @@ def admin_codes(config: BrokerConfig) -> frozenset[int]:
 class Gate:
     """A `remoting.Service` around `port`. It refuses the requests that are served `elsewhere`."""
 
-    def __init__(self, broker: BrokerState, port: Service, runs: SendRuns | None, elsewhere: frozenset[int]) -> None:
+    def __init__(self, broker: BrokerState, port: Service, runs: Runs | None, elsewhere: frozenset[int]) -> None:
         self._runs = runs
         self._broker, self._guard, self._port, self._elsewhere = broker, broker.guard, port, elsewhere
         self.finish, self.disk_failed = port.finish, port.disk_failed
@@ -56,10 +56,10 @@ class Gate:
     def opened(self, conn: Connection) -> None:
         self._guard.sessions[conn] = Session()
         self._port.opened(conn)
-        if not SEND_CODES.isdisjoint(self._elsewhere):
-            conn.decoder.cut_sends = None
+        if not RUN_CODES.isdisjoint(self._elsewhere):
+            conn.decoder.cut_run = None
         elif self._guard.authenticates:
-            conn.take_sends = self._take_sends
+            conn.take_run = self._take_run
 
     def closed(self, conn: Connection) -> None:
         del self._guard.sessions[conn]
@@ -81,18 +81,20 @@ class Gate:
                     guard.require(conn, command, account, need)
         return self._serve(conn, command)
 
-    def _take_sends(self, conn: Connection, run: SendRun) -> Deferred | None:
+    def _take_run(self, conn: Connection, run: FrameRun) -> bytes | list[Deferred] | None:
         assert self._runs is not None
         return self._runs.take(conn, run, lambda number: self._permits(conn, run.command(number)))
 
     def _permits(self, conn: Connection, command: Command) -> bool:
-        """Whether `handle` would let a send pass. If not, `handle` gets it, and words and counts the refusal."""
+        """Whether `handle` would let a send or a pull pass. If not, `handle` gets it, and words and counts the refusal."""
         guard, code = self._guard, command.code
         if code in self._unsigned:
             return True
         account = guard.identify(conn, command)
         if isinstance(account, str):
             return False
+        if code in self._subscribing:
+            guard.sessions[conn].subscribers.add(account.user.name)
         if account.user.is_super or code not in self._rules or code in guard.open_codes:
             return True
         return all(allows(account, need, conn) for need in self._rules[code].needs(command.ext))

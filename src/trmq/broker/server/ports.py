@@ -32,7 +32,7 @@ from .declined import not_supported
 from .gate import Gate, admin_codes
 from .refusals import refuse_leaving
 from .requests import REQUESTS
-from .send_runs import SendRuns
+from .runs import Runs
 
 VIP_PORT_STEP = 2
 _UNFINISHED = (GeneratorType, Job)
@@ -43,8 +43,7 @@ class MainPort:
 
     def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None) -> None:
         self.broker, self._forwarder = broker, forwarder
-        limits = remoting_limits(broker.config)
-        self.runs = SendRuns(broker, limits.frame_bytes_max, limits.header_bytes_max) if kernel.compiled else None
+        self.runs = Runs(broker, with_pulls=type(self) is MainPort) if kernel.compiled else None
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         broker = self.broker
@@ -80,7 +79,7 @@ class MainPort:
 
     def opened(self, conn: Connection) -> None:
         if self.runs is not None:
-            conn.decoder.cut_sends, conn.take_sends = self.runs.cut, self.runs.take
+            conn.decoder.cut_run, conn.take_run = self.runs.cut, self.runs.take
         conn.state["born_host"] = encode_host(conn.peer)
         conn.state["history"] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
 

@@ -59,6 +59,8 @@ class DeletedTopics:
         self.table: dict[str, int] = {}
         self.seen: dict[str, int] = {}
         """When (ms) this process deleted each topic. Older consumers may still hold offsets of the deleted topic."""
+        self.changes = 0
+        """Grows with each deletion."""
         self.turn = trio.Lock()
         """Allows one deletion at a time. Otherwise one could clear a name from `OffsetTable.unwritten` while another needs it."""
         self._changed = changed
@@ -67,6 +69,7 @@ class DeletedTopics:
     def note(self, topic: str, log_end: int) -> None:
         self.table.pop(topic, None)
         self.table[topic] = log_end
+        self.changes += 1
         self._changed()
         if self.on_deletion is not None:
             self.on_deletion(topic, log_end)

@@ -7,8 +7,9 @@ block, even if a million timers have the same time.
 from __future__ import annotations
 
 from array import array
-from bisect import insort
-from collections.abc import Iterator
+from bisect import bisect_left, bisect_right, insort
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from typing import TypeAlias
 
@@ -63,34 +64,40 @@ class TimerHeap:
         first = self.first()
         if first is None or first[0] > at_ms:
             return None
-        self.pop(1)
+        self.remove([first])
         return first
 
-    def run(self, at_ms: int, count_max: int) -> range:
-        """The offsets of the first entries, as far as they are consecutive and due at `at_ms`. The first entry must exist, and counts."""
-        first = self.first()
-        assert first is not None
-        start = first[1]
-        keys, last = self._blocks[start >> BLOCK_BITS], min([(at_ms + 1, 0), *self._heads[1:3]])  # other blocks may have the next entry
-        limit = last[0] << BLOCK_BITS | min(max(0, last[1] - (start & ~IN_BLOCK)), IN_BLOCK)
-        end = start + 1
-        for key in keys[-2 : -count_max - 1 : -1]:
-            if -key >= limit or -key & IN_BLOCK != end - (start & ~IN_BLOCK):
-                break
-            end += 1
-        return range(start, end)
+    def due(self, at_ms: int, count_max: int) -> list[Entry]:
+        """The first entries, as far as their time is at most `at_ms`. They stay."""
+        found: list[Entry] = []
+        visited: dict[int, Entry] = {}  # block -> its head
+        bound = at_ms + 1, 0  # no entry from here on is among them
+        while (head := self.first()) is not None and head < bound:
+            heappop(self._heads)
+            if (number := head[1] >> BLOCK_BITS) in visited:
+                continue
+            visited[number], keys, start = head, self._blocks[number], number << BLOCK_BITS
+            first = max(bisect_right(keys, -(bound[0] + 1 << BLOCK_BITS)), len(keys) - count_max)
+            found += [(-key >> BLOCK_BITS, start | -key & IN_BLOCK) for key in keys[first:]]
+            found.sort()
+            del found[min(count_max, bisect_left(found, bound)) :]
+            if len(found) == count_max:
+                bound = found[-1][0], found[-1][1] + 1
+        for head in visited.values():
+            heappush(self._heads, head)
+        return found
 
-    def pop(self, count: int) -> Entry:
-        """Remove the first entries of `run`. Returns the last of them."""
-        start = heappop(self._heads)[1]
-        keys = self._blocks[number := start >> BLOCK_BITS]
-        last, size = _entry(number, keys[-count]), len(keys)
-        del keys[-count:]
-        self._count -= count
-        if self._lowest == start:
-            self._lowest = last[1] + 1 if keys and _entry(number, keys[-1])[1] == last[1] + 1 else None
-        self._put(number, keys if len(keys).bit_length() == size.bit_length() else keys[:])  # `del` may free no memory
-        return last
+    def remove(self, entries: Sequence[Entry]) -> None:
+        """Remove the first entries, which `due` has given."""
+        offsets = [offset for _, offset in entries]
+        for number, count in Counter([offset >> BLOCK_BITS for offset in offsets]).items():
+            keys = self._blocks[number]
+            size = len(keys)
+            del keys[-count:]
+            self._put(number, keys if len(keys).bit_length() == size.bit_length() else keys[:])  # `del` may free no memory
+        self._count -= len(offsets)
+        if self._lowest in offsets:
+            self._lowest = None
 
     def lowest(self) -> int:
         """The lowest offset. It must not be empty."""

@@ -108,6 +108,11 @@ class Pending:
             name, below = (_identity(message), first), message.queue_offset
         slot[name] = max(slot.get(name, 0), below)
 
+    @property
+    def has_cancels(self) -> bool:
+        """Whether `is_cancelled` may be true of any message."""
+        return bool(self._cancelled)
+
     def is_cancelled(self, message: StoredMessage) -> bool:
         """`unread` must have no entry up to the message's time."""
         if not self._cancelled or (slot := self._cancelled.get(_out_ms(message))) is None:

@@ -13,9 +13,10 @@ from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNIT
+from trmq.log.base.results import record_front
 from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, timer_code
-from trmq.message import TIMER_OUT_MS, TIMER_TOPIC, StoredMessage
-from trmq.record import decode_record, decode_records
+from trmq.message import TIMER_TOPIC, StoredMessage
+from trmq.record import decode_record
 
 from .admission import QUEUE
 from .clock import ClockSegments
@@ -53,31 +54,32 @@ class TimerQueue:
         index = self._store.queue(TIMER_TOPIC, queue_id)
         return [] if index is None else list(UNIT.iter_unpack(index.units(start, end - start)))
 
+    def record(self, offset: int, queue_id: int = QUEUE) -> memoryview | None:
+        """None if it has expired, or its head is damaged."""
+        index = self._store.queue(TIMER_TOPIC, queue_id)
+        return None if index is None or (unit := index.unit(offset)) is None else self._store.stored(unit[0], unit[1])
+
     def message(self, offset: int, queue_id: int = QUEUE) -> StoredMessage | None:
         """None if the record has expired or is damaged."""
-        index = self._store.queue(TIMER_TOPIC, queue_id)
-        if index is None or (unit := index.unit(offset)) is None or (view := self._store.stored(unit[0], unit[1])) is None:
-            return None
-        with suppress(CorruptRecord):
-            message = decode_record(view)
-            if message.topic == TIMER_TOPIC and (queue_id != QUEUE or timer_code(message.properties, message.store_ms)):
-                return message
-        return None
+        return None if (record := self.record(offset, queue_id)) is None else decoded(record, queue_id)
 
-    def messages(self, offsets: range, room: int) -> list[StoredMessage]:
-        """The first of these timers, as far as they fit into `room` bytes. Empty if none fits or one has a fault: then use `message`."""
-        log, starts, sizes = self._store.log, list[int](), list[int]()
+    def records(self, offsets: list[int], room: int) -> list[memoryview]:
+        """The first of these timers, as far as they fit into `room` bytes. Empty if none fits or one has a fault: then use `record`."""
+        log, places, first = self._store.log, list[tuple[int, int]](), offsets[0]
         with suppress(CorruptRecord):
-            for phy, size, _ in self.units(offsets.start, offsets.stop):
-                if (room := room - size) < 0:
+            if offsets == list(range(first, first + len(offsets))):
+                units = self.units(first, first + len(offsets))
+            else:
+                units = [unit for offset in offsets for unit in self.units(offset, offset + 1)]
+            for phy, size, _ in units if len(units) == len(offsets) else ():
+                if (room := room - size) < 0 or size <= 0:
                     break
-                starts.append(phy)
-                sizes.append(size)
-            if starts and min(sizes) > 0:
-                found = [one for part in log.blocks.records(starts, sizes, sum(sizes), log.max_phy) for one in decode_records(part)]
-                timers = [one for one in found if one.topic == TIMER_TOPIC and one.properties.get(TIMER_OUT_MS, "").isdecimal()]
-                if [one.phy_offset for one in timers] == starts:
-                    return timers
+                places.append((phy, size))
+            if places:
+                starts, sizes = zip(*sorted(places), strict=True)
+                by_phy = dict(zip(starts, log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False), strict=True))
+                if all(record_front(record, phy) == len(record) for phy, record in by_phy.items()):
+                    return [by_phy[phy] for phy, _ in places]
         return []
 
     async def read(self, offset: int) -> StoredMessage | None:
@@ -133,6 +135,15 @@ class TimerQueue:
             return code
         message = await self.read(offset)
         return 0 if message is None else timer_code(message.properties, message.store_ms) or 0
+
+
+def decoded(record: memoryview, queue_id: int = QUEUE) -> StoredMessage | None:
+    """None if the record is damaged."""
+    with suppress(CorruptRecord):
+        message = decode_record(record)
+        if message.topic == TIMER_TOPIC and (queue_id != QUEUE or timer_code(message.properties, message.store_ms)):
+            return message
+    return None
 
 
 def owe(pending: Pending, offset: int, error: Exception) -> None:

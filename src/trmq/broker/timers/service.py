@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
+from typing import TYPE_CHECKING
 
 import trio
 
+from trmq import kernel
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, Event
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
-from trmq.errors import MessageIllegal, OffsetOutOfRange, RemoteProtocolError
+from trmq.errors import LogError, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
+from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_OUT_MS, TIMER_TOPIC, TIMERS, encode_properties
 from trmq.record import record_size
@@ -24,10 +28,13 @@ from trmq.wire.codes import ResponseCode
 
 from .admission import QUEUE, slot_ms, timer_draft
 from .clock import ClockSegments
-from .pending import Pending
+from .pending import FIRST_OFFSET, Pending
 from .queue import PROGRESS_QUEUE, TimerQueue
 from .wheel import Checkpoint
 from .worker import TimerSink, Worker, steady_ms
+
+if TYPE_CHECKING:
+    from trmq._kernel import TimerRules
 
 logger = logging.getLogger("trmq.broker")
 
@@ -45,11 +52,13 @@ ROLL_BYTES = 32
 
 class TimerService(Feature):
     topic, properties, waiting = TIMER_TOPIC, frozenset(TIMERS), "timers"
+    private_properties = frozenset({FIRST_OFFSET})
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
         self._service, self._store, self._queue = broker.store_service, broker.store, TimerQueue(broker.store)
-        self.outlet = TimerSink(RealTopics(broker.topics, broker.deleted, self._deliver), broker.put, broker.commit, self._storing)
+        real_topics = RealTopics(broker.topics, broker.deleted, self._deliver)
+        self.outlet = TimerSink(real_topics, self._deliver_plain, broker.put, broker.commit, self._storing)
         broker.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.admitted
         broker.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.outlet.delivered
         self.pending: Pending | None = None
@@ -68,6 +77,18 @@ class TimerService(Feature):
         put = self.broker.put(draft)
         self.broker.stats.note(Event.TIMER_DUE, draft.topic)
         return put
+
+    def _deliver_plain(self, records: bytes, at: int) -> int:
+        writer = self.broker.kernel_writer
+        if writer is None or (target := writer.target()) is None:
+            return 0
+        _, _, units, _, ends, _ = encoded = kernel.native.deliver_timers(records, at, target)
+        if ends:
+            writer.append(encoded)
+        if self.broker.stats.requests is not None:
+            for queue, _, _, _, some in units:
+                self.broker.stats.note(Event.TIMER_DUE, queue.topic, count=len(some) // UNIT_SIZE)
+        return len(ends)
 
     def _new_eras(self) -> ClockSegments:
         return ClockSegments(lambda stored_ms: self._service.now_ms(self.broker.config.timer_max_delay_sec, stored_ms))
@@ -93,12 +114,36 @@ class TimerService(Feature):
         self._store.log.must_fit(record_size(body_size, max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
         config, offset = self.broker.config, self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
         limit = config.timer_pending_max
-        count = 0 if self.pending is None or offset < limit else len(self.pending) + offset - self.pending.scanned
-        if count >= limit * share:
+        if (count := self._count_before(offset, limit)) >= limit * share:
             complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
         self._storing(offset)
         self.admitted += 1
+
+    def _count_before(self, offset: int, limit: int) -> int:
+        """The pending records, when the next gets this queue offset. 0 if they are surely below `limit`."""
+        return 0 if self.pending is None or offset < limit else len(self.pending) + offset - self.pending.scanned
+
+    def rules_for_run(self, count: int) -> TimerRules | None:
+        """Prepare for at most `count` timers that the kernel encodes now. None leaves them to `admit`."""
+        config, queue = self.broker.config, self._store.opened_queue((TIMER_TOPIC, QUEUE))
+        if queue is None or not config.timer_wheel_enable:
+            return None
+        if self._count_before(queue.next_offset + count, config.timer_pending_max) >= config.timer_pending_max:
+            return None
+        try:
+            self._storing(queue.next_offset)
+        except (LogError, WouldBlock):
+            return None
+        self._series = None  # the kernel may take any number of them
+        return config.timer_slot_ms, config.timer_max_delay_sec * 1000, config.broker_name.encode()
+
+    def note_admitted(self, timers: Sequence[tuple[str, int]]) -> None:
+        """The kernel has appended timers with these topics and TIMER_OUT_MS."""
+        self.admitted += len(timers)
+        if self.broker.stats.requests is not None:
+            for topic, out_ms in timers:
+                self.broker.stats.note(Event.TIMER_SET, topic, out_ms)
 
     def _storing(self, offset: int | None = None) -> None:
         """Note the clocks for the record that gets this queue offset. Once is enough for a series within one millisecond."""

@@ -6,6 +6,7 @@ It changes `Pending` before the commit. If the commit fails, the service builds 
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from math import inf
@@ -28,7 +29,7 @@ from .admission import QUEUE
 from .clock import ClockSegment
 from .heap import TimerHeap
 from .pending import CANCELS_FOR_MS, FIRST_OFFSET, Pending, first_offset
-from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, owe
+from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, decoded, owe
 
 logger = logging.getLogger("trmq.broker")
 
@@ -45,6 +46,8 @@ class TimerSink:
     """How timers leave the queue, and how many have left."""
 
     real_topics: RealTopics
+    deliver_plain: Callable[[bytes, int], int]
+    """The kernel's `real_topics.deliver`. It gets records and where the first begins, and returns how many it has taken."""
     put: Callable[[PutRequest], object]
     commit: Callable[[], Awaitable[None]]
     storing: Callable[[], None]
@@ -100,21 +103,41 @@ class Worker:
     # --- delivery
 
     async def _deliver(self, era: ClockSegment, agenda: TimerHeap, now_ms: int) -> None:
-        messages, count, room, last, run_max = list[StoredMessage](), 0, BATCH_BYTES, None, RUN_MAX
+        due, count, room, last, run_max = deque[tuple[int, memoryview]](), 0, BATCH_BYTES, None, RUN_MAX
         while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
             cancel = self._pending.unread.first()
-            run = agenda.run(now_ms if cancel is None else min(now_ms, cancel[0] - 1), min(run_max, BATCH_MAX - count))
-            found = await loaded(self._store.disk, partial(self._queue.messages, run, room))
-            last = agenda.pop(taken := len(found) or 1)
-            if not found:
+            entries = agenda.due(now_ms if cancel is None else min(now_ms, cancel[0] - 1), min(run_max, BATCH_MAX - count))
+            offsets = [offset for _, offset in entries]
+            records = await loaded(self._store.disk, partial(self._queue.records, offsets, room))
+            del entries[len(records) or 1 :]
+            agenda.remove(entries)
+            if not records:
                 run_max = 1  # one of them is damaged or large
-                found = [] if (message := await self._read(first[1])) is None else [message]
-            messages += found
-            count, room = count + taken, room - sum([message.size for message in found])
+                if (record := await loaded(self._store.disk, partial(self._queue.record, first[1]))) is None:
+                    self._lose_record(first[1])
+                else:
+                    records = [record]
+            due.extend(zip(offsets, records, strict=False))
+            count, room, last = count + len(entries), room - sum(map(len, records)), entries[-1]
         if last is not None:
             self._pending.delivered(era, last)
-            await self.write([partial(self._put_real, message) for message in messages])
+            await self.write([partial(self._put_due, due)])
+
+    def _put_due(self, due: deque[tuple[int, memoryview]]) -> None:
+        """Take the timers out of `due` as they are appended, so that a call after `WouldBlock` goes on with the rest."""
+        joined, at = b"".join([record for _, record in due]), 0
+        while due:
+            count = 0 if self._pending.has_cancels else self._outlet.deliver_plain(joined, at)
+            self._outlet.delivered += count
+            if not count:
+                offset, record = due[0]
+                if (message := decoded(record)) is None:
+                    self._lose_record(offset)
+                else:
+                    self._append(partial(self._put_real, message))
+            for _ in range(count or 1):
+                at += len(due.popleft()[1])
 
     async def _read_cancels(self, until_ms: int) -> None:
         pending = self._pending
@@ -127,8 +150,11 @@ class Worker:
 
     async def _read(self, offset: int) -> StoredMessage | None:
         if (message := await self._queue.read(offset)) is None:
-            self._lose(f"offset {offset} of {TIMER_TOPIC} has expired or is damaged")
+            self._lose_record(offset)
         return message
+
+    def _lose_record(self, offset: int) -> None:
+        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired or is damaged")
 
     def _lose(self, why: str) -> None:
         self._outlet.lost += 1

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 
@@ -23,7 +23,7 @@ from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.index_files import UNIT, UNUSABLE
 from trmq.log.commitlog.scan import Scanned
 from trmq.message import (
     CHECK_MAX_TOPIC,
@@ -42,7 +42,7 @@ from trmq.message import (
     encode_properties,
     message_id,
 )
-from trmq.record import record_size
+from trmq.record import decode_record, record_size
 from trmq.remoting import Connection
 from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -77,6 +77,7 @@ class Transactions(Feature):
     """
 
     topic, properties, waiting = HALF_TOPIC, frozenset({TRAN_MSG}), "open transactions"
+    private_properties = half.OF_A_COPY.union(RELEASED)
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
@@ -118,12 +119,18 @@ class Transactions(Feature):
         return put
 
     def _admit(self) -> None:
+        if (refusal := self.refusal()) is not None:
+            raise refusal
+
+    def refusal(self) -> RemoteProtocolError | None:
+        """Why the broker takes no half message now."""
         config = self.broker.config
         if config.reject_transaction_message:
             remark = f"the broker[{config.broker_ip1}] sending transaction message is forbidden: rejectTransactionMessage is true"
-            raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+            return RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
         if self.ledger is not None and len(self.ledger) >= OPEN_MAX:
-            raise RemoteProtocolError(f"{OPEN_MAX} transactions are open: end some, then try again", ResponseCode.SYSTEM_BUSY)
+            return RemoteProtocolError(f"{OPEN_MAX} transactions are open: end some, then try again", ResponseCode.SYSTEM_BUSY)
+        return None
 
     def _must_fit(self, message: PutRequest | Encoded, properties_size: int) -> None:
         size = properties_size + half.ADDED_BYTES_MAX
@@ -215,6 +222,26 @@ class Transactions(Feature):
         """The half message at this queue offset, if it is in memory. Call `ready` first."""
         recent = self._recent.get(offset % RECENT_MAX)
         return self._recent.pop(offset % RECENT_MAX) if recent is not None and recent.offset == offset else None
+
+    def open_half(self, offset: int, phy: int) -> bytes | None:
+        """For the kernel's commit: the record of an open transaction that has no copy, if it is among the log's recent writes."""
+        ledger, queue = self.ledger, self._store.opened_queue((HALF_TOPIC, 0))
+        if ledger is None or queue is None or offset >= ledger.end or ledger.state(offset) != State.OPEN:
+            return None
+        if not (unit := queue.index.units_in_memory(offset, 1)):
+            return None
+        start, size, _ = UNIT.unpack(unit)
+        record = self._store.log.blocks.recent.get(start, size) if start == phy else None
+        return None if record and ledger.copies and half.identity(decode_record(record)) in ledger.copies else record
+
+    def note_committed(self, commits: Sequence[tuple[int, int, str, int]]) -> None:
+        """The kernel has appended these results with their op records: half message's offset, end in the log, topic, born time."""
+        assert self.ledger is not None
+        for offset, end, topic, born_ms in commits:
+            self.ledger.change(0, offset, State.COMMITTED, None, end)
+            self.broker.stats.note(Event.COMMITTED, topic, born_ms)
+        self.counts[State.COMMITTED] += len(commits)
+        self._changed.set()
 
     def resume(self, ledger: Ledger, discarded: StoredMessage) -> None:
         """Open a discarded transaction again, unless it is open. Raises `RemoteProtocolError` if it has committed since."""

@@ -24,7 +24,7 @@ from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import HEADER_END, Command
-from trmq.wire.frame import SendRun
+from trmq.wire.frame import FrameRun
 from trmq.wire.hand_over import refusal_of
 from trmq.wire.headers.send import SendMessageResponse
 from trmq.wire.pop import ORDERLY, SPREAD_MAX, BatchAck, BatchAckBody, Handle
@@ -91,7 +91,7 @@ class Sends:
     def post(self, conn: Connection, queue_ids: list[int]) -> None:
         first = conn.requests_then(len(queue_ids), partial(self._sends.frames, self._numbers, queue_ids, HEADER_END), self)
         self._waiting = dict(enumerate(self._numbers, first))
-        conn.decoder.cut_sends, conn.take_sends = kernel.native.cut_send_answers, _take_answers
+        conn.decoder.cut_run, conn.take_run = kernel.native.cut_send_answers, _take_answers
         conn.flush_now()
 
     def stored(self, opaques: list[int], offsets: list[int]) -> None:
@@ -116,8 +116,8 @@ class Sends:
                 self._channel.complete([self._requests[number]], [framed(response_of([entry]))])
 
 
-def _take_answers(conn: Connection, run: SendRun) -> None:
-    opaques, offsets = run.sends.offsets()
+def _take_answers(conn: Connection, run: FrameRun) -> None:
+    opaques, offsets = run.frames.offsets()
     sends, count = conn.claim(opaques[run.at :], Sends)
     while sends is not None:
         first, run.at = run.at, run.at + count

@@ -8,10 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import pairwise
+from typing import TYPE_CHECKING
 
+from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Buffer
 
+if TYPE_CHECKING:
+    from trmq._kernel import RecentWrites
+
+RECENT_BYTES = 4 << 20
 BLOCK_BYTES = 64 * 1024
 BLOCKS_MAX = 64
 OVERLAP_BYTES = 2 * 1024
@@ -24,9 +30,13 @@ NEAR_BYTES = 4 * 1024
 
 
 class Blocks:
+    recent: RecentWrites
+    """The newest writes, for consumers that keep up and for commits. It exists after `keep_recent_writes`."""
+
     def __init__(self, read: Callable[[int, int], memoryview | None], segment_size: int) -> None:
         self._read = read
         self._segment_size = segment_size
+        self._keeps_recent = False
         self._kept: dict[int, memoryview] = {}  # by log offset, most recently used last
         self.last_write: tuple[int, Buffer] = -1, b""
         """The log offset and the bytes of the last write. Replication reads them next."""
@@ -35,6 +45,18 @@ class Blocks:
         """Call this after a truncation."""
         self._kept.clear()
         self.last_write = -1, b""
+        if self._keeps_recent:
+            self.recent.clear()
+
+    def keep_recent_writes(self) -> None:
+        """Needs the kernel. A broker that only takes sends never asks for it, and its buffers stay in the processor's cache."""
+        if not self._keeps_recent:
+            self._keeps_recent, self.recent = True, kernel.native.RecentWrites(RECENT_BYTES)
+
+    def wrote(self, start: int, data: Buffer) -> None:
+        self.last_write = start, data
+        if self._keeps_recent and type(data) is bytes:
+            self.recent.add(start, data)
 
     def just_written(self, start: int, size: int) -> memoryview | None:
         """These bytes of the log, if they are exactly the last write."""

@@ -229,7 +229,7 @@ class CommitLog:
         self._partial_end = start + len(data)  # from now on the file may hold a part of the data
         segment.dirty = True
         self.disk.write(writes)
-        self.blocks.last_write = start, data
+        self.blocks.wrote(start, data)
 
     def _write_in_turn(self) -> None:
         """Write a group that reaches into the next segment. This may block on the disk, as creating a segment does."""

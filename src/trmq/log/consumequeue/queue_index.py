@@ -172,6 +172,11 @@ class QueueIndex:
             parts.append(self._tail[: (end - base) * UNIT_SIZE])
         return b"".join(parts)
 
+    def units_in_memory(self, offset: int, count: int) -> bytes:
+        """Like `units`, but empty if the first is only in a file."""
+        at = (offset - self._base) * UNIT_SIZE
+        return bytes(self._tail[at : at + count * UNIT_SIZE]) if at >= 0 and offset >= self.min_offset else b""
+
     def unit(self, offset: int) -> tuple[int, int, int] | None:
         """(phy_offset, size, tags_code) of one unit, or None outside [min_offset, max_offset). Raises `Unreadable`."""
         raw = self.units(offset, 1)

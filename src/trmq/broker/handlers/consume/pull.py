@@ -34,15 +34,18 @@ from trmq.broker.operations.offset_check import (
 )
 from trmq.broker.operations.parts import is_physical
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.deletion import without_deleted
 from trmq.broker.tables.mappings import led_parts, place_of, readable_parts
 from trmq.broker.tables.offset_guard import resume_at
+from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
 from trmq.message import READ, RETRY_PREFIX
 from trmq.message_filter import ALL_TAGS, TAG
 from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
 from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
@@ -247,10 +250,7 @@ def _filters_by_itself(header: PullMessage, language: str) -> bool:
 
 
 def read(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
-    most, size = limits(broker, header, offset)
-    most = min(max(header.max_msg_nums, 1), most)
-    if header.max_msg_bytes is not None and 0 < header.max_msg_bytes < size:
-        size = header.max_msg_bytes
+    most, size = asked(header, *limits(broker, header, offset))
     unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
     source = broker.compaction if broker.compaction.used else broker.store
     began = trio.current_time()
@@ -260,6 +260,18 @@ def read(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
         return without_deleted(pull, broker.deleted)
     return pull
+
+
+def reads_differently(broker: BrokerState, topic: TopicConfig) -> bool:
+    """Whether a pull of this topic may get other records than those of its queue."""
+    return topic.topic_name.startswith(RETRY_PREFIX) or topic.topic_name in broker.topics.mappings or is_compacted(topic)
+
+
+def asked(header: PullMessage, most: int, size: int) -> tuple[int, int]:
+    """The messages and bytes that a pull asks for, within these limits."""
+    if header.max_msg_bytes is not None and 0 < header.max_msg_bytes < size:
+        size = header.max_msg_bytes
+    return min(max(header.max_msg_nums, 1), most), size
 
 
 def limits(broker: BrokerState, header: PullMessage, offset: int) -> tuple[int, int]:
@@ -367,21 +379,26 @@ def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, of
 # ------------------------------------------------------------------------------------------------------------------- holding
 
 
-def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull) -> bool:
-    """Hold the pull until a message arrives. Returns False if it may not wait, or at the limit of held pulls.
+def hold_ms(config: BrokerConfig, header: PullMessage) -> int:
+    """Some clients send the time in nanoseconds (ref:protocol#T16): the cap makes that harmless."""
+    return min(header.suspend_timeout_millis, config.hold_ms_max) if config.long_polling_enable else config.short_polling_time_mills
 
-    Some clients send the time in nanoseconds (ref:protocol#T16): the cap makes that harmless.
-    """
-    config = broker.config
-    wait_ms = min(header.suspend_timeout_millis, config.hold_ms_max) if config.long_polling_enable else config.short_polling_time_mills
+
+def without_fields(command: Command) -> Command:
+    """As much of a request as its answer needs."""
+    return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
+
+
+def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull) -> bool:
+    """Hold the pull until a message arrives. Returns False if it may not wait, or at the limit of held pulls."""
+    wait_ms = hold_ms(broker.config, header)
     if wait_ms <= 0:
         return False
     if broker.is_slave and broker.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
         wait_ms = min(wait_ms, ELSEWHERE_MS)
     deadline = trio.current_time() + wait_ms / 1000
-    lean = Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
     header = replace(header, last_read=None, proxy_froward_client_id=None)
-    request = HeldPull(broker, lean, header, broker.deleted.seen.get(header.topic, 0))
+    request = HeldPull(broker, without_fields(command), header, broker.deleted.seen.get(header.topic, 0))
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
     return broker.holds.hold(Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight))
 

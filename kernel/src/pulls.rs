@@ -1,0 +1,131 @@
+//! Cuts a run of pulls out of a read, and answers a pull from the newest writes of the log.
+//!
+//! The meaning: `trmq.broker.handlers.consume.pull`, `trmq.log.reader`.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use crate::bytes::need;
+use crate::header::{Fields, Frame, FrameLimits};
+use crate::json::long;
+use crate::select::{self, Room, UNIT_SIZE};
+
+const PULL_MESSAGE: i32 = 11;
+const LITE_PULL_MESSAGE: i32 = 361;
+const PULLS_MAX: usize = 256;
+const HEADER_BYTES_MAX: usize = 1024;
+/// The first byte of the tags code in the units of an inner batch, and its place.
+const INNER_MARK: u8 = 0x40;
+const TAGS_AT: usize = 12;
+
+/// The `shape` is the header without the numbers below and without its signature. So a consumer's pulls of one queue have the same shape,
+/// and Python decodes only the first.
+pub struct Pull {
+    pub frame: Range<usize>,
+    pub shape: Vec<u8>,
+    pub opaque: i32,
+    pub offset: i64,
+    pub commit_offset: i64,
+}
+
+#[derive(Default)]
+struct PullFields {
+    offset: Option<i64>,
+    commit_offset: Option<i64>,
+    /// The places that the shape leaves out.
+    varying: Vec<Range<usize>>,
+}
+
+impl Fields<'_> for PullFields {
+    fn set_code(&mut self, code: i32) -> Option<()> {
+        need(matches!(code, PULL_MESSAGE | LITE_PULL_MESSAGE))
+    }
+
+    fn set_field(&mut self, name: &[u8], value: Cow<[u8]>, place: Range<usize>) -> Option<()> {
+        match name {
+            b"queueOffset" => self.offset = Some(long(&value)?),
+            b"commitOffset" => self.commit_offset = Some(long(&value)?),
+            b"Signature" | b"AccessFresh" => {}
+            _ => return Some(()),
+        }
+        self.varying.push(place);
+        Some(())
+    }
+}
+
+impl Pull {
+    fn read(data: &[u8], at: usize, limits: FrameLimits) -> Option<Self> {
+        let (frame, mut fields) = (Frame::read(data, at, limits)?, PullFields::default());
+        need(frame.body.is_empty() && frame.header.len() <= HEADER_BYTES_MAX)?;
+        let envelope = frame.read_header(&mut fields).filter(|envelope| !envelope.oneway)?;
+        fields.varying.extend([envelope.opaque_place, envelope.length_place]);
+        fields.varying.sort_unstable_by_key(|place| place.start);
+        let (mut shape, mut kept_from) = (Vec::with_capacity(frame.header.len()), 0);
+        for place in fields.varying {
+            shape.extend(frame.header.get(kept_from..place.start)?);
+            kept_from = place.end;
+        }
+        shape.extend(frame.header.get(kept_from..)?);
+        Some(Pull { frame: frame.whole, shape, opaque: envelope.opaque, offset: fields.offset?, commit_offset: fields.commit_offset? })
+    }
+}
+
+/// The whole pulls from `at` on.
+pub fn cut(data: &[u8], mut at: usize, limits: FrameLimits) -> Vec<Pull> {
+    let next = || Pull::read(data, at, limits).inspect(|pull| at = pull.frame.end);
+    std::iter::from_fn(next).take(PULLS_MAX).collect()
+}
+
+/// The newest writes of the log, each with its log offset, in the order of the log. There may be gaps between them.
+pub struct RecentWrites<T> {
+    writes: VecDeque<(i64, T)>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+/// The records for a pull, and the number of units that it has passed.
+pub struct Found<'a> {
+    pub records: Vec<&'a [u8]>,
+    pub passed: usize,
+}
+
+impl<T: AsRef<[u8]>> RecentWrites<T> {
+    pub fn new(bytes_max: usize) -> Self {
+        RecentWrites { writes: VecDeque::new(), bytes: 0, bytes_max }
+    }
+
+    /// `start` must lie behind all earlier writes.
+    pub fn add(&mut self, start: i64, data: T) {
+        self.bytes += data.as_ref().len();
+        self.writes.push_back((start, data));
+        while self.bytes > self.bytes_max
+            && let Some((_, oldest)) = self.writes.pop_front()
+        {
+            self.bytes -= oldest.as_ref().len();
+        }
+    }
+
+    pub fn clear(&mut self) {
+        self.writes.clear();
+        self.bytes = 0;
+    }
+
+    /// These bytes of the log, if one write has them all.
+    pub fn get(&self, start: i64, size: i64) -> Option<&[u8]> {
+        let newest = self.writes.back().filter(|(base, _)| *base <= start);
+        let (base, data) = newest.or_else(|| self.writes.get(self.writes.partition_point(|(base, _)| *base <= start).checked_sub(1)?))?;
+        data.as_ref().get(usize::try_from(start.checked_sub(*base)?).ok()?..)?.get(..size.try_into().ok()?)
+    }
+
+    /// Chooses among `units` like `select::walk`. `None` also for an inner batch, and if a record is not here.
+    pub fn find(&self, units: &[u8], min_phy: i64, room: Room, mut is_wanted: impl FnMut(i64) -> Option<bool>) -> Option<Found<'_>> {
+        need(!units.is_empty() && units.chunks(UNIT_SIZE).all(|unit| unit.get(TAGS_AT) != Some(&INNER_MARK)))?;
+        let mut records = Vec::new();
+        let passed = select::choose(units, min_phy, room, &mut is_wanted, |start, size| {
+            records.push(self.get(start, size)?);
+            Some(true)
+        })?;
+        Some(Found { records, passed })
+    }
+}

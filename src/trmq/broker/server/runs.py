@@ -1,0 +1,29 @@
+"""`Runs`: the requests of a port that take the kernel."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trmq import kernel
+from trmq.broker.base.settings import remoting_limits
+from trmq.broker.state import BrokerState
+from trmq.remoting import Connection, Deferred
+from trmq.wire.frame import FrameRun
+
+from .pull_runs import PULL_CODES, PullRuns
+from .send_runs import END_TRANSACTION, SEND_CODES, SendRuns, rare_properties
+
+RUN_CODES = SEND_CODES | PULL_CODES | {END_TRANSACTION}
+
+
+class Runs:
+    """One per port, and only with the kernel."""
+
+    def __init__(self, broker: BrokerState, *, with_pulls: bool) -> None:
+        limits = remoting_limits(broker.config)
+        self.cut = kernel.native.RunCutter(limits.frame_bytes_max, limits.header_bytes_max, *rare_properties(broker), with_pulls).cut
+        self._takers = {kernel.native.Sends: SendRuns(broker).take, kernel.native.Pulls: PullRuns(broker).take}
+
+    def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | list[Deferred] | None:
+        """See `Connection.take_run`. `permits` says whether the user may send the request with this number."""
+        return self._takers[type(run.frames)](conn, run, permits)
