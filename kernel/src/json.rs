@@ -48,9 +48,8 @@ impl<'a> Json<'a> {
     }
 
     pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
-        let plain = |byte| byte >= b' ' && byte != b'"' && byte != b'\\';
         need(self.token()? == b'"')?;
-        let first = self.span(plain);
+        let first = self.plain_text();
         let mut next = self.0.u8()?;
         if next == b'"' {
             return Some(first.into());
@@ -58,11 +57,26 @@ impl<'a> Json<'a> {
         let mut text = Vec::with_capacity(first.len() + self.0.0.len().min(512));
         text.extend(first);
         while next == b'\\' {
-            text.extend(self.escaped()?.encode_utf8(&mut [0; 4]).bytes());
-            text.extend(self.span(plain));
+            text.extend_from_slice(self.escaped()?.encode_utf8(&mut [0; 4]).as_bytes());
+            text.extend(self.plain_text());
             next = self.0.u8()?;
         }
         need(next == b'"').map(|()| text.into())
+    }
+
+    /// Up to a quote, a backslash or a control character. It looks at eight bytes at once.
+    fn plain_text(&mut self) -> &'a [u8] {
+        const ONES: u64 = u64::MAX / 255;
+        let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);
+        let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+        let (words, rest) = self.0.0.as_chunks();
+        let in_words = words.iter().enumerate().find_map(|(number, bytes)| {
+            let word = u64::from_le_bytes(*bytes);
+            let marks = below(word, b' ') | equal(word, b'"') | equal(word, b'\\'); // only the lowest is exact
+            (marks != 0).then(|| 8 * number + marks.trailing_zeros() as usize / 8)
+        });
+        let in_rest = || 8 * words.len() + rest.iter().take_while(|byte| !matches!(byte, ..b' ' | b'"' | b'\\')).count();
+        self.0.take(in_words.unwrap_or_else(in_rest)).unwrap_or_default()
     }
 
     fn escaped(&mut self) -> Option<char> {

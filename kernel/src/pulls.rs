@@ -19,14 +19,21 @@ const HEADER_BYTES_MAX: usize = 1024;
 const INNER_MARK: u8 = 0x40;
 const TAGS_AT: usize = 12;
 
-/// The `shape` is the header without the numbers below and without its signature. So a consumer's pulls of one queue have the same shape,
-/// and Python decodes only the first.
+/// `frame` lies in the read, and `shape` in `Pulls::shapes`.
 pub struct Pull {
     pub frame: Range<usize>,
-    pub shape: Vec<u8>,
+    pub shape: Range<usize>,
     pub opaque: i32,
     pub offset: i64,
     pub commit_offset: i64,
+}
+
+/// A shape is the header without the numbers of a `Pull` and without its signature. So a consumer's pulls of one queue have the same shape,
+/// and Python decodes only the first.
+#[derive(Default)]
+pub struct Pulls {
+    pub pulls: Vec<Pull>,
+    pub shapes: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -54,27 +61,37 @@ impl Fields<'_> for PullFields {
     }
 }
 
-impl Pull {
-    fn read(data: &[u8], at: usize, limits: FrameLimits) -> Option<Self> {
-        let (frame, mut fields) = (Frame::read(data, at, limits)?, PullFields::default());
-        need(frame.body.is_empty() && frame.header.len() <= HEADER_BYTES_MAX)?;
-        let envelope = frame.read_header(&mut fields).filter(|envelope| !envelope.oneway)?;
+impl Pulls {
+    /// The whole pulls from `at` on. `None` if the first frame is none.
+    pub fn cut(data: &[u8], mut at: usize, limits: FrameLimits) -> Option<Self> {
+        let (mut run, mut fields) = (Pulls::default(), PullFields::default());
+        while run.pulls.len() < PULLS_MAX
+            && let Some(pull) = run.read(data, at, limits, &mut fields)
+        {
+            at = pull.frame.end;
+            run.pulls.push(pull);
+        }
+        need(!run.pulls.is_empty()).map(|()| run)
+    }
+
+    /// It leaves `fields` empty for the next pull.
+    fn read(&mut self, data: &[u8], at: usize, limits: FrameLimits, fields: &mut PullFields) -> Option<Pull> {
+        let frame = Frame::read(data, at, limits).filter(|frame| frame.body.is_empty() && frame.header.len() <= HEADER_BYTES_MAX)?;
+        let envelope = frame.read_header(fields).filter(|envelope| !envelope.oneway)?;
         fields.varying.extend([envelope.opaque_place, envelope.length_place]);
         fields.varying.sort_unstable_by_key(|place| place.start);
-        let (mut shape, mut kept_from) = (Vec::with_capacity(frame.header.len()), 0);
-        for place in fields.varying {
-            shape.extend(frame.header.get(kept_from..place.start)?);
+        let (start, mut kept_from) = (self.shapes.len(), 0);
+        if start == 0 {
+            self.shapes.reserve((data.len() - at).min(PULLS_MAX * HEADER_BYTES_MAX / 8));
+        }
+        for place in fields.varying.drain(..) {
+            self.shapes.extend(frame.header.get(kept_from..place.start)?);
             kept_from = place.end;
         }
-        shape.extend(frame.header.get(kept_from..)?);
-        Some(Pull { frame: frame.whole, shape, opaque: envelope.opaque, offset: fields.offset?, commit_offset: fields.commit_offset? })
+        self.shapes.extend(frame.header.get(kept_from..)?);
+        let (offset, commit_offset) = (fields.offset.take()?, fields.commit_offset.take()?);
+        Some(Pull { frame: frame.whole, shape: start..self.shapes.len(), opaque: envelope.opaque, offset, commit_offset })
     }
-}
-
-/// The whole pulls from `at` on.
-pub fn cut(data: &[u8], mut at: usize, limits: FrameLimits) -> Vec<Pull> {
-    let next = || Pull::read(data, at, limits).inspect(|pull| at = pull.frame.end);
-    std::iter::from_fn(next).take(PULLS_MAX).collect()
 }
 
 /// The newest writes of the log, each with its log offset, in the order of the log. There may be gaps between them.

@@ -184,6 +184,10 @@ impl Sends {
 
     fn add_message(&mut self, flag: i32, body: Range<usize>, own: &[u8], summary: &Summary, topic_hash: i32) -> Option<()> {
         need(self.messages.len() < MESSAGES_MAX && self.key_hashes.len() < KEYS_MAX && self.text.len() < TEXT_BYTES_MAX)?;
+        if self.messages.is_empty() {
+            self.text.reserve(4096);
+            self.key_hashes.reserve(64);
+        }
         let (text_at, keys_at) = (self.text.len(), self.key_hashes.len());
         self.text.extend(own);
         if own.last().is_some_and(|last| *last != VALUE_END) {

@@ -26,9 +26,10 @@ pub struct Pulls {
 }
 
 impl Pulls {
-    pub fn new(data: Bytes, pulls: Vec<Pull>) -> PyResult<Self> {
+    pub fn new(data: Bytes, pulls::Pulls { pulls, shapes }: pulls::Pulls) -> PyResult<Self> {
         let (py, end) = (data.py(), pulls.last().map_or(0, |last| last.frame.end));
-        let requests = PyList::new(py, pulls.iter().map(|one| (PyBytes::new(py, &one.shape), one.opaque, one.offset, one.commit_offset)))?;
+        let shape = |pull: &Pull| PyBytes::new(py, shapes.get(pull.shape.clone()).unwrap_or_default());
+        let requests = PyList::new(py, pulls.iter().map(|one| (shape(one), one.opaque, one.offset, one.commit_offset)))?;
         let (count, frames) = (pulls.len(), pulls.into_iter().map(|pull| pull.frame).collect());
         Ok(Pulls { end, count, requests: requests.unbind(), frames, data: data.into() })
     }

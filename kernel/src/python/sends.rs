@@ -39,8 +39,8 @@ impl RunCutter {
             let sends::Sends { waits, has_timers, has_transactions, .. } = run;
             return Sends { end, count, waits, has_timers, has_transactions, run, data: data.into() }.into_py_any(py).map(Some);
         }
-        let found = if self.cuts_pulls { pulls::cut(data.as_bytes(), at, self.limits.frame) } else { Vec::new() };
-        (!found.is_empty()).then(|| Pulls::new(data, found)?.into_py_any(py)).transpose()
+        let found = self.cuts_pulls.then(|| pulls::Pulls::cut(data.as_bytes(), at, self.limits.frame)).flatten();
+        found.map(|found| Pulls::new(data, found)?.into_py_any(py)).transpose()
     }
 }
 

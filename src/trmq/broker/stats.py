@@ -152,6 +152,7 @@ class BrokerStats:
         """The longest time that the store took to read a pull."""
         self._samples: deque[Sample] = deque(maxlen=WINDOWS_S[-1] // int(SAMPLE_S) + 2)
         self._series: dict[tuple[str, str], Series] = {}
+        self._of_pulls: dict[str, tuple[Series, Series]] = {}  # the two that each pull changes, for one lookup
         self._fine = [0] * (len(FINE_STEPS_MS) + 1)
         self._put_max_ms = 0.0
         self._seen: dict[tuple[str, str], int] = {}
@@ -208,13 +209,21 @@ class BrokerStats:
             if self.requests is not None:
                 self.requests[one.request.code, code if one.answer else NO_CODE].add(ms, one.requests)
 
-    def pulled(self, group: str, topic: str, count: int, size: int) -> None:
-        """A pull answered `count` messages of `size` bytes."""
+    def pulled(self, key: str, count: int, size: int) -> None:
+        """A pull answered `count` messages of `size` bytes. `key` is `topic@group`."""
         self.found += 1
         self.transferred += count
-        key = f"{topic}@{group}"
-        self._add(GROUP_GET_NUMS, key, count)
-        self._add(GROUP_GET_SIZE, key, size)
+        if (both := self._of_pulls.get(key)) is not None:
+            counts, sizes = both
+            counts.value += count
+            sizes.value += size
+            counts.times += 1
+            sizes.times += 1
+        else:
+            self._add(GROUP_GET_NUMS, key, count)
+            self._add(GROUP_GET_SIZE, key, size)
+            if (GROUP_GET_NUMS, key) in self._series and (GROUP_GET_SIZE, key) in self._series:
+                self._of_pulls[key] = self._series[GROUP_GET_NUMS, key], self._series[GROUP_GET_SIZE, key]
         if self._active is not None:
             self._active.set()
 
@@ -297,7 +306,11 @@ class BrokerStats:
         for name in TOPIC_PUT_NUMS, TOPIC_PUT_SIZE:
             self._seen.pop((name, topic_or_group), None)
         for name, key in [k for k in self._series if topic_or_group in k[1].split("@") and k not in self.totals]:
-            del self._series[name, key]
+            self._drop(name, key)
+
+    def _drop(self, name: str, key: str) -> None:
+        self._series.pop((name, key), None)
+        self._of_pulls.pop(key, None)
 
     # --- sampling
 
@@ -329,7 +342,7 @@ class BrokerStats:
         async for key, series in paced(list(self._series.items())):
             series.sample(now.at)
             if now.at - series.changed_at > 86_400:
-                self._series.pop(key, None)
+                self._drop(*key)
         return moved
 
     async def _resume(self) -> None:

@@ -324,7 +324,7 @@ async def test_many_counts_are_taken_up_in_steps_after_a_quiet_time(autojump_clo
     monkeypatch.setattr("trmq.pacing.UNTIMED_ITEMS", 20)
     stats = BrokerStats(lambda: 10**12)
     for number in range(300):
-        stats.pulled(f"g{number}", "T", 1, 1)
+        stats.pulled(f"T@g{number}", 1, 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stats.run)
         await trio.sleep(4_000)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections import OrderedDict, deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Container, Iterable
 from itertools import count, islice
 from typing import Generic, Protocol, TypeVar
@@ -62,14 +62,16 @@ class SuspendedPulls(Generic[C]):
 
     def __init__(self, holds_max: int) -> None:
         self.holds_max = holds_max
-        self._by_queue: dict[QueueKey, dict[Hold[C], None]] = {}
-        self._by_conn: dict[C, dict[Hold[C], None]] = {}
+        self._by_queue: defaultdict[QueueKey, dict[Hold[C], None]] = defaultdict(dict)
+        self._by_conn: defaultdict[C, dict[Hold[C], None]] = defaultdict(dict)
         self._heap: list[tuple[float, int, Hold[C]]] = []
         self._order = count()
         self._size = 0
         self._weight = 0
         self.arrived: dict[QueueKey, None] = {}
         """The queues marked since `take_arrived` was called last."""
+        self.marked_holds = 0
+        """About as many holds as `take_arrived` would return. A queue counts each time that it is marked."""
         self.marks = 0
         self.due: OrderedDict[C, OrderedDict[Hold[C], None]] = OrderedDict()
         """The holds that wait for the driver, by connection. They count against `holds_max` until they are answered."""
@@ -81,8 +83,7 @@ class SuspendedPulls(Generic[C]):
         """Add a hold. Returns False, and adds nothing, if it would exceed `holds_max`."""
         if self._weight + hold.weight > self.holds_max:
             return False
-        self._by_queue.setdefault(hold.key, {})[hold] = None
-        self._by_conn.setdefault(hold.conn, {})[hold] = None
+        self._by_queue[hold.key][hold] = self._by_conn[hold.conn][hold] = None
         heapq.heappush(self._heap, (hold.deadline, next(self._order), hold))
         self._size += 1
         self._weight += hold.weight
@@ -113,10 +114,10 @@ class SuspendedPulls(Generic[C]):
 
     def mark(self, topic: str, queue_id: int) -> bool:
         """Note that messages arrived. Returns True if a pull waits for them."""
-        key = (topic, queue_id)
-        if key not in self._by_queue:
+        if (waiting := self._by_queue.get(key := (topic, queue_id))) is None:
             return False
         self.arrived[key] = None
+        self.marked_holds += len(waiting)
         self.marks += 1
         return True
 
@@ -129,12 +130,8 @@ class SuspendedPulls(Generic[C]):
 
     def take_arrived(self) -> list[Hold[C]]:
         """The holds of the queues marked since the last call. They stay held; `forget` the ones that get an answer."""
-        marked, self.arrived = self.arrived, {}
+        marked, self.arrived, self.marked_holds = self.arrived, {}, 0
         return [hold for key in marked for hold in self._by_queue.get(key, ())]
-
-    def count_arrived(self) -> int:
-        """How many holds `take_arrived` would return."""
-        return sum(len(self._by_queue.get(key, ())) for key in self.arrived)
 
     def take_expired(self, now: float, count_max: int = 1 << 62) -> list[Hold[C]]:
         """The expired holds among the first `count_max` heap entries, each once. They stay held; `forget` them after their answer."""
@@ -182,8 +179,9 @@ class SuspendedPulls(Generic[C]):
         return self._heap[0][0] if self._heap else math.inf
 
 
-AT_ONCE_MAX = 16
-"""The most held pulls that a commit serves itself. The driver serves more than that, so the producer's answer is not delayed."""
+AT_ONCE_MAX = 128
+AT_ONCE_S = 0.001
+"""The most held pulls that a commit serves itself, and for how long. The driver serves others, so the producer's answer is not delayed."""
 
 
 HOLDS_A_STEP = 50
@@ -205,6 +203,9 @@ class HoldDriver(Generic[C]):
         self._write = write
         self._work = Signal()
         self._armed = math.inf
+        self._now: Callable[[], float] = trio.current_time
+        self.steps = 0
+        """Grows before holds are looked at. No table changes while it stays the same."""
         self.quiet = False
         """Set around a commit that is followed by `serve_at_once`: arrivals are marked but do not wake the task."""
 
@@ -230,7 +231,7 @@ class HoldDriver(Generic[C]):
         """Retry the pulls of the queues that were marked while `quiet` was set. If they are many, wake the task instead."""
         if not self.holds.arrived:
             return
-        if len(self.holds) > AT_ONCE_MAX and self.holds.count_arrived() > AT_ONCE_MAX:
+        if self.holds.marked_holds > AT_ONCE_MAX:
             self._work.set()
         else:
             arrived = self.holds.take_arrived()
@@ -239,25 +240,28 @@ class HoldDriver(Generic[C]):
                 self._work.set()
 
     def _serve(self, arrived: list[Hold[C]]) -> int:
-        """Retry holds for at most `STEP_S`. Returns how many were retried."""
+        """Retry holds for at most `AT_ONCE_S`. Returns how many were retried."""
         answered: dict[C, None] = {}
-        done, until = 0, trio.current_time() + STEP_S if len(arrived) > 1 else math.inf
+        now, forget = self._now, self.holds.forget
+        done, until = 0, now() + AT_ONCE_S
+        self.steps += 1
         for hold in arrived:
-            if done and trio.current_time() > until:
-                break
             done += 1
             if hold.alive and hold.request.look(hold):
                 answered[hold.conn] = None
-                self.holds.forget(hold)
+                forget(hold)
+            if now() > until:
+                break
         for conn in answered:
             self._write(conn)
         return done
 
     def _serve_due(self) -> None:
         """Retry or end due holds for one step. The connection that is served last goes to the end of the line."""
-        holds, now = self.holds, trio.current_time()
+        holds, now = self.holds, self._now()
         answered: dict[C, None] = {}
         done = 0
+        self.steps += 1
         while holds.due:
             hold = holds.take_due()
             if expired := hold.deadline <= now:
@@ -266,7 +270,7 @@ class HoldDriver(Generic[C]):
                 answered[hold.conn] = None
                 holds.forget(hold)
             done += 1
-            if holds.due and (done == HOLDS_A_STEP or trio.current_time() > now + STEP_S):
+            if holds.due and (done == HOLDS_A_STEP or self._now() > now + STEP_S):
                 if hold.conn in holds.due:
                     holds.due.move_to_end(hold.conn)
                 break
@@ -283,7 +287,7 @@ class HoldDriver(Generic[C]):
             await trio.lowlevel.checkpoint()
 
     async def run(self) -> None:
-        holds = self.holds
+        holds, self._now = self.holds, trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         arrived: deque[Hold[C]] = deque()
         while True:
             self._armed = holds.next_deadline
@@ -295,6 +299,8 @@ class HoldDriver(Generic[C]):
             self._work.clear()
             holds.make_due(holds.take_expired(trio.current_time(), DUE_A_STEP))
             if not arrived:
-                arrived.extend(holds.take_arrived())
+                new = holds.take_arrived()
+                served = 0 if holds.due else self._serve(new[:DUE_A_STEP])  # while no hold waits for its turn, none needs sorting
+                arrived.extend(new[served:])
             holds.make_due([arrived.popleft() for _ in range(min(len(arrived), DUE_A_STEP))])
             self._serve_due()

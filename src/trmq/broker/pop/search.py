@@ -206,7 +206,8 @@ class Search:
                 pops.table.lend(progress, new, first)
                 spans.append(span(progress.place, progress.stated, found.end, [(offset, first) for offset in new], now))
                 progress.stated = progress.next = found.end
-                pops.offsets.commit_pull(*progress.place, found.end)
+                group, topic, queue_id = progress.place
+                pops.offsets.commit_pull(f"{topic}@{group}", queue_id, found.end)
             pops.moved(progress)
         pops.note(spans)
 

@@ -10,6 +10,7 @@ compare the bytes of both paths.
 
 from __future__ import annotations
 
+import sys
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -49,6 +50,9 @@ class PullRuns:
         self.broker = broker
         self._tails: OrderedDict[bytes, Tail] = OrderedDict()
         self._facts: tuple[Any, ...] = ()
+        self.step = -1
+        self.facts_of_step: tuple[Any, ...] | None = None
+        """`facts` for the holds of one step of their driver."""
         self._now = trio.lowlevel.current_clock().current_time
 
     def facts(self) -> tuple[Any, ...] | None:
@@ -90,7 +94,7 @@ class PullRuns:
             else:
                 break
             if tail.commits:
-                broker.offsets.commit(tail.group, tail.topic, tail.queue_id, commit_offset)
+                broker.offsets.commit(tail.group, tail.topic, tail.queue_id, commit_offset, key=tail.name)
             run.at += 1
             if size > ANSWER_BYTES_MAX:
                 break
@@ -133,7 +137,8 @@ def _tail_for(runs: PullRuns, command: Command, facts: tuple[Any, ...]) -> Tail 
         group=header.consumer_group,
         topic=topic,
         queue_id=header.queue_id,
-        key=key,
+        key=(queue.topic, queue.queue_id),
+        name=sys.intern(f"{topic}@{header.consumer_group}"),
         index=queue.index,
         form=kernel.native.PullForm(command.serialize != JSON, VERSION, most, size, codes),
         units_max=most if codes is None else max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, most),
@@ -157,6 +162,8 @@ class Tail(Struct, kw_only=True, eq=False):
     topic: str
     queue_id: int
     key: tuple[str, int]
+    name: str
+    """`topic@group`."""
     index: QueueIndex
     form: PullForm
     units_max: int
@@ -176,20 +183,24 @@ class Tail(Struct, kw_only=True, eq=False):
         is no answer if the filter rejects them all, or if one of them is not in memory."""
         broker, index = self.runs.broker, self.index
         log = broker.store.log
-        units, min_phy = index.units_in_memory(offset, self.units_max), max(log.min_phy, log.max_phy - broker.memory_reach)
+        units, min_phy = index.units_in_memory(offset, self.units_max), log.max_phy - broker.memory_reach
+        if min_phy < log.min_phy:
+            min_phy = log.min_phy
         found = log.blocks.recent.answer(self.form, opaque, units, offset, index.min_offset, index.max_offset, min_phy)
         if found is None:
             return None, offset
         answer, count, size, next_offset = found
         if count:
-            broker.offsets.commit_pull(self.group, self.topic, self.queue_id, next_offset)
-            broker.stats.pulled(self.group, self.topic, count, size)
+            broker.offsets.commit_pull(self.name, self.queue_id, next_offset)
+            broker.stats.pulled(self.name, count, size)
         return answer, next_offset
 
     def look(self, hold: Any) -> bool:
-        runs, history = self.runs, hold.conn.state["history"]
+        runs, broker, history = self.runs, self.runs.broker, hold.conn.state["history"]
+        if runs.step != broker.holds.steps:
+            runs.step, runs.facts_of_step = broker.holds.steps, runs.facts()
         is_trusted = not (self.in_doubt or history.shows) or self.served in history.served
-        if is_trusted and runs.facts() is self.facts and not (runs.broker.offsets.resets and self.has_reset()):
+        if is_trusted and runs.facts_of_step is self.facts and not (broker.offsets.resets and self.has_reset()):
             answer, hold.offset = self.read(hold.pull[1], hold.offset)
             if answer is not None:
                 hold.conn.post(answer, soon=False)

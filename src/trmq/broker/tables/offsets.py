@@ -153,10 +153,10 @@ class OffsetTable(Table):
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
 
-    def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True) -> bool:
+    def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True, key: str = "") -> bool:
         """Record that `group` consumed up to `offset` (exclusive). Returns False, and changes nothing, if a reset is pending or the table
-        is full. With `hand_back`, a slave forwards the commit to its master."""
-        key = f"{topic}@{group}"
+        is full. With `hand_back`, a slave forwards the commit to its master. `key` saves building `topic@group`."""
+        key = key or f"{topic}@{group}"
         if self.resets and queue_id in self.resets.get(key, ()):
             return False
         queues = self.table.get(key)
@@ -311,8 +311,7 @@ class OffsetTable(Table):
             return reset
         return None if (queues := self.table.get(key)) is None else queues.get(queue_id)
 
-    def commit_pull(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        key = f"{topic}@{group}"
+    def commit_pull(self, key: str, queue_id: int, offset: int) -> None:
         queues = self.pulled.get(key)
         if queues is None:
             if len(self.pulled) >= PULLED_MAX:

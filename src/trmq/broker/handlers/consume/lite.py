@@ -254,7 +254,7 @@ class LitePoll:
         fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY, order_count_info=";".join(map(str, search.before)))
         if not search.records:
             return encode_response(self.command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
-        self.broker.stats.pulled(header.consumer_group, header.topic, len(search.records), search.size)
+        self.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", len(search.records), search.size)
         return encode_response(self.command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
 
     def look(self, hold: Hold[Connection]) -> bool:

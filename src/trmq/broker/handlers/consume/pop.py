@@ -253,7 +253,7 @@ class Poll:
             ";".join(offsets),
             ";".join(counts) or None,
         )
-        self.broker.stats.pulled(header.consumer_group, header.topic, search.count, search.size)
+        self.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", search.count, search.size)
         return encode_response(command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
 
     def too_many(self) -> bytes:

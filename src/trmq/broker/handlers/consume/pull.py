@@ -336,9 +336,10 @@ def code_of(pull: Pull, offset: int) -> int:
 def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
     if header.consumer_group in conn.state["history"].shows or in_doubt(broker, header.topic):
         mark_served(broker, conn, header.consumer_group, header.topic, header.queue_id)
-    broker.offsets.commit_pull(header.consumer_group, header.topic, header.queue_id, pull.next_offset)
+    key = f"{header.topic}@{header.consumer_group}"
+    broker.offsets.commit_pull(key, header.queue_id, pull.next_offset)
     if pull.count:
-        broker.stats.pulled(header.consumer_group, header.topic, pull.count, pull.size)
+        broker.stats.pulled(key, pull.count, pull.size)
     else:
         broker.stats.missed += 1
     return (header.answer if type(header) is PartPull else pull_answer)(
