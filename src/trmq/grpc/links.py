@@ -33,7 +33,7 @@ WAY_S = 0.3
 PATIENCE_S = 60.0
 """For a call with a later deadline, or none."""
 BROKER, HEARD = "broker", "heard"
-"""Keys in a connection's `state`: the name of its broker group, and its count of reads at the last look."""
+"""Keys in a connection's `state`: the name of its broker group, and its count of reads at a probe that is not judged yet."""
 OF_CONSUMERS = frozenset(
     {
         RequestCode.POP_MESSAGE,
@@ -153,12 +153,18 @@ class Links:
                 self._remoting.abandon(address)
 
     def drop_silent(self) -> None:
-        """Call it at intervals, each time before a heartbeat. Requests have no timers: this ends those that get no answer."""
+        """Call it at intervals, each time before `send_heartbeat`. Requests have no timers: this ends those that get no answer."""
         for address, conn in list(self._open.items()):
-            if conn.state.get(HEARD) == conn.heard and not conn.reason:
+            if conn.state.pop(HEARD, None) == conn.heard and not conn.reason:
                 self._remoting.abandon(address)
                 self._instance.health.lost(address)
-            conn.state[HEARD] = conn.heard
+
+    def send_heartbeat(self, body: bytes, language: str, *, is_probe: bool) -> None:
+        """The next `drop_silent` ends a connection that has not answered a probe."""
+        for conn in self.connections():
+            conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, language)
+            if is_probe:
+                conn.state[HEARD] = conn.heard
 
     def connections(self) -> list[Connection]:
         return [conn for conn in self._open.values() if not conn.reason]

@@ -89,6 +89,7 @@ class Proxy:
             while True:
                 await trio.sleep(POLL_NAME_SERVER)
                 topics.forget_unused()
+                shared.forget_old_groups()
 
     def problem(self) -> str:
         """Why a proxy that has started is not ready, or ""."""

@@ -9,7 +9,7 @@ Source: ref:grpc#3.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import attrs
 import trio
@@ -47,11 +47,23 @@ from .status import check_count
 from .topics import Topics
 
 T = TypeVar("T")
-TICK_S = 5.0
+TICK_S, TICK_GRID_S = 5.0, 0.25
+"""The ticks of many sessions fall on the same moments, because waking up costs more than a tick."""
+GROUP_FRESH_S = 5.0
+BUSY_S = 60.0
+"""A client is busy for this long after its start, and after a call about a message."""
+IDLE_BEAT_S = 30.0
+"""A busy client's heartbeat goes to the brokers at each tick, and an idle one's at this interval. A broker forgets a client after 120 s."""
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
     same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP", "DOTNET")
 }
+
+
+class KnownGroup(NamedTuple):
+    config: SubscriptionGroupConfig
+    limits_attempts: bool
+    fresh_until: float
 
 
 @attrs.define(eq=False)
@@ -65,6 +77,12 @@ class Shared:
     access: Access
     host_for: Callable[[Address], Host]
     meter: Meter = attrs.Factory(Meter)
+    groups: dict[tuple[str, str], KnownGroup] = attrs.Factory(dict)
+    """By broker group and name."""
+
+    def forget_old_groups(self) -> None:
+        now = trio.current_time()
+        self.groups = {key: known for key, known in self.groups.items() if now < known.fresh_until}
 
 
 class Session:
@@ -86,7 +104,8 @@ class Session:
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
         self._alive_s = ALIVE_S_OF.get(self.language, ALIVE_S)
         self._at_work, self._work_ended = 0, Broadcast()
-        self._groups: dict[tuple[str, str], SubscriptionGroupConfig] = {}
+        self.busy_until = self.heard + BUSY_S
+        self._probed_at = self.heard
         self._changed = Signal()
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
@@ -141,17 +160,21 @@ class Session:
             self._at_work -= 1
             self._work_ended.notify_all()
 
+    def keep_busy(self) -> None:
+        self.busy_until = trio.current_time() + BUSY_S
+
     def leave(self) -> None:
         self.leaving = True
         self._changed.set()
 
     def group_config(self, caller: Caller, topic: str, broker: str, group: str) -> Flow[SubscriptionGroupConfig]:
-        if (known := self._groups.get((broker, group))) is None:
+        if (known := self.shared.groups.get((broker, group))) is None or trio.current_time() >= known.fresh_until:
             fields = GetSubscriptionGroupConfig(group)
             answer = yield from self.links.ask(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
-            known = self._groups[broker, group] = decode_body(answer.body, SubscriptionGroupConfig)
-            self.limits_attempts[broker] = LIMITS_ATTEMPTS in answer.ext
-        return known
+            config, fresh_until = decode_body(answer.body, SubscriptionGroupConfig), trio.current_time() + GROUP_FRESH_S
+            known = self.shared.groups[broker, group] = KnownGroup(config, LIMITS_ATTEMPTS in answer.ext, fresh_until)
+        self.limits_attempts[broker] = known.limits_attempts
+        return known.config
 
     # --- its task
 
@@ -166,6 +189,11 @@ class Session:
     def _listens(self) -> bool:
         return self.telemetry is not None and self.telemetry.open
 
+    @property
+    def _can_be_asked(self) -> bool:
+        """About open transactions."""
+        return bool(self.transactional) and self._listens
+
     def _is_gone(self, now: float) -> bool:
         """An open Telemetry stream is enough to stay: a balancer may give all other calls of the client to other endpoints."""
         silence_max = self._alive_s if self.channel.closed else self.shared.config.server_channel_max_idle_time_seconds
@@ -174,32 +202,35 @@ class Session:
     async def _follow_client(self) -> None:
         tick = self.heard + TICK_S
         while True:
+            changed = False
             with trio.move_on_at(tick):
                 await self._changed.wait()
+                changed = True
                 await trio.sleep(LAST_ANSWERS_S)  # this also joins changes
             now = trio.current_time()
             self.leases.alive_until = self.heard + self._alive_s
             if self._is_gone(now):
                 return
             self.links.drop_replaced()
-            if now >= tick:
-                tick = now + TICK_S
-                self._groups.clear()
+            if is_tick := now >= tick:
+                tick = (now + TICK_S) // TICK_GRID_S * TICK_GRID_S
                 self.links.drop_silent()
                 self.keeper.tick()
-            await self._heartbeat()
+            is_probe = is_tick and (now < self.busy_until or now >= self._probed_at + IDLE_BEAT_S)
+            if is_probe:
+                self._probed_at = now
+            if is_probe or changed or self._is_asked != self._can_be_asked:
+                await self._heartbeat(is_probe=is_probe)
             async for key in paced(list(self.leases.renewed)):
                 self.leases.renew(key, now)
 
-    async def _heartbeat(self) -> None:
+    async def _heartbeat(self, *, is_probe: bool) -> None:
         consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []
         producers = [ProducerData(topic) for topic in self.transactional] if self._listens else []
         if self._is_asked and not producers:
             await self._withdraw_producer()
         self._is_asked = bool(producers)
-        body = encode_body(HeartbeatData(self.client_id, producers, consumers))
-        for conn in self.links.connections():
-            conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, self.language)
+        self.links.send_heartbeat(encode_body(HeartbeatData(self.client_id, producers, consumers)), self.language, is_probe=is_probe)
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:

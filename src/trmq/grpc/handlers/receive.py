@@ -53,6 +53,8 @@ FOUND = pb.ReceiveMessageResponse(status=OK)
 _FRAMED_FOUND = framed(FOUND)
 ONE_AT_A_TIME = ("GO", "RUST", "CPP")
 """After a failure in an orderly batch, these push consumers go on with the rest, or retry for ever."""
+BUSY_WAIT_S = 5.0
+"""The `close` of a push consumer waits for its receives, so only an idle one has them held for as long as it allows."""
 ROUND_S = 1.0
 """A simple consumer waits this long at one broker group, before the others are asked again."""
 _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCode.NO_MESSAGE)
@@ -68,6 +70,7 @@ def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMess
     if (found := (yield from Search(session, call, topic, request).run())) is None:
         return NOTHING
     receive, popped = found
+    session.keep_busy()
     try:  # the user may have lost a right during the wait
         session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group.name)
     except TrmqError:
@@ -91,7 +94,8 @@ class Search:
         now = trio.current_time()
         named = request.HasField("long_polling_timeout")  # older clients only add it to their deadline
         wait_s = ms_of(request.long_polling_timeout) / 1000 if named else call.deadline - now - session.request_timeout_s
-        self._until = min(now + min(wait_s, PATIENCE_S), call.deadline - WAY_S)
+        longest_s = BUSY_WAIT_S if request.auto_renew and now < session.busy_until else PATIENCE_S
+        self._until = min(now + min(wait_s, longest_s), call.deadline - WAY_S)
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:
         topics, topic = self._session.shared.topics, self._topic

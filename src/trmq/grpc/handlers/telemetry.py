@@ -24,8 +24,8 @@ from trmq.wire.retry_policy import grpc_delay_ms
 
 from .lite import QUOTA
 
-PUSH_WAIT_MS = 5_000
-"""How long a push consumer's receive is held. Its `close` waits for that."""
+PUSH_WAIT_MS = 20_000
+"""How long a push consumer lets its receive be held, as with Apache."""
 PUSH_TYPES = ClientType.PUSH_CONSUMER, ClientType.LITE_PUSH_CONSUMER
 _SENDS = pb.RetryPolicy(max_attempts=3, exponential_backoff=pb.ExponentialBackoff(initial=time_of(10), max=time_of(1000), multiplier=2))
 
