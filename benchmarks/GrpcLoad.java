@@ -22,6 +22,7 @@ import org.apache.rocketmq.client.apis.producer.Producer;
  *   --scenario send --inflight N, --scenario receive --threads N: each line of the standard input asks for a window of that many ms.
  *   --scenario shop: the same for the load of Shop.java, with plain messages only.
  *     All three need --endpoint HOST:PORT and --pid of the broker.
+ *   --scenario idle --consumers N --endpoint HOST:PORT: prints "ready" when that many push consumers wait, and ends with its input.
  *   --scenario first: each line of the standard input is an endpoint, to which a new producer sends one message.
  */
 public class GrpcLoad {
@@ -40,6 +41,7 @@ public class GrpcLoad {
                 case "send": send(); break;
                 case "receive": receive(); break;
                 case "shop": shop(); break;
+                case "idle": idle(); break;
                 case "first": first(); break;
                 default: throw new IllegalArgumentException(Bench.O.get("scenario"));
             }
@@ -131,6 +133,17 @@ public class GrpcLoad {
             for (String name : List.of("traceparent", "contentType")) builder.addProperty(name, m.getUserProperty(name));
             return producer.send(builder.setBody(m.getBody()).build()) != null;
         });
+    }
+
+    /** Each consumer is a client of its own, with one topic. */
+    static void idle() throws Exception {
+        ClientConfiguration config = at(Bench.O.get("endpoint"));
+        for (int number = 0; number < Bench.i("consumers", 1000); number++) {
+            CLIENTS.newPushConsumerBuilder().setClientConfiguration(config).setConsumerGroup("idle" + number % Bench.i("groups", 1))
+                .setSubscriptionExpressions(Map.of(TOPIC, FilterExpression.SUB_ALL)).setMessageListener(message -> ConsumeResult.SUCCESS).build();
+        }
+        System.out.println("ready");
+        while (Bench.IN.hasNext()) Bench.IN.next();
     }
 
     /** Also lets the senders wait for the first window. */

@@ -1,6 +1,6 @@
 """gRPC: `trmq serve --grpc-port` against Apache's broker with its proxy in one process, in paired turns, as a table of ratios.
 
-    python benchmarks/grpc_proxy.py [--only send,receive,start] [--kinds trmq,pure,apache] [--markdown FILE] [--json FILE]
+    python benchmarks/grpc_proxy.py [--only send,receive,start,idle] [--kinds trmq,pure,apache] [--markdown FILE] [--json FILE]
     python benchmarks/grpc_proxy.py --only send --kinds trmq --secs 10      one side alone; it prints the broker's pid for a profiler
 
 The load is the official Java gRPC client with its default settings, so with TLS. `turns.py` describes the method. Client and broker share
@@ -18,7 +18,8 @@ import sys
 import time
 from contextlib import ExitStack
 
-from grpc_sides import CREATE_GROUP, QUEUES, TOPIC, GrpcSide, Servers, start_client
+from grpc_sides import CREATE_GROUP, QUEUES, TOPIC, GrpcSide, Servers, pid_of, start_client
+from linger import cpu_of
 from ordinary import Shape, shape_of
 from pairs import BATCH, OK, Connection, messages_in, part, send_fields, wait_until
 from sides import Kind, Side, Window
@@ -27,7 +28,10 @@ from turns import Line, Result, Results, Turns, add_options, kinds_of, report
 SEND = Line("send", "send, 64 in flight", "send --inflight 64")
 RECEIVE = Line("receive", "receive 32 and ack each, 4 workers", "receive --threads 4")
 START = Line("start", "name server and broker with gRPC", "")
-LINES = {line.name: line for line in (SEND, RECEIVE, START)}
+IDLE = Line("idle", "1,000 idle push consumers", "")
+LINES = {line.name: line for line in (SEND, RECEIVE, START, IDLE)}
+IDLE_CONSUMERS, IDLE_GROUPS, IDLE_WINDOW_S = 1000, 50, 20
+"""A window covers the period of all calls of an idle client but its query for the route."""
 GROUP = "bench"
 COMMIT_OFFSET = 15
 
@@ -120,7 +124,27 @@ def first_message(kind: Kind, client: subprocess.Popen[str]) -> Window:
     return {"start to the first ack, s": seconds, "resident memory then, MB": memory}
 
 
+def idle_windows(kind: Kind, options: argparse.Namespace) -> list[Window]:
+    """The consumers are alone with the servers, and have waited for `--warm` seconds."""
+    with ExitStack() as stack:
+        servers = Servers(stack, kind)
+        servers.start()
+        load = "idle", "--consumers", str(IDLE_CONSUMERS), "--groups", str(IDLE_GROUPS), "--endpoint", servers.endpoint
+        expect(start_client(stack, *load), "ready")
+        pid, windows = pid_of(servers.cluster.broker), []
+        print(f"the broker of {kind.title} has pid {pid}", file=sys.stderr)
+        time.sleep(options.warm)
+        for _ in range(options.pairs or 3):
+            before = cpu_of(pid)
+            time.sleep(IDLE_WINDOW_S)
+            windows.append({"% of a core": 100 * (cpu_of(pid) - before) / IDLE_WINDOW_S, "resident memory, MB": servers.memory()})
+            print(f"idle       {kind.title:12} {windows[-1]}", file=sys.stderr)
+    return windows
+
+
 def measure(line: Line, kinds: list[Kind], options: argparse.Namespace) -> Results:
+    if line is IDLE:
+        return {kind.title: Result(idle_windows(kind, options)) for kind in kinds}
     if line is not START:
         return GrpcTurns(line, kinds, options).measure()
     results = {kind.title: Result() for kind in kinds}

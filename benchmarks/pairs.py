@@ -225,7 +225,7 @@ def send(connection: Connection, topic: str, queue: int = 0, body: bytes = b"x" 
     return connection.call(SEND, send_fields(topic, queue, ORDINARY.encoded()), body)[0]
 
 
-def create_topic(connection: Connection, topic: str, queues: int = 4) -> None:
+def create_topic(connection: Connection, topic: str, queues: int = 4, **more: str) -> None:
     fields = {
         "topic": topic,
         "defaultTopic": "TBW102",
@@ -236,7 +236,7 @@ def create_topic(connection: Connection, topic: str, queues: int = 4) -> None:
         "topicSysFlag": "0",
         "order": "false",
     }
-    code, fields, _ = connection.call(CREATE_TOPIC, fields)
+    code, fields, _ = connection.call(CREATE_TOPIC, fields | more)
     if code != OK:
         raise RuntimeError(f"topic {topic} was not created: {code} {fields['remark']}")
 

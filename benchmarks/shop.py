@@ -20,7 +20,10 @@ from pairs import OK, Connection, create_topic, wait_until
 from sides import Kind, Side, broker_pids
 from turns import Line, Turns, add_options, kinds_of, report
 
-from interop.cluster import call
+import trmq.sync
+from interop.cluster import LOOPBACK, Cluster, call
+from interop.features.test_access import ROOT, SETTINGS
+from tls.certificates import Authority
 
 QUEUES = 8
 TOPICS, GROUPS = 20, 2
@@ -37,11 +40,18 @@ MAIN = [
     Line("pair", "SYNC_MASTER with a slave, full load", MIXED, "pair"),
     *GRPC,
 ]
+USER, PASSWORD = "shop", "shop-secret"
+RIG_REQUESTS = "17,28,200"
+"""Those that this script sends without a signature."""
+WITH_USERS = SETTINGS | {"authenticationWhitelist": RIG_REQUESTS, "authorizationWhitelist": RIG_REQUESTS, "traceTopicEnable": "true"}
+SECURE = Line("secure", "users, TLS and trace, full load", f"{MIXED} --user {USER}:{PASSWORD} --trace 1", settings=(*WITH_USERS.items(),))
 MORE = [
     Line("topics600", "600 topics, full load", f"{MIXED} --topics 600"),
     Line("groups20", "20 groups, full load", f"{MIXED} --groups 20"),
     Line("flush", "SYNC_FLUSH, full load", MIXED, settings=SYNC_FLUSH),
     Line("orderly", "orderly consumers, full load", f"{MIXED} --orderly 1"),
+    Line("autobatch", "autoBatch into batch topics, full load", "shop --autobatch 1"),
+    SECURE,
 ]
 LINES = {line.name: line for line in MAIN + MORE}
 
@@ -53,9 +63,10 @@ def option_of(load: list[str], name: str, default: int) -> int:
 def open_shop(port: int, name_server_port: int, load: list[str]) -> None:
     """Create the topics and groups of this load. Returns when the name server knows all topics."""
     topics = [f"shop-{number}" for number in range(option_of(load, "--topics", TOPICS))]
+    kind = {"attributes": "+queue.type=BatchCQ"} if option_of(load, "--autobatch", 0) else {}
     with Connection(port) as master:
         for topic in topics:
-            create_topic(master, topic, QUEUES)
+            create_topic(master, topic, QUEUES, **kind)
         for number in range(option_of(load, "--groups", GROUPS)):
             code, answer, _ = master.call(CREATE_GROUP, {}, json.dumps({"groupName": f"shop_c{number}"}).encode())
             if code != OK:
@@ -66,6 +77,29 @@ def open_shop(port: int, name_server_port: int, load: list[str]) -> None:
 class ShopSide(Side):
     def prepare(self, load: list[str]) -> None:
         open_shop(self.port, int(self.cluster.name_server.rpartition(":")[2]), load)
+
+
+class SecureShopSide(ShopSide):
+    """The servers also take plain connections, for this script. The client's user is an ordinary one, with three entries."""
+
+    def configure(self) -> list[str]:
+        cluster = self.cluster
+        assert isinstance(cluster, Cluster)
+        tls = {"tls.config.file": Authority(cluster.folder / "ca").properties(LOOPBACK), "tls.server.mode": "permissive"}
+        java_options = [f"-D{key}={value}" for key, value in tls.items()]
+        for node in cluster.ns, cluster.broker:
+            if self.kind.system == "apache":
+                node.command[1:1] = java_options
+            else:
+                node.command += [f"--set={key}={value}" for key, value in tls.items()]
+        return ["-Dtls.enable=true", *java_options]
+
+    def prepare(self, load: list[str]) -> None:
+        super().prepare(load)
+        with trmq.sync.connect(self.cluster.name_server, credentials=ROOT) as mq:
+            mq.admin.access.create_user(USER, PASSWORD)
+            for resource in "Topic:shop-*", "Group:shop_*", "Topic:RMQ_SYS_TRACE_TOPIC":
+                mq.admin.access.allow(USER, resource, "Pub", "Sub")
 
 
 class GrpcShopSide(ShopSide, GrpcSide):
@@ -80,7 +114,7 @@ class ShopTurns(Turns):
         line = self.line
         if line in GRPC:
             return GrpcShopSide(stack, kind, line.load.split())
-        side = ShopSide(stack, kind, line.layout, dict(line.settings), line.load.split())
+        side = (SecureShopSide if line is SECURE else ShopSide)(stack, kind, line.layout, dict(line.settings), line.load.split())
         print(f"the brokers of {kind.title} have the pids {broker_pids(side.cluster)}", file=sys.stderr)
         return side
 

@@ -130,12 +130,18 @@ class Side:
     def __init__(self, stack: ExitStack, kind: Kind, layout: str, settings: dict[str, Any], load: list[str]) -> None:
         self.kind, self.layout = kind, layout
         self.cluster = cluster = stack.enter_context(prepared(kind, layout, settings))
+        java_options = self.configure()
         cluster.start()
         self.port = cluster.port if isinstance(cluster, Pair | Cluster) else elected_master(cluster).port
         self.prepare(load)
-        command = generator(cluster, *load, "--turns", "1")
+        java, *rest = generator(cluster, *load, "--turns", "1")
+        command = [java, *java_options, *rest]
         self.client = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         stack.callback(self.client.kill)
+
+    def configure(self) -> list[str]:
+        """Called before the servers start. Returns further options for the JVM of the client."""
+        return []
 
     def prepare(self, load: list[str]) -> None:
         """Called when the servers run, before the client starts."""
