@@ -1,4 +1,4 @@
-"""Frames of sends as real clients write them, and Hypothesis strategies for valid, odd and damaged ones."""
+"""Frames of sends and pulls as real clients write them, and Hypothesis strategies for valid, odd and damaged ones."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from trmq.broker.write.put_hooks import PutHooks
 from trmq.message import DELAY, TIMERS, TRAN_MSG
 from trmq.wire.batch import encode_batch
+from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_request
 
 LETTERS = {"producerGroup": "a", "topic": "b", "defaultTopic": "c", "defaultTopicQueueNums": "d", "queueId": "e", "sysFlag": "f"}
@@ -52,6 +53,16 @@ def frame(opaque: int, ext: dict[str, Any], body: bytes = b"hello", code: int = 
 def batch(opaque: int, texts: list[str], queue_id: int = 0, form: str = "java", body: bytes = b"hello", **other: Any) -> bytes:
     ext = fields(queue_id=queue_id, **({"properties": text_of([("UNIQ_KEY", f"B{opaque}"), ("WAIT", "true")]), "batch": "true"} | other))
     return frame(opaque, ext, encode_batch((at, body, text.encode()) for at, text in enumerate(texts)), 320, form)
+
+
+def pull_fields(offset, topic="T", queue_id=0, **other):
+    usual = {"consumerGroup": "g", "topic": topic, "queueId": str(queue_id), "queueOffset": str(offset), "commitOffset": str(offset)}
+    usual |= {"maxMsgNums": "32", "sysFlag": "7", "suspendTimeoutMillis": "15000", "subVersion": "5", "subscription": "*"}
+    return {name: value for name, value in (usual | {"expressionType": "TAG"} | other).items() if value is not None}
+
+
+def pull(offset, form="java", **other):
+    return frame(1000 + offset, pull_fields(offset, **other), b"", RequestCode.PULL_MESSAGE.value, form)
 
 
 def mostly(usual: Any, odd: Any, one_in: int = 12) -> Any:

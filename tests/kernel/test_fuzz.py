@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from kernel.frames import FORMS, batch, fields, frame, ordinary
+from kernel.frames import FORMS, batch, fields, frame, ordinary, pull, text_of
 from kernel.grpc_requests import ack_request, popped_record, send_answer, send_request
 from log.selections import ODD, PLAIN, is_valid, record
 from source_tree import ROOT
 from trmq.log.base.index_files import UNIT
-from trmq.message import encode_properties
+from trmq.message import HALF_TOPIC, TIMER_TOPIC, encode_properties
 from trmq.record import encode_record
 from trmq.sql92 import read_selector
 
@@ -58,6 +58,20 @@ def sends_seeds(chance: random.Random) -> Iterator[bytes]:
         texts = [ordinary(chance.randrange(1 << 30), more) for more in range(3)]
         yield b"".join(frame(code, fields("T", 1, text), code=code, form=form) for code, text in zip((10, 310, 310), texts, strict=True))
         yield batch(1, [*texts, ""], form=form) + frame(2, fields("U"), form=form, flag=2)
+        for topic, wish in (HALF_TOPIC, {"TRAN_MSG": "true", "PGROUP": "p"}), (TIMER_TOPIC, {"TIMER_DELAY_MS": "1500"}):
+            text = text_of(({"UNIQ_KEY": "K"} | wish).items())
+            added = {"REAL_TOPIC": "T", "REAL_QID": "1"} | ({"TIMER_OUT_MS": "1000"} if topic == TIMER_TOPIC else {})
+            waiting = encode_record(
+                topic.encode(), 0, 5, 700, b"body", text.encode() + encode_properties(added), 0, 0, 1, bytes(8), 2, bytes(8)
+            )
+            commit = {"producerGroup": "p", "tranStateTableOffset": "5", "commitLogOffset": "700", "commitOrRollback": "8", "msgId": "K"}
+            yield frame(1, fields("T", 1, text), form=form) + frame(2, commit, b"", 37, form, flag=2) + waiting
+
+
+def pulls_seeds(chance: random.Random) -> Iterator[bytes]:
+    for form in FORMS:
+        units = b"".join(UNIT.pack(start, chance.randint(1, 100), chance.randrange(3)) for start in (0, 100, 10_000, 10_200))
+        yield pull(chance.randrange(1000), form) + pull(7, form, Signature="c2ln") + units
 
 
 def records_seeds(chance: random.Random) -> Iterator[bytes]:
@@ -76,6 +90,7 @@ def grpc_seeds(chance: random.Random) -> Iterator[bytes]:
 
 SEEDS: dict[str, Callable[[random.Random], Iterator[bytes]]] = {
     "grpc": grpc_seeds,
+    "pulls": pulls_seeds,
     "records": records_seeds,
     "select": select_seeds,
     "sends": sends_seeds,

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.secured import ROOT, SECURED, member, user
-from kernel.frames import FORMS, LETTERS, ODD_NUMBERS, batch, damaged, fields, frame, mostly, ordinary
+from kernel.frames import FORMS, LETTERS, ODD_NUMBERS, batch, damaged, fields, frame, mostly, ordinary, pull, pull_fields
 from kernel.paths import needs_kernel
 from kernel.stories import codes, request, same_on_both, topic_frame
 from trmq.broker.server import pull_runs
@@ -22,16 +22,6 @@ from trmq.wire.signature import signature, signed_values
 pytestmark = [needs_kernel, pytest.mark.slow]
 
 BY_HEARTBEAT = {"sysFlag": "3", "subscription": None}
-
-
-def pull_fields(offset, topic="T", queue_id=0, **other):
-    usual = {"consumerGroup": "g", "topic": topic, "queueId": str(queue_id), "queueOffset": str(offset), "commitOffset": str(offset)}
-    usual |= {"maxMsgNums": "32", "sysFlag": "7", "suspendTimeoutMillis": "15000", "subVersion": "5", "subscription": "*"}
-    return {name: value for name, value in (usual | {"expressionType": "TAG"} | other).items() if value is not None}
-
-
-def pull(offset, form="java", **other):
-    return frame(1000 + offset, pull_fields(offset, **other), b"", RequestCode.PULL_MESSAGE.value, form)
 
 
 def heartbeat(expression="*", version=5, model="CLUSTERING"):

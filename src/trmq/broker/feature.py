@@ -23,6 +23,7 @@ from .base.master_work import with_room
 from .clients.holders import Holders
 from .clients.holds import HoldDriver
 from .clients.registry import Clients
+from .kernel_writer import KernelWriter
 from .stats import BrokerStats
 from .tables.deletion import DeletedTopics
 from .tables.group_file import GroupFile
@@ -32,7 +33,6 @@ from .tables.offsets import OffsetTable
 from .tables.topics import TopicTable
 from .write.batcher import WriteBatcher
 from .write.disk_full import DiskFullReporter
-from .write.kernel_writer import KernelWriter
 from .write.put_hooks import Encoded, PutHooks, PutRequest
 
 NOTHING = 1 << 63

@@ -74,6 +74,7 @@ from .compaction.service import Compaction
 from .dedup.duplicates import Duplicates
 from .delay.service import DelayService
 from .feature import Features
+from .kernel_writer import KernelWriter
 from .lite.service import LiteTopics
 from .pop import modes
 from .pop.service import Pops
@@ -99,7 +100,6 @@ from .transactions.service import Transactions
 from .write.ack_service import AckService
 from .write.batcher import WriteBatcher
 from .write.disk_full import DiskFullReporter
-from .write.kernel_writer import KernelWriter
 from .write.pending_acks import PendingBatch
 from .write.put_hooks import Encoded, PutHooks, PutRequest
 

@@ -45,6 +45,7 @@ TEXT_BYTES = 64
 """The memory overhead of a string."""
 
 _quote = msgspec.json.Encoder().encode
+_texts = msgspec.json.Decoder(dict[str, str]).decode
 _any_value = msgspec.json.Decoder(float_hook=str).decode
 _any_object = msgspec.json.Decoder(dict[str, Any], float_hook=str).decode
 """Floats stay strings, because converting a header full of `1e308` would take half a second."""
@@ -104,6 +105,10 @@ def _tolerant_fields(raw: msgspec.Raw) -> dict[str, str]:
     """Fields as Java reads them: bare numbers and booleans count as their text, nulls as absent."""
     if not bytes(raw):
         return {}
+    try:
+        return _texts(raw)
+    except (ValueError, RecursionError):
+        pass  # rare: not all values are strings
     try:
         found = _any_value(raw)
     except (ValueError, RecursionError) as error:

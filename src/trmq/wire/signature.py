@@ -39,6 +39,8 @@ NOT_AUTHENTICATED = "authentication failed: check the access key and the secret 
 NONCE, BROKER_NAME = "nonce", "brokerName"
 """Fields of the answer to TRMQ_NONCE."""
 NONCE_CHARS_MAX = 100
+COPIED_BYTES_MAX = 16 << 10
+"""For a smaller body, one call with a copy is cheaper than a digest in two parts."""
 FOR_BROKER = "trmqForBroker"
 """The broker's address, beside `ADMIN_PORT` and then in the repeated request. Behind a proxy, that port may lead to another broker."""
 ADMIN_PORT = "adminPort"
@@ -57,6 +59,8 @@ def signed_values(fields: Mapping[str, str], version: int) -> bytes:
 
 
 def signature(secret: bytes, values: bytes, body: Buffer) -> bytes:
+    if len(body) <= COPIED_BYTES_MAX:
+        return b2a_base64(hmac.digest(secret, values + body, "sha1"), newline=False)
     digest = hmac.new(secret, values, "sha1")
     digest.update(body)
     return b2a_base64(digest.digest(), newline=False)

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 
 from broker.features.test_transactions import begin, bodies, end, producer
 from broker.harness import running
+from trmq import kernel
 from trmq.broker.handlers.produce import send
 from trmq.broker.transactions import half, service
 from trmq.log import Store
@@ -75,6 +76,7 @@ async def test_only_the_newest_half_messages_are_committed_from_memory(autojump_
         reads.append(offset)
         return read(store, queue, offset)
 
+    monkeypatch.setattr(kernel, "compiled", False)  # it finds half messages among the log's recent writes
     monkeypatch.setattr(service, "RECENT_MAX", 2)
     monkeypatch.setattr(half, "read", counted)
     async with running() as lab:

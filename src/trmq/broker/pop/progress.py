@@ -61,10 +61,12 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
 
 class Progress:
-    __slots__ = ("_deadlines", "committed", "due", "leases", "next", "number", "place", "stated", "used", "wake_at")
+    __slots__ = ("_deadlines", "committed", "due", "leases", "name", "next", "number", "place", "stated", "used", "wake_at")
 
     def __init__(self, place: Place, start: int, number: int = 0) -> None:
         self.place = place
+        self.name = f"{place.topic}@{place.group}"
+        """Its key in the table of offsets."""
         self.number = number
         """The `Queue.number` of its queue. A topic that is created again has other numbers."""
         self.next = start

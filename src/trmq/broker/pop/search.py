@@ -111,7 +111,10 @@ class Search:
 
     def _read(self, place: Place, queue: Queue) -> None:
         pops, terms, end = self._pops, self._terms, queue.index.max_offset
-        if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
+        known = pops.table.get(place)
+        if known is not None and known.next == end and not (known.due or terms.attempt) and pops.is_unmoved(known, queue):
+            return  # most queues of a consumer that keeps up
+        if known is None and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
             return
         progress = pops.progress(place, queue) or self._begin(place, queue)
         if progress is None or (pops.stands_in and progress.floor < queue.index.min_offset):
@@ -206,8 +209,7 @@ class Search:
                 pops.table.lend(progress, new, first)
                 spans.append(span(progress.place, progress.stated, found.end, [(offset, first) for offset in new], now))
                 progress.stated = progress.next = found.end
-                group, topic, queue_id = progress.place
-                pops.offsets.commit_pull(f"{topic}@{group}", queue_id, found.end)
+                pops.offsets.commit_pull(progress.name, progress.place.queue_id, found.end)
             pops.moved(progress)
         pops.note(spans)
 

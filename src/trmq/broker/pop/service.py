@@ -134,14 +134,20 @@ class Pops(Feature):
         with trio.move_on_at(self._loading_until):
             await self._loaded.wait()
 
+    def is_unmoved(self, known: Progress, queue: Queue) -> bool:
+        """Whether it is of this queue, and nobody else has moved its group's offset."""
+        offsets, queue_id = self.offsets, queue.queue_id
+        if known.number != queue.number or (offsets.resets and queue_id in offsets.resets.get(known.name, ())):
+            return False
+        return (stored := offsets.table.get(known.name)) is not None and stored.get(queue_id) == known.committed
+
     def progress(self, place: Place, queue: Queue) -> Progress | None:
         """None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record that it was
         moved."""
         offsets, known = self.offsets, self.table.get(place)
-        group, topic, queue_id = place  # faster than `*place`, and each ack comes here
-        stored, reset = offsets.query(group, topic, queue_id), bool(offsets.resets) and offsets.reset_pending(*place)
-        if known is not None and stored == known.committed and known.number == queue.number and not reset:
+        if known is not None and self.is_unmoved(known, queue):
             return known
+        stored, reset = offsets.query(*place), offsets.reset_pending(*place)
         if stored is None:
             self.table.drop(place)
             return None
@@ -179,7 +185,9 @@ class Pops(Feature):
     def moved(self, progress: Progress) -> None:
         """Call this after each change."""
         floor, offsets, (group, topic, queue_id) = progress.floor, self.offsets, progress.place
-        if floor != progress.committed == offsets.query(group, topic, queue_id) and offsets.commit(group, topic, queue_id, floor):
+        if floor != progress.committed == offsets.query(group, topic, queue_id) and offsets.commit(
+            group, topic, queue_id, floor, key=progress.name
+        ):
             progress.committed = floor
         progress.used = True
         self._changed.set()

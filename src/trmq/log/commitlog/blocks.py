@@ -49,8 +49,8 @@ class Blocks:
             self.recent.clear()
 
     def keep_recent_writes(self) -> None:
-        """Needs the kernel. A broker that only takes sends never asks for it, and its buffers stay in the processor's cache."""
-        if not self._keeps_recent:
+        """Does nothing without the kernel. A broker that only takes sends never asks, and its buffers stay in the processor's cache."""
+        if not self._keeps_recent and kernel.compiled:
             self._keeps_recent, self.recent = True, kernel.native.RecentWrites(RECENT_BYTES)
 
     def wrote(self, start: int, data: Buffer) -> None:
@@ -68,6 +68,10 @@ class Blocks:
         `CorruptRecord` for an offset where no record can be."""
         first, count = starts[0], len(starts)
         span = starts[-1] + sizes[-1] - first
+        if self._keeps_recent and count < MANY:
+            recent = [memoryview(one) for start, size in zip(starts, sizes, strict=True) if (one := self.recent.get(start, size))]
+            if len(recent) == count:
+                return recent
         if span == total or span <= min(BLOCK_BYTES, count * NEAR_BYTES):
             view = self._try_read(first, span)
             if view is not None:

@@ -230,6 +230,7 @@ class Poll:
         weight = 1 + len(header.exp or "") // pull.CHARS_A_HOLD
         if not broker.holds.hold(Hold(conn, self.key, 0, deadline, self, weight)):
             return self.too_many()
+        broker.store.log.blocks.keep_recent_writes()
         if search.unfinished:
             broker.holds.look_again(self.key)
         return None
