@@ -25,6 +25,8 @@ from pairs import BATCH, OK, Connection, messages_in, part, send_fields, wait_un
 from sides import Kind, Side, Window
 from turns import Line, Result, Results, Turns, add_options, kinds_of, report
 
+from trmq.grpc.session import IDLE_AFTER_S
+
 SEND = Line("send", "send, 64 in flight", "send --inflight 64")
 RECEIVE = Line("receive", "receive 32 and ack each, 4 workers", "receive --threads 4")
 START = Line("start", "name server and broker with gRPC", "")
@@ -125,19 +127,22 @@ def first_message(kind: Kind, client: subprocess.Popen[str]) -> Window:
 
 
 def idle_windows(kind: Kind, options: argparse.Namespace) -> list[Window]:
-    """The consumers are alone with the servers, and have waited for `--warm` seconds."""
+    """The sides run one after the other, because a stop would fail the consumers' calls. Apache's compilers may still work."""
     with ExitStack() as stack:
         servers = Servers(stack, kind)
         servers.start()
         load = "idle", "--consumers", str(IDLE_CONSUMERS), "--groups", str(IDLE_GROUPS), "--endpoint", servers.endpoint
-        expect(start_client(stack, *load), "ready")
-        pid, windows = pid_of(servers.cluster.broker), []
-        print(f"the broker of {kind.title} has pid {pid}", file=sys.stderr)
-        time.sleep(options.warm)
+        expect(client := start_client(stack, *load), "ready")
+        pids, windows = [pid_of(node) for node in (servers.cluster.broker, *servers.cluster.name_servers)], []
+        print(f"the broker of {kind.title} has pid {pids[0]}", file=sys.stderr)
+        time.sleep(IDLE_AFTER_S + IDLE_WINDOW_S)
         for _ in range(options.pairs or 3):
-            before = cpu_of(pid)
+            before = sum(map(cpu_of, pids))
             time.sleep(IDLE_WINDOW_S)
-            windows.append({"% of a core": 100 * (cpu_of(pid) - before) / IDLE_WINDOW_S, "resident memory, MB": servers.memory()})
+            if client.poll() is not None:
+                raise SystemExit("the Java client has failed")
+            share = (sum(map(cpu_of, pids)) - before) / IDLE_WINDOW_S
+            windows.append({"% of a core": 100 * share, "resident memory, MB": servers.memory()})
             print(f"idle       {kind.title:12} {windows[-1]}", file=sys.stderr)
     return windows
 

@@ -21,8 +21,8 @@ from sides import Kind, Side, broker_pids
 from turns import Line, Turns, add_options, kinds_of, report
 
 import trmq.sync
+from interop.access import ROOT, SETTINGS
 from interop.cluster import LOOPBACK, Cluster, call
-from interop.features.test_access import ROOT, SETTINGS
 from tls.certificates import Authority
 
 QUEUES = 8

@@ -7,8 +7,8 @@ import pytest
 import trmq.sync
 from console.rig import AS_ROOT, PATIENCE_S, ROOT, add_shop, console_of, make_dead_letters
 from interop import jvm
+from interop.access import SETTINGS
 from interop.cluster import Cluster
-from interop.features.test_access import SETTINGS
 from process.server import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.skipif(not jvm.available(), reason=jvm.MISSING)]

@@ -1,12 +1,13 @@
-"""An idle client costs few requests, and loses nothing by that."""
+"""An idle push consumer costs few requests, and loses nothing by that."""
 
 from collections import Counter
 
 import trio
 
-from grpc_proxy.rig import bodies, running
+from grpc_proxy.rig import bodies, consumer_settings, running
 from trmq.broker.server.ports import MainPort
-from trmq.grpc.session import BUSY_S
+from trmq.grpc import schema as pb
+from trmq.grpc.session import IDLE_AFTER_S, TICK_S
 from trmq.wire.codes import RequestCode
 
 
@@ -20,7 +21,7 @@ async def test_only_an_idle_push_consumers_receive_is_held_as_long_as_it_allows(
     async with running(seed) as rig:
         consumer = rig.client()
         assert await held_for(consumer) == 5
-        await trio.sleep(BUSY_S)
+        await trio.sleep(IDLE_AFTER_S)
         assert await held_for(consumer) == 20
         await rig.client("producer").send("T", b"x")
         assert bodies(await consumer.receive("T", "g", invisible=None, wait=20)) == [b"x"]
@@ -42,10 +43,32 @@ async def test_idle_consumers_stay_in_their_group_with_few_requests(autojump_clo
     async with running(seed) as rig:
         for name in "abcde":
             rig.nursery.start_soon(wait_for_messages, rig.client(name))
-        await trio.sleep(2 * BUSY_S)
+            await trio.sleep(0.5)
+        await trio.sleep(2 * IDLE_AFTER_S)
         monkeypatch.setattr(MainPort, "handle", counted)
         await trio.sleep(300)
         assert 5 * 8 <= asked[RequestCode.HEART_BEAT] <= 5 * 11
         assert asked[RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG] <= 2 * 16
         broker = rig.cluster._nodes[await rig.cluster.master()].server
         assert len(broker.clients.consumers["g"].members) == 5
+
+
+async def test_the_pop_of_a_cancelled_receive_soon_passes_no_more_messages(autojump_clock, seed):
+    async with running(seed) as rig:
+        old, new = rig.client("old"), rig.client("new")
+        narrow, wide = (pb.FilterExpression(type=1, expression=text) for text in ("a", "a || b"))
+        await old.receive("T", "g", invisible=None, filter_expression=narrow)
+        await trio.sleep(IDLE_AFTER_S)
+        with trio.move_on_after(1):
+            await old.receive("T", "g", invisible=None, wait=20, filter_expression=narrow)
+        await trio.sleep(TICK_S + 1)
+        await new.send("T", b"x", tag="b")
+        assert bodies(await new.receive("T", "g", invisible=None, filter_expression=wide)) == [b"x"]
+
+
+async def test_a_consumer_that_starts_gets_the_newest_settings_of_its_group(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.client("old").receive("T", "g", wait=0.1)
+        await rig.admin.create_group("g", consumeMessageOrderly=True)
+        stream = await rig.client("new").telemetry(consumer_settings("g"))
+        assert (await stream.read(pb.TelemetryCommand)).settings.subscription.fifo

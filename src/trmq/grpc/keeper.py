@@ -97,7 +97,7 @@ class Keeper:
             self._news.set()
 
     def end_held_pops(self) -> None:
-        """For a stop. Apache's broker refuses this, and ends them at their time."""
+        """For a stop, or when nobody waits for one of them. Apache's broker refuses this, and ends them at their time."""
         fields = KeepLeases(self.group, self.holder, self._leases.alive_ms(), stops=True)
         for conn in self._links.connections():
             conn.request_then(RequestCode.TRMQ_KEEP_LEASES, fields, b"", lambda answer: None)

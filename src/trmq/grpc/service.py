@@ -75,8 +75,6 @@ TABLE = (
     TELEMETRY,
     TERMINATION,
 )
-OF_IDLE_CLIENTS = frozenset({"QueryRoute", "QueryAssignment", RECEIVE.name})
-"""Calls with a handler that a client also makes while it has no message."""
 
 
 def _path(rpc: Rpc) -> bytes:
@@ -115,7 +113,6 @@ class Service:
             user = self._shared.access.known_user(call) if rpc.fast_path and kernel.compiled else None
             if rpc.fast_path and user is not None and (user.name, metadata[0]) in self.sessions:
                 session = self._session(call, user)
-                session.keep_busy()
                 rpc.fast_path(Run(session, some, partial(self._permit, rpc, session, call, user), serve))
             else:
                 for call, data in some:
@@ -140,8 +137,6 @@ class Service:
             user = yield from shared.access.user_of(call)
             request, data, session = request or rpc.request.FromString(data), b"", self._session(call, user)
             if rpc.handler is not None:
-                if rpc.name not in OF_IDLE_CLIENTS:
-                    session.keep_busy()
                 self._permit(rpc, session, call, user, name := rpc.topic(request), request.group.name if rpc.actions is SUB else "")
                 topic = shared.topics.known.get(name) or (yield from shared.topics.get(name))
                 response: Any = yield from rpc.handler(session, call, topic, request)

@@ -47,13 +47,16 @@ from .status import check_count
 from .topics import Topics
 
 T = TypeVar("T")
-TICK_S, TICK_GRID_S = 5.0, 0.25
+TICK_S = 5.0
+"""At each tick a session renews leases, and probes its brokers with a heartbeat."""
+TICK_GRID_S = 0.25
 """The ticks of many sessions fall on the same moments, because waking up costs more than a tick."""
 GROUP_FRESH_S = 5.0
-BUSY_S = 60.0
-"""A client is busy for this long after its start, and after a call about a message."""
-IDLE_BEAT_S = 30.0
-"""A busy client's heartbeat goes to the brokers at each tick, and an idle one's at this interval. A broker forgets a client after 120 s."""
+"""How long the sessions share a broker's answer about a group."""
+IDLE_AFTER_S = 60.0
+"""A push consumer is idle when it has got no message for this long."""
+IDLE_PROBE_S = 30.0
+"""An idle one probes only at this interval. It has a receive open at each broker group, so a silent group delays no other."""
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
     same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP", "DOTNET")
@@ -104,8 +107,9 @@ class Session:
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
         self._alive_s = ALIVE_S_OF.get(self.language, ALIVE_S)
         self._at_work, self._work_ended = 0, Broadcast()
-        self.busy_until = self.heard + BUSY_S
-        self._probed_at = self.heard
+        self.receiving: set[Call] = set()
+        """The receives that may have a pop at a broker."""
+        self.got_message_at = self._probed_at = self.heard
         self._changed = Signal()
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
@@ -127,6 +131,8 @@ class Session:
         if known is None or (known.expression_type, known.sub_string) != (kind, text):
             check_count(len(text), "characters in its filter", most=FILTER_CHARS_MAX)
             check_count(len(self.subscriptions) + (known is None), "subscriptions, with the client's earlier ones")
+            if known is not None and self.is_idle:  # as in `_tick`, for the pop of the former filter
+                self.keeper.end_held_pops()
             tags, version = list(split_tags(text) or ()) if kind == TAG else [], self.shared.instance.host.wall_ms()
             known = self.subscriptions[topic] = SubscriptionData(topic, text, tags, list(map(tags_code, tags)), version, kind)
             self._changed.set()
@@ -160,15 +166,16 @@ class Session:
             self._at_work -= 1
             self._work_ended.notify_all()
 
-    def keep_busy(self) -> None:
-        self.busy_until = trio.current_time() + BUSY_S
+    @property
+    def is_idle(self) -> bool:
+        return bool(self.keeper.pushes) and not self.transactional and trio.current_time() >= self.got_message_at + IDLE_AFTER_S
 
     def leave(self) -> None:
         self.leaving = True
         self._changed.set()
 
-    def group_config(self, caller: Caller, topic: str, broker: str, group: str) -> Flow[SubscriptionGroupConfig]:
-        if (known := self.shared.groups.get((broker, group))) is None or trio.current_time() >= known.fresh_until:
+    def group_config(self, caller: Caller, topic: str, broker: str, group: str, *, fresh: bool = False) -> Flow[SubscriptionGroupConfig]:
+        if (known := self.shared.groups.get((broker, group))) is None or fresh or trio.current_time() >= known.fresh_until:
             fields = GetSubscriptionGroupConfig(group)
             answer = yield from self.links.ask(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
             config, fresh_until = decode_body(answer.body, SubscriptionGroupConfig), trio.current_time() + GROUP_FRESH_S
@@ -189,11 +196,6 @@ class Session:
     def _listens(self) -> bool:
         return self.telemetry is not None and self.telemetry.open
 
-    @property
-    def _can_be_asked(self) -> bool:
-        """About open transactions."""
-        return bool(self.transactional) and self._listens
-
     def _is_gone(self, now: float) -> bool:
         """An open Telemetry stream is enough to stay: a balancer may give all other calls of the client to other endpoints."""
         silence_max = self._alive_s if self.channel.closed else self.shared.config.server_channel_max_idle_time_seconds
@@ -202,27 +204,35 @@ class Session:
     async def _follow_client(self) -> None:
         tick = self.heard + TICK_S
         while True:
-            changed = False
+            has_news = False
             with trio.move_on_at(tick):
                 await self._changed.wait()
-                changed = True
+                has_news = True
                 await trio.sleep(LAST_ANSWERS_S)  # this also joins changes
             now = trio.current_time()
             self.leases.alive_until = self.heard + self._alive_s
             if self._is_gone(now):
                 return
             self.links.drop_replaced()
-            if is_tick := now >= tick:
-                tick = (now + TICK_S) // TICK_GRID_S * TICK_GRID_S
-                self.links.drop_silent()
-                self.keeper.tick()
-            is_probe = is_tick and (now < self.busy_until or now >= self._probed_at + IDLE_BEAT_S)
-            if is_probe:
-                self._probed_at = now
-            if is_probe or changed or self._is_asked != self._can_be_asked:
+            is_probe = False
+            if now >= tick:
+                is_probe, tick = self._tick(tick), (now + TICK_S) // TICK_GRID_S * TICK_GRID_S
+            if is_probe or has_news:
                 await self._heartbeat(is_probe=is_probe)
             async for key in paced(list(self.leases.renewed)):
                 self.leases.renew(key, now)
+
+    def _tick(self, due: float) -> bool:
+        """Returns whether the brokers are to be probed."""
+        self.links.drop_silent()
+        self.keeper.tick()
+        if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts
+            self.keeper.end_held_pops()
+        interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if self.is_idle else 0
+        if due < self._probed_at + interval_s:
+            return False
+        self._probed_at = due
+        return True
 
     async def _heartbeat(self, *, is_probe: bool) -> None:
         consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []

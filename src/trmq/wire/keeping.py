@@ -20,7 +20,7 @@ class KeepLeases(Header):
     holder: Int64
     alive_ms: Int32
     stops: bool | None = None
-    """The endpoint is stopping. The broker ends the held pops of this connection, so that no message goes to a process that is gone."""
+    """The broker ends the held pops of this connection: the endpoint is stopping, or nobody waits for one of them any more."""
 
 
 class Lent(Body):

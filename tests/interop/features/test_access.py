@@ -13,22 +13,9 @@ import pytest
 
 import trmq.sync
 from interop import jvm
+from interop.access import ROOT, SETTINGS
 from interop.cluster import Cluster
 
-ROOT = trmq.Credentials("root", "root-secret")
-AUTH = "org.apache.rocketmq.auth"
-SETTINGS = {
-    "authenticationEnabled": "true",
-    "authenticationProvider": f"{AUTH}.authentication.provider.DefaultAuthenticationProvider",
-    "authenticationMetadataProvider": f"{AUTH}.authentication.provider.LocalAuthenticationMetadataProvider",
-    "authorizationEnabled": "true",
-    "authorizationProvider": f"{AUTH}.authorization.provider.DefaultAuthorizationProvider",
-    "authorizationMetadataProvider": f"{AUTH}.authorization.provider.LocalAuthorizationMetadataProvider",
-    "initAuthenticationUser": '{"username":"root","password":"root-secret"}',
-    "innerClientAuthenticationCredentials": '{"accessKey":"inner","secretKey":"inner-secret"}',
-    "authenticationWhitelist": "28",  # the rig asks for the runtime info to see that the broker runs
-    "authorizationWhitelist": "28",
-}
 USER = "#UserName #Password #UserType #UserStatus\nshop {password} Normal enable"
 ENTRIES = "#Subject #PolicyType #Resource #Actions #SourceIp #Decision"
 SEEN = f"""\

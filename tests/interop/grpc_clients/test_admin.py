@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import trmq.sync
+from interop.access import ROOT, SETTINGS
 from interop.cluster import Cluster
-from interop.features.test_access import ROOT, SETTINGS
 from interop.jvm import DriverError
 from interop.mqadmin import Mqadmin
 from interop.pair import wait_for

@@ -54,7 +54,7 @@ _FRAMED_FOUND = framed(FOUND)
 ONE_AT_A_TIME = ("GO", "RUST", "CPP")
 """After a failure in an orderly batch, these push consumers go on with the rest, or retry for ever."""
 BUSY_WAIT_S = 5.0
-"""The `close` of a push consumer waits for its receives, so only an idle one has them held for as long as it allows."""
+"""The `close` of a push consumer waits for its receives, so only an idle one has them held for its whole long polling time."""
 ROUND_S = 1.0
 """A simple consumer waits this long at one broker group, before the others are asked again."""
 _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCode.NO_MESSAGE)
@@ -67,10 +67,15 @@ def receive_message(session: Session, call: Call, topic: Topic, request: pb.Rece
 def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
     if len(session.leases.renewed) >= RENEWED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {RENEWED_MAX} messages: finish some first")
-    if (found := (yield from Search(session, call, topic, request).run())) is None:
+    session.receiving.add(call)
+    try:
+        found = yield from Search(session, call, topic, request).run()
+    finally:
+        session.receiving.remove(call)
+    if found is None:
         return NOTHING
     receive, popped = found
-    session.keep_busy()
+    session.got_message_at = trio.current_time()
     try:  # the user may have lost a right during the wait
         session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group.name)
     except TrmqError:
@@ -94,7 +99,7 @@ class Search:
         now = trio.current_time()
         named = request.HasField("long_polling_timeout")  # older clients only add it to their deadline
         wait_s = ms_of(request.long_polling_timeout) / 1000 if named else call.deadline - now - session.request_timeout_s
-        longest_s = BUSY_WAIT_S if request.auto_renew and now < session.busy_until else PATIENCE_S
+        longest_s = BUSY_WAIT_S if request.auto_renew and not session.is_idle else PATIENCE_S
         self._until = min(now + min(wait_s, longest_s), call.deadline - WAY_S)
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:

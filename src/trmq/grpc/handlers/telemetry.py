@@ -73,7 +73,8 @@ def _subscribe(session: Session, call: Call, user: User, wish: pb.Subscription) 
                 session.require_sub(call, user, entry.topic.name, group)
                 topic = yield from shared.topics.get(entry.topic.name)
                 session.subscribe(group, topic.name, entry.expression)
-                found = found or (yield from session.group_config(Own(), topic.name, shared.topics.any_broker(topic), group))
+                broker = shared.topics.any_broker(topic)
+                found = found or (yield from session.group_config(Own(), topic.name, broker, group, fresh=True))
                 break
             except TrmqError as error:
                 shared.meter.log_error("Telemetry", error, call)
