@@ -9,8 +9,8 @@ use crate::answer::{self, Form, Stored};
 use crate::bytes::need;
 use crate::gathered::Gathered;
 use crate::properties::{Names, Summary, key_hash, topic_hash};
-use crate::record::{PLAIN_FLAGS, PROPERTIES_BYTES_MAX, Record, Shared, TRANSACTION_COMMIT};
-use crate::sends::{Commit, Request, Send, Sends};
+use crate::record::{PLAIN_FLAGS, PROPERTIES_BYTES_MAX, Record, Shared, TOPIC_BYTES_MAX, TRANSACTION_COMMIT};
+use crate::sends::{Asked, Commit, Request, Send, Sends};
 use crate::waiting::{self, HALF_TOPIC, OP_HALF_TOPIC, Pairs, REAL_QID, REAL_TOPIC, TIMER_OUT_MS, TIMER_TOPIC, TimerRules, Wait, add_pair};
 
 /// The most that a UNIQ_KEY of the broker adds to the properties.
@@ -48,7 +48,7 @@ pub trait Decisions<'a> {
 /// What the broker adds to each message and answer.
 pub struct Stamp {
     pub store_host: Vec<u8>,
-    /// Properties.
+    /// The broker's own properties, encoded.
     pub suffix: Vec<u8>,
     pub body_bytes_max: usize,
     pub batch_bytes_max: usize,
@@ -80,6 +80,7 @@ pub struct Committed<'a> {
     pub end: i64,
     pub topic: &'a [u8],
     pub born_ms: i64,
+    pub asked: Option<Asked>,
 }
 
 #[derive(Default)]
@@ -224,7 +225,13 @@ impl<'a, 'b, Q: Queues> Appender<'a, 'b, Q> {
         self.write(&copy, units, content(record.flag, record.body, &properties, &summary, topic));
         self.write(&op, op_units, content(0, &op_body, OP_PROPERTIES, &op_summary, OP_HALF_TOPIC));
         self.out.ends.push(self.place.phy);
-        self.out.commits.push(Committed { half_offset: commit.offset, end: self.place.phy, topic, born_ms: record.born_ms });
+        self.out.commits.push(Committed {
+            half_offset: commit.offset,
+            end: self.place.phy,
+            topic,
+            born_ms: record.born_ms,
+            asked: commit.asked,
+        });
         Some(())
     }
 
@@ -247,7 +254,7 @@ impl<'a, 'b, Q: Queues> Appender<'a, 'b, Q> {
         let (pairs, summary) = (Pairs::of(record.properties, &self.stamp.rare_in_copies)?, Summary::of(record.properties, &Names::NONE)?);
         let (topic, queue_id) = pairs.real_queue()?;
         let plain = self.queues.plain_topic(topic)?;
-        need(queue_id < plain.read_queues && record.phy >= plain.deleted_below)?;
+        need(topic.len() <= TOPIC_BYTES_MAX && queue_id < plain.read_queues && record.phy >= plain.deleted_below)?;
         Some(Released { record, pairs, summary, topic, queue_id })
     }
 

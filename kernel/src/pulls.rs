@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::bytes::need;
+use crate::bytes::{Reader, need};
 use crate::header::{Fields, Frame, FrameLimits};
 use crate::json::long;
 use crate::select::{self, Room, UNIT_SIZE};
@@ -54,7 +54,7 @@ impl Fields<'_> for PullFields {
             b"queueOffset" => self.offset = Some(long(&value)?),
             b"commitOffset" => self.commit_offset = Some(long(&value)?),
             b"Signature" | b"AccessFresh" => {}
-            _ => return Some(()),
+            _ => return need(!name.starts_with(b" ")), // the handler's own fields begin with a space
         }
         self.varying.push(place);
         Some(())
@@ -135,9 +135,10 @@ impl<T: AsRef<[u8]>> RecentWrites<T> {
         data.as_ref().get(usize::try_from(start.checked_sub(*base)?).ok()?..)?.get(..size.try_into().ok()?)
     }
 
-    /// Chooses among `units` like `select::walk`. `None` also for an inner batch, and if a record is not here.
+    /// Chooses among `units` like `select::walk`. `None` also if the first lies below `min_phy`, for an inner batch, and
+    /// if a record is not here.
     pub fn find(&self, units: &[u8], min_phy: i64, room: Room, mut is_wanted: impl FnMut(i64) -> Option<bool>) -> Option<Found<'_>> {
-        need(!units.is_empty() && units.chunks(UNIT_SIZE).all(|unit| unit.get(TAGS_AT) != Some(&INNER_MARK)))?;
+        need(Reader(units).i64()? >= min_phy && units.chunks(UNIT_SIZE).all(|unit| unit.get(TAGS_AT) != Some(&INNER_MARK)))?;
         let mut records = Vec::new();
         let passed = select::choose(units, min_phy, room, &mut is_wanted, |start, size| {
             records.push(self.get(start, size)?);

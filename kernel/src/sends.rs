@@ -40,9 +40,17 @@ impl Request {
     }
 }
 
-/// A one-way END_TRANSACTION. `frame` lies in the read, the other ranges in `Sends::text`.
+/// A request that wants an answer.
+#[derive(Clone, Copy)]
+pub struct Asked {
+    pub opaque: i32,
+    pub binary: bool,
+}
+
+/// An END_TRANSACTION. `frame` lies in the read, the other ranges in `Sends::text`.
 pub struct Commit {
     pub frame: Range<usize>,
+    pub asked: Option<Asked>,
     /// Of the half message, in its queue and in the log.
     pub offset: i64,
     pub phy: i64,
@@ -159,11 +167,21 @@ impl Sends {
 
     fn read_commit(&mut self, frame: &Frame) -> Option<Commit> {
         let mut fields = EndFields::default();
-        need(frame.read_header(&mut fields)?.oneway && fields.outcome? == TRANSACTION_COMMIT && self.text.len() < TEXT_BYTES_MAX)?;
+        let Envelope { opaque, oneway, .. } = frame.read_header(&mut fields)?;
+        let asked = (!oneway).then_some(Asked { opaque, binary: frame.binary });
+        need(fields.outcome? == TRANSACTION_COMMIT && self.text.len() < TEXT_BYTES_MAX)?;
         let (offset, phy, group) = (fields.half_offset?, fields.half_phy?, self.add_text(&fields.group?));
         let keys = [self.add_text(&fields.message_id?), self.add_text(&fields.transaction_id.unwrap_or_default())];
         self.has_transactions = true;
-        Some(Commit { frame: frame.whole.clone(), offset, phy, group, keys, topic: self.add_text(&fields.topic.unwrap_or_default()) })
+        Some(Commit {
+            frame: frame.whole.clone(),
+            asked,
+            offset,
+            phy,
+            group,
+            keys,
+            topic: self.add_text(&fields.topic.unwrap_or_default()),
+        })
     }
 
     /// Returns the UNIQ_KEY of the first message.

@@ -38,15 +38,18 @@ class Stamp:
 
 Target: TypeAlias = tuple[Stamp, int, int, int, Mapping[str, tuple[int, int, int] | None], Callable[[tuple[str, int]], _Q | None]]
 """The log offset of the next record, that at which the last must end, the store time, `PlainTopics`, and the finder of open queues."""
-Encoded: TypeAlias = tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], list[int]]
+Records: TypeAlias = tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], list[int]]
 """Records, checksums, `QueueUnits`, packed keys, the end of each request or copy in the log, and the bytes of each queue's records."""
 TimerRules: TypeAlias = tuple[int, int, bytes]
 """The length of a slot and the longest delay, in ms, and the broker's name."""
 Waiting: TypeAlias = tuple[int, TimerRules | None, bool, Callable[[int, int], bytes | None] | None]
 """The wall clock in ms, the rules if timers are taken, whether half messages are, and `Transactions.open_half` if commits are."""
 
+Commit: TypeAlias = tuple[int, int, str, int, tuple[int, int] | None]
+"""The half message's offset, the end in the log, the topic, the born time, and the opaque and header form of a request with an answer."""
+
 class Sends:
-    """Consecutive sends and one-way commits of one read. The sends are all one-way or none is, and they agree on `waits`."""
+    """Consecutive sends and commits of one read. The sends are all one-way or none is, and they agree on `waits`."""
 
     end: int
     count: int
@@ -63,14 +66,14 @@ class Sends:
         admit: Callable[[int, str, str | None, int], str | None],
         ask_each: bool,
         waiting: Waiting | None,
-    ) -> tuple[Encoded[_Q], bytes, list[tuple[str, int]], list[tuple[int, int, str, int]]]:
+    ) -> tuple[Records[_Q], bytes, list[tuple[str, int]], list[Commit]]:
         """Encode the requests from number `first` on. It stops before one that breaks a limit, has no open queue in a plain topic, or is
         not admitted. `admit(number, topic, first UNIQ_KEY, log offset)` returns that key, or a new one in place of None, and the send is
         then taken. Without `ask_each` it is called only for new keys.
 
-        Also returns the answers, and the arguments of `TimerService.note_admitted` and of `Transactions.note_committed`."""
+        Also returns the answers to the sends, the topic and TIMER_OUT_MS of each timer, and the commits."""
 
-def deliver_timers(records: bytes, at: int, target: Target[_Q]) -> Encoded[_Q]:
+def deliver_timers(records: bytes, at: int, target: Target[_Q]) -> Records[_Q]:
     """Copy the timers from byte `at` on into their own topics. It stops before one that is damaged or unusual."""
 
 PullRequest: TypeAlias = tuple[bytes, int, int, int]
@@ -103,8 +106,8 @@ class RecentWrites:
         self, form: PullForm, opaque: int, units: bytes, offset: int, min_offset: int, max_offset: int, min_phy: int
     ) -> tuple[bytes | None, int, int, int] | None:
         """A master's answer FOUND for `units`, which begin at queue offset `offset`. Also the count and the bytes of its records, and the
-        next offset. There is no answer if the filter rejects all. None without units, for an inner batch, and if a chosen record is not
-        here or lies below `min_phy`."""
+        next offset. There is no answer if the filter rejects all. None without units, for an inner batch, if the first lies below
+        `min_phy`, and if a chosen record is not here."""
 
 _Units: TypeAlias = tuple[bytes, int, int, int, int, bytes]
 """Topic, queue id, first queue offset, start and end in the log, units."""

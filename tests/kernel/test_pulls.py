@@ -47,19 +47,19 @@ async def writes(peer, pieces):
 @pytest.fixture
 def answered(monkeypatch):
     """The offsets of the pulls that the kernel has answered."""
-    offsets, read = [], pull_runs.Tail.read
+    offsets, read = [], pull_runs.KnownPull.read
 
-    def counted(tail, opaque, offset):
-        answer, next_offset = read(tail, opaque, offset)
+    def counted(known, opaque, offset):
+        answer, next_offset = read(known, opaque, offset)
         offsets.extend([offset] if answer else [])
         return answer, next_offset
 
-    monkeypatch.setattr(pull_runs.Tail, "read", counted)
+    monkeypatch.setattr(pull_runs.KnownPull, "read", counted)
     return offsets
 
 
 KEEPING_UP = [heartbeat(), pull(0, **BY_HEARTBEAT), pull(1, **BY_HEARTBEAT), send(1), pull(2, **BY_HEARTBEAT)]
-"""Afterwards a tail holds a pull at offset 2."""
+"""Afterwards a known pull is held at offset 2."""
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -112,7 +112,7 @@ def test_a_change_applies_to_a_held_pull_and_to_the_next(change, code, answered)
     assert answered[:1] == [1]
 
 
-def test_only_a_heartbeat_that_changes_the_subscription_ends_a_tail(answered):
+def test_only_a_heartbeat_that_changes_the_subscription_ends_a_decision(answered):
     pieces = [*KEEPING_UP, heartbeat(), send(2), pull(3, **BY_HEARTBEAT), heartbeat("paid", 6), send(4), send(5)]
     seen, _ = same_on_both({}, writes, pieces)
     assert [len(some) for some in seen[-2:]] == [1, 2]
@@ -133,6 +133,13 @@ def test_python_reads_what_has_left_the_recent_writes_and_inner_batches(monkeypa
     inner = [pull(0, topic="Batches"), pull(1, topic="Batches"), batch(9, [ordinary(1), ordinary(2)], topic="Batches")]
     seen, _ = same_on_both({}, writes, [pull(0), pull(1), *map(send, range(1, 7)), pull(2), pull(6), *inner])
     assert (codes(seen[8] + seen[9] + seen[12]), answered) == ([0] * 4, [1, 6])
+
+
+def test_no_decision_keeps_a_large_filter_alive(answered):
+    """It would outlast its group and its connection."""
+    tags = " || ".join(["paid", *map(str, range(pull_runs.TAGS_MAX))])
+    seen, _ = same_on_both({}, writes, [pull(0), pull(1, subscription=tags), send(1), pull(2, subscription=tags), send(5)])
+    assert (codes(seen[2] + seen[4]), answered) == ([0] * 4, [])
 
 
 def test_each_pull_of_a_run_needs_its_own_signature_and_right(answered):
@@ -176,7 +183,7 @@ CHANGES = [heartbeat(), heartbeat("paid", 6), topic_frame("T"), request(RequestC
 
 @st.composite
 def consuming(draw):
-    """Writes with sends and with pulls near the queue's end. One kind of odd pull recurs, so that its tail is used."""
+    """Writes with sends and with pulls near the queue's end. One kind of odd pull recurs, so that its decision is used."""
     end, numbers, pieces, odd, form = 1, count(), [pull(0)], draw(ODD_FIELD), draw(st.sampled_from(FORMS))
     for _ in range(draw(st.integers(4, 12))):
         sent = draw(st.integers(0, 2))

@@ -13,6 +13,7 @@ from kernel.frames import FORMS, ODD_NUMBERS, VALUES, fields, frame, mostly, ord
 from kernel.paths import needs_kernel
 from kernel.stories import CONFIGS, codes, plain, request, same_on_both, topic_frame, writes
 from trmq.broker.handlers.produce.fast_paths import OF_HOOKS
+from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.frame import FrameDecoder
 
@@ -31,15 +32,15 @@ def timer(number, delay_ms=1500, form="java"):
     return waiting(number, {"TIMER_DELAY_MS": str(delay_ms)}, form)
 
 
-def commits(answers, form="java", **other):
-    """A one-way END_TRANSACTION for each answer to a half message."""
+def commits(answers, form="java", flag=2, **other):
+    """An END_TRANSACTION for each answer to a half message. It is one-way, as Java's is."""
     frames = []
     for answer in FrameDecoder().feed(b"".join(answers)):
         if key := answer.ext.get("transactionId"):
             ext = {"producerGroup": "p", "tranStateTableOffset": answer.ext["queueOffset"], "commitOrRollback": "8", "msgId": key}
             ext |= {"commitLogOffset": str(int(answer.ext["msgId"][-16:], 16)), "transactionId": key, "fromTransactionCheck": "false"}
             ext = {name: value for name, value in (ext | other).items() if value is not None}
-            frames.append(frame(0, ext, b"", RequestCode.END_TRANSACTION.value, form, flag=2))
+            frames.append(frame(answer.opaque + 500, ext, b"", RequestCode.END_TRANSACTION.value, form, flag))
     return frames
 
 
@@ -68,7 +69,7 @@ def test_the_kernel_takes_timers_and_transactions_among_ordinary_messages(config
         times = {"TIMER_DELAY_MS": "1500"}, {"TIMER_DELAY_SEC": "1"}, {"TIMER_DELIVER_MS": str(peer.now_ms + 2500)}
         sent = await peer.ask(plain(0, 1) + b"".join(waiting(1 + at, wish, form) for at, wish in enumerate(times)))
         halves = await peer.ask(waiting(4, HALF, form) + waiting(5, HALF, form))
-        first, second = commits(halves, form)
+        (first, _), (_, second) = commits(halves, form), commits(halves, form, flag=0)
         mixed = await peer.ask(first + plain(6, 2) + second + plain(8, 1))
         await pass_time(peer)
         taken.append(peer.lab.broker.stats.kernel_puts - before)
@@ -76,7 +77,7 @@ def test_the_kernel_takes_timers_and_transactions_among_ordinary_messages(config
 
     taken = []
     (sent, _, mixed, count), _ = same_on_both(config, story)
-    assert (len(sent), len(mixed), sum(b"recallHandle" in one for one in sent), count) == (4, 3, 3, 9)
+    assert (len(sent), len(mixed), sum(b"recallHandle" in one for one in sent), count) == (4, 4, 3, 9)
     assert taken == [4 + 3 * 2 + 2 * 3, 0]
 
 
@@ -130,6 +131,19 @@ def test_a_change_of_the_topic_applies_to_what_waits(change, counts):
         return [peer.lab.broker.store.queue("T", queue_id).max_offset for queue_id in (0, 1)]
 
     assert same_on_both({}, story)[0] == counts
+
+
+def test_a_timer_for_a_topic_of_over_127_bytes_gets_a_record_of_the_second_version():
+    cluster = "c" * 120
+
+    async def story(peer):
+        await open_queues(peer)
+        topic = f"{cluster}_REPLY_TOPIC"
+        await peer.ask(b"".join(waiting(number, {"TIMER_DELAY_MS": str(900 * number)}, topic=topic, queue_id=0) for number in (1, 3)))
+        await pass_time(peer)
+        return [message.topic for part in peer.lab.broker.store.pull(topic, 0, 0, 9, 1 << 20).slices for message in decode_records(part)]
+
+    assert same_on_both({"broker_cluster_name": cluster}, story)[0] == [f"{cluster}_REPLY_TOPIC"] * 2
 
 
 def test_a_recalled_timer_is_not_delivered():
@@ -186,15 +200,15 @@ def waiting_sends(draw):
 def test_any_timers_and_transactions(seed):
     taken = []
 
-    async def story(peer, frames):
+    async def story(peer, frames, flag):
         await open_queues(peer)
         answers = await peer.ask(b"".join(frames))
-        return answers, await peer.ask(b"".join(commits(answers))), await pass_time(peer)
+        return answers, await peer.ask(b"".join(commits(answers, flag=flag))), await pass_time(peer)
 
     @hypothesis.seed(seed)
-    @given(st.sampled_from(CONFIGS), st.lists(waiting_sends(), min_size=2, max_size=8))
-    def check(config, frames):
-        taken.append(same_on_both(config, story, frames)[1])
+    @given(st.sampled_from(CONFIGS), st.lists(waiting_sends(), min_size=2, max_size=8), st.sampled_from([0, 2]))
+    def check(config, frames, flag):
+        taken.append(same_on_both(config, story, frames, flag)[1])
 
     check()
     assert sum(taken) > 2 * len(taken), "the frames hardly reach the kernel"

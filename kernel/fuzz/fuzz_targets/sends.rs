@@ -19,7 +19,7 @@ struct AnyPlainTopic;
 
 impl Queues for AnyPlainTopic {
     fn plain_topic(&mut self, topic: &[u8]) -> Option<PlainTopic> {
-        let is_name = (1..=127).contains(&topic.len()) && topic.iter().all(u8::is_ascii_alphanumeric);
+        let is_name = !topic.is_empty() && topic.iter().all(u8::is_ascii_alphanumeric);
         is_name.then_some(PlainTopic { write_queues: 100, read_queues: 100, deleted_below: 0 })
     }
 

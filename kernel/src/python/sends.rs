@@ -89,7 +89,8 @@ type Waiting<'py> = (i64, Option<(i64, i64, PyBackedBytes)>, bool, Option<Bound<
 type QueueUnits<'py> = (Bound<'py, PyAny>, i64, i64, i64, Bytes<'py>);
 type Encoded<'py> = (Bytes<'py>, Vec<u32>, Vec<QueueUnits<'py>>, Bytes<'py>, Vec<i64>, Vec<usize>);
 type Text<'py> = Bound<'py, PyString>;
-type Taken<'py> = (Encoded<'py>, Bytes<'py>, Vec<(Text<'py>, i64)>, Vec<(i64, i64, Text<'py>, i64)>);
+type Commit<'py> = (i64, i64, Text<'py>, i64, Option<(i32, u8)>);
+type Taken<'py> = (Encoded<'py>, Bytes<'py>, Vec<(Text<'py>, i64)>, Vec<Commit<'py>>);
 
 #[pymethods]
 impl Sends {
@@ -118,7 +119,8 @@ impl Sends {
         error.raised()?;
         let text = |topic: &[u8]| PyString::new(py, &String::from_utf8_lossy(topic));
         let timers = out.timers.iter().map(|(topic, out_ms)| (text(topic), *out_ms)).collect();
-        let commits = out.commits.iter().map(|one| (one.half_offset, one.end, text(one.topic), one.born_ms)).collect();
+        let asked = |one: &append::Committed| one.asked.map(|asked| (asked.opaque, asked.binary.into()));
+        let commits = out.commits.iter().map(|one| (one.half_offset, one.end, text(one.topic), one.born_ms, asked(one))).collect();
         Ok((encoded(py, &mut out, queues.found), PyBytes::new(py, &out.answers), timers, commits))
     }
 }

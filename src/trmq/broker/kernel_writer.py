@@ -16,11 +16,13 @@ from trmq.log.base.index_files import UNIT_SIZE
 from trmq.message import WRITE
 
 if TYPE_CHECKING:
-    from trmq._kernel import Encoded, Stamp, Target
+    from trmq._kernel import Records, Stamp, Target
 
 
 class PlainTopics(dict[str, tuple[int, int, int] | None]):
-    """For a topic that takes any message as it is: its write queues, its read queues, and the log offset of its last deletion."""
+    """For a topic that takes any message as it is: its write queues, its read queues, and the log offset of its last deletion.
+
+    That offset may have been lowered since. Python then gets more messages than it must."""
 
     def __init__(self, topics: TopicTable, deleted: DeletedTopics, not_sendable: Container[str]) -> None:
         self._topics, self._deleted, self._not_sendable = topics, deleted, not_sendable
@@ -68,7 +70,7 @@ class KernelWriter:
             self._plain.clear()
         return self._stamp, store.log.next_phy, store.log.room, store_ms, self._plain, store.opened_queue
 
-    def append(self, encoded: Encoded[Queue]) -> None:
+    def append(self, encoded: Records[Queue]) -> None:
         """`encoded` must have a record."""
         records, checks, units, keys, ends, sizes = encoded
         self._store.append_run(records, checks, units, keys, ends)

@@ -268,7 +268,7 @@ class BrokerState:
         config, own = self.store.config, self.own_properties
         fields = [(name.encode(), own[name].encode(), msgspec.json.encode(own[name])[1:-1]) for name in (TRACE_ON, MSG_REGION)]
         of_records = config.store_host, self.properties_suffix, config.max_message_size, config.batch_bytes_max
-        rare = self.put_hooks.alone - {TRAN_MSG, *TIMERS} | {name for feature in self.features for name in feature.private_properties}
+        rare = (self.put_hooks.alone - {TRAN_MSG, *TIMERS}) | {name for feature in self.features for name in feature.private_properties}
         return kernel.native.Stamp(*of_records, self.message_id_prefix.encode(), fields, VERSION, [name.encode() for name in rare])
 
     # --- for handlers and services

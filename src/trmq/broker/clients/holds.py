@@ -179,9 +179,9 @@ class SuspendedPulls(Generic[C]):
         return self._heap[0][0] if self._heap else math.inf
 
 
-AT_ONCE_MAX = 128
-AT_ONCE_S = 0.001
-"""The most held pulls that a commit serves itself, and for how long. The driver serves others, so the producer's answer is not delayed."""
+AT_ONCE_MAX, AT_ONCE_WRITES, AT_ONCE_S = 128, 16, 0.001
+"""The most held pulls that a commit serves itself, on how many connections, and for how long. The driver serves others, so the producer's
+answer is hardly delayed."""
 
 
 HOLDS_A_STEP = 50
@@ -205,7 +205,7 @@ class HoldDriver(Generic[C]):
         self._armed = math.inf
         self._now: Callable[[], float] = trio.current_time
         self.steps = 0
-        """Grows before holds are looked at. No table changes while it stays the same."""
+        """Grows before each series of looks. No request is handled within one."""
         self.quiet = False
         """Set around a commit that is followed by `serve_at_once`: arrivals are marked but do not wake the task."""
 
@@ -240,7 +240,7 @@ class HoldDriver(Generic[C]):
                 self._work.set()
 
     def _serve(self, arrived: list[Hold[C]]) -> int:
-        """Retry holds for at most `AT_ONCE_S`. Returns how many were retried."""
+        """Retry holds up to `AT_ONCE_WRITES` and `AT_ONCE_S`. Returns how many were retried."""
         answered: dict[C, None] = {}
         now, forget = self._now, self.holds.forget
         done, until = 0, now() + AT_ONCE_S
@@ -250,7 +250,7 @@ class HoldDriver(Generic[C]):
             if hold.alive and hold.request.look(hold):
                 answered[hold.conn] = None
                 forget(hold)
-            if now() > until:
+            if now() > until or len(answered) == AT_ONCE_WRITES:
                 break
         for conn in answered:
             self._write(conn)

@@ -5,7 +5,7 @@ Source: `AuthenticationPipeline`, `AuthorizationPipeline`. Upholds P-ACC-1, P-AC
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 
 from trmq.broker.access.guard import Session, allows
 from trmq.broker.server.requests import REQUESTS, Request, in_steps
@@ -81,7 +81,7 @@ class Gate:
                     guard.require(conn, command, account, need)
         return self._serve(conn, command)
 
-    def _take_run(self, conn: Connection, run: FrameRun) -> bytes | list[Deferred] | None:
+    def _take_run(self, conn: Connection, run: FrameRun) -> bytes | Sequence[Deferred] | None:
         assert self._runs is not None
         return self._runs.take(conn, run, lambda number: self._permits(conn, run.command(number)))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from trmq import kernel
 from trmq.broker.base.settings import remoting_limits
@@ -24,6 +24,6 @@ class Runs:
         self.cut = kernel.native.RunCutter(limits.frame_bytes_max, limits.header_bytes_max, *rare_properties(broker), with_pulls).cut
         self._takers = {kernel.native.Sends: SendRuns(broker).take, kernel.native.Pulls: PullRuns(broker).take}
 
-    def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | list[Deferred] | None:
+    def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | Sequence[Deferred] | None:
         """See `Connection.take_run`. `permits` says whether the user may send the request with this number."""
         return self._takers[type(run.frames)](conn, run, permits)

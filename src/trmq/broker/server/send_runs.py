@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from trmq.broker.dedup.recent_keys import key_hash
 from trmq.broker.handlers.produce import send, transaction
 from trmq.broker.handlers.produce.fast_paths import OF_HOOKS
 from trmq.broker.state import BrokerState
-from trmq.broker.write.pending_acks import RunAnswer
+from trmq.broker.write.pending_acks import RunAnswer, Stored
 from trmq.message import PRODUCER_GROUP, TIMERS, TRAN_MSG
-from trmq.remoting import Connection, Deferred
+from trmq.remoting import Connection
 from trmq.wire.codes import RequestCode
-from trmq.wire.command import Command
+from trmq.wire.command import Command, plain_ok
 from trmq.wire.frame import FrameRun
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ def rare_properties(broker: BrokerState) -> tuple[list[bytes], list[bytes]]:
     """Those that keep a send from being plain, and those that keep a timer or a half message from it."""
     rare = broker.put_hooks.rare
     of_plain = rare | {PRODUCER_GROUP}  # with it, the messages of a batch do not get the request's properties
-    of_waiting = rare - {TRAN_MSG, *TIMERS} | OF_HOOKS
+    of_waiting = (rare - {TRAN_MSG, *TIMERS}) | OF_HOOKS
     return [name.encode() for name in of_plain], [name.encode() for name in of_waiting]
 
 
@@ -42,13 +43,14 @@ class SendRuns:
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
 
-    def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> list[Deferred] | None:
+    def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> list[Stored] | None:
         """Append the next requests of the run, as far as they are plain. `permits` gets the number of each send."""
         broker, sends = self._broker, run.frames
         writer, policy = broker.kernel_writer, broker.replication.policy
         if broker.handlers[send.SEND_BATCH_MESSAGE] is not send.send_message_v2 or not broker.writable or broker.store.keys_behind:
             return None
-        if broker.rounds.between or conn in broker.rounds.forwarded or (policy.gated and sends.waits and policy.refusal()):
+        needs_replicas = policy.gated and (sends.waits or sends.has_transactions)
+        if broker.rounds.between or conn in broker.rounds.forwarded or (needs_replicas and policy.refusal()):
             return None
         waiting = self._waiting(sends, is_guarded=permits is not None) if sends.has_timers or sends.has_transactions else None
         if writer is None or (target := writer.target()) is None:
@@ -68,13 +70,14 @@ class SendRuns:
             return [RunAnswer(request, frames or None, ends[-1], sends.waits, ends)]
         broker.transactions.note_committed(commits)
         broker.acks.repeats_end = ends[-1]
-        of_commits = [end for _, end, _, _ in commits]
-        committed = RunAnswer(COMMITS, None, of_commits[-1], True, of_commits)
-        of_sends = sorted(set(ends).difference(of_commits))
-        return [RunAnswer(request, frames or None, of_sends[-1], sends.waits, of_sends), committed] if of_sends else [committed]
+        answers = [_answer_to_commit(end, asked) for _, end, _, _, asked in commits]
+        if of_sends := sorted(set(ends).difference([answer.end for answer in answers])):
+            answers.append(RunAnswer(request, frames or None, of_sends[-1], sends.waits, of_sends))
+        return sorted(answers, key=attrgetter("end"))
 
     def _waiting(self, sends: Sends, *, is_guarded: bool) -> Waiting:
-        """What the broker takes of timers and transactions now. A commit's handler checks the user's right to the half message's topic."""
+        """What the broker takes of timers and transactions now. Under access control Python takes both steps of a transaction, because
+        the commit needs the right to the half message's topic."""
         broker = self._broker
         now_ms, timer_rules = broker.now_ms(), broker.timers.rules_for_run(sends.count) if sends.has_timers else None
         if not sends.has_transactions or is_guarded or broker.handlers[END_TRANSACTION] is not transaction.end_transaction:
@@ -88,3 +91,11 @@ class SendRuns:
             return None
         unique, duplicates = self._broker.unique_key() if unique is None else unique, self._broker.duplicates
         return unique if duplicates is None or not unique or duplicates.window.add(key_hash((topic, unique)), phy) else None
+
+
+def _answer_to_commit(end: int, asked: tuple[int, int] | None) -> Stored:
+    if asked is None:
+        return Stored(COMMITS, None, end, waits=True)
+    opaque, serialize = asked
+    request = Command(END_TRANSACTION, opaque, serialize=serialize)
+    return Stored(request, plain_ok(request), end, waits=True)

@@ -113,7 +113,7 @@ class Worker:
             del entries[len(records) or 1 :]
             agenda.remove(entries)
             if not records:
-                run_max = 1  # one of them is damaged or large
+                run_max = 1  # one of them is damaged, large, or only on the disk
                 if (record := await loaded(self._store.disk, partial(self._queue.record, first[1]))) is None:
                     self._lose_record(first[1])
                 else:

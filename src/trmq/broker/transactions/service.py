@@ -11,6 +11,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
+from typing import TYPE_CHECKING
 
 import trio
 from msgspec.structs import replace
@@ -52,6 +53,9 @@ from trmq.wire.transaction import CHECK_TIMES, RELEASED, TRANSACTION_ID, renamed
 from . import half
 from .ledger import Copy, Ledger, State
 from .recovery import Position, recover, shows_commit
+
+if TYPE_CHECKING:
+    from trmq._kernel import Commit
 
 logger = logging.getLogger("trmq.broker")
 
@@ -234,10 +238,10 @@ class Transactions(Feature):
         record = self._store.log.blocks.recent.get(start, size) if start == phy else None
         return None if record and ledger.copies and half.identity(decode_record(record)) in ledger.copies else record
 
-    def note_committed(self, commits: Sequence[tuple[int, int, str, int]]) -> None:
-        """The kernel has appended these results with their op records: half message's offset, end in the log, topic, born time."""
+    def note_committed(self, commits: Sequence[Commit]) -> None:
+        """The kernel has appended these results with their op records."""
         assert self.ledger is not None
-        for offset, end, topic, born_ms in commits:
+        for offset, end, topic, born_ms, _ in commits:
             self.ledger.change(0, offset, State.COMMITTED, None, end)
             self.broker.stats.note(Event.COMMITTED, topic, born_ms)
         self.counts[State.COMMITTED] += len(commits)
