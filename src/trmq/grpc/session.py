@@ -131,8 +131,6 @@ class Session:
         if known is None or (known.expression_type, known.sub_string) != (kind, text):
             check_count(len(text), "characters in its filter", most=FILTER_CHARS_MAX)
             check_count(len(self.subscriptions) + (known is None), "subscriptions, with the client's earlier ones")
-            if known is not None and self.is_idle:  # as in `_tick`, for the pop of the former filter
-                self.keeper.end_held_pops()
             tags, version = list(split_tags(text) or ()) if kind == TAG else [], self.shared.instance.host.wall_ms()
             known = self.subscriptions[topic] = SubscriptionData(topic, text, tags, list(map(tags_code, tags)), version, kind)
             self._changed.set()

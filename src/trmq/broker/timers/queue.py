@@ -65,12 +65,11 @@ class TimerQueue:
         return None if (record := self.record(offset, queue_id)) is None else decoded(record, queue_id)
 
     def records(self, offsets: list[int], room: int) -> list[memoryview]:
-        """The first of these timers, as far as they fit into `room` bytes. Empty if none fits, if one has a fault, or if they are scattered
-        and not all in memory: then use `record`. Each wait for the disk would begin the whole read again."""
+        """The first of these timers, as far as they fit into `room` bytes. Empty if none fits, or if one has a fault or is not in memory:
+        then use `record`. Each wait for the disk would begin the whole read again."""
         log, places, first = self._store.log, list[tuple[int, int]](), offsets[0]
-        is_run = offsets == list(range(first, first + len(offsets)))
-        with suppress(CorruptRecord, *() if is_run else (NotInMemory,)):
-            if is_run:
+        with suppress(CorruptRecord, NotInMemory):
+            if offsets == list(range(first, first + len(offsets))):
                 units = self.units(first, first + len(offsets))
             else:
                 units = [unit for offset in offsets for unit in self.units(offset, offset + 1)]

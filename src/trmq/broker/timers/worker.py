@@ -20,7 +20,7 @@ from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
 from trmq.log.base.clock import STEP_BACK_MS
-from trmq.log.base.cold_reads import loaded
+from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
@@ -34,8 +34,6 @@ from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, decoded, owe
 logger = logging.getLogger("trmq.broker")
 
 BATCH_MAX, BATCH_BYTES = 128, 256 << 10
-RUN_MAX = 32
-"""Records that are read together. `loaded` must be able to load each of them."""
 ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
 """A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
 OWED_RETRY_S = 10.0
@@ -103,13 +101,13 @@ class Worker:
     # --- delivery
 
     async def _deliver(self, era: ClockSegment, agenda: TimerHeap, now_ms: int) -> None:
-        due, count, room, last, run_max = deque[tuple[int, memoryview]](), 0, BATCH_BYTES, None, RUN_MAX
+        due, count, room, last, run_max = deque[tuple[int, memoryview]](), 0, BATCH_BYTES, None, BATCH_MAX
         while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
             cancel = self._pending.unread.first()
             entries = agenda.due(now_ms if cancel is None else min(now_ms, cancel[0] - 1), min(run_max, BATCH_MAX - count))
             offsets = [offset for _, offset in entries]
-            records = await loaded(self._store.disk, partial(self._queue.records, offsets, room))
+            records = read_nowait(self._store.disk, partial(self._queue.records, offsets, room))
             del entries[len(records) or 1 :]
             agenda.remove(entries)
             if not records:
