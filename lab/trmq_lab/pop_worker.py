@@ -27,6 +27,8 @@ DRAIN_S = 90.0
 def slave_has_served(brokers: Iterable[BrokerState], since: float) -> bool:
     """Whether an ack that was sent at this time may have gone to a slave. Its answer does not say who has confirmed it."""
     return any(broker.pops.stands_in or broker.pops.stood_in_at >= since for broker in brokers)
+DRAIN_RECEIVES_MAX = 1000
+"""Far more than a run has jobs. A broker that repeats acknowledged messages would keep the worker busy for hours."""
 
 
 class PopWorker:
@@ -70,8 +72,8 @@ class PopWorker:
 
     async def drain(self) -> None:
         """Ack everything that comes, for as long as P-POP-1 allows."""
-        deadline = trio.current_time() + DRAIN_S
-        while (left_s := deadline - trio.current_time()) > 0:
+        deadline, receives = trio.current_time() + DRAIN_S, 0
+        while (left_s := deadline - trio.current_time()) > 0 and (receives := receives + 1) <= DRAIN_RECEIVES_MAX:
             for message in await self.receive(left_s):
                 await self.ack(message)
         logs = [self._cluster.logs[master] for master in self._cluster.masters.values()]

@@ -87,8 +87,8 @@ def commits_are_forgotten(patch: Patch) -> None:
         patch,
         OffsetTable,
         "commit",
-        lambda original, self, group, topic, queue, offset: (
-            True if self.table.get(f"{topic}@{group}", {}).get(queue) else original(self, group, topic, queue, offset)
+        lambda original, self, group, topic, queue, offset, **options: (
+            True if self.table.get(f"{topic}@{group}", {}).get(queue) else original(self, group, topic, queue, offset, **options)
         ),
     )
 

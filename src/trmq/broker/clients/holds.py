@@ -114,10 +114,11 @@ class SuspendedPulls(Generic[C]):
 
     def mark(self, topic: str, queue_id: int) -> bool:
         """Note that messages arrived. Returns True if a pull waits for them."""
-        if (waiting := self._by_queue.get(key := (topic, queue_id))) is None:
+        key = (topic, queue_id)
+        if key not in self._by_queue:
             return False
         self.arrived[key] = None
-        self.marked_holds += len(waiting)
+        self.marked_holds += len(self._by_queue[key])
         self.marks += 1
         return True
 
