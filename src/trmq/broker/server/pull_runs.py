@@ -86,7 +86,7 @@ class PullRuns:
                 known, decisions = self._decide(shape, run.command(run.at), facts), decisions + 1
             if type(known) is not KnownPull or commit_offset > known.index.max_offset:
                 break
-            if (known.in_doubt or history.shows or broker.offsets.resets) and known.needs_handler(history):
+            if (known.served_on != history.number or broker.offsets.resets) and known.needs_handler(history):
                 break
             if offset == known.index.max_offset:
                 if not broker.holds.hold(KnownHold(conn, known.key, offset, now + known.wait_s, known, pull=request)):
@@ -187,12 +187,17 @@ class KnownPull(Struct, kw_only=True, eq=False):
     in_doubt: bool
     served: tuple[str, int]
     """Its key in `ConnectionHistory.served`."""
+    served_on: int = 0
+    """The number of the last history that was found to have this key."""
     deleted_ms: int
 
     def needs_handler(self, history: ConnectionHistory) -> bool:
         """To check a connection's first offset, or to announce a reset. Callers first rule out what they can without a call."""
-        is_unchecked = (self.in_doubt or self.group in history.shows) and self.served not in history.served
-        return is_unchecked or self.queue_id in self.runs.broker.offsets.resets.get(self.name, ())
+        if self.served in history.served:
+            self.served_on = history.number
+        elif self.in_doubt or self.group in history.shows:
+            return True
+        return self.queue_id in self.runs.broker.offsets.resets.get(self.name, ())
 
     def read(self, opaque: int, offset: int) -> tuple[bytes | None, int]:
         """The answer with the messages from `offset` on, which is counted as sent, and the offset behind those that were looked at. There
@@ -216,7 +221,7 @@ class KnownPull(Struct, kw_only=True, eq=False):
         runs, broker, history = self.runs, self.runs.broker, hold.conn.state["history"]
         if runs.step != broker.holds.steps:
             runs.step, runs.facts_of_step = broker.holds.steps, runs.facts()
-        needs_handler = (self.in_doubt or history.shows or broker.offsets.resets) and self.needs_handler(history)
+        needs_handler = (self.served_on != history.number or broker.offsets.resets) and self.needs_handler(history)
         if runs.facts_of_step is self.facts and not needs_handler:
             _, opaque, _, _ = hold.pull
             answer, hold.offset = self.read(opaque, hold.offset)

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from itertools import count
 from typing import NamedTuple, Protocol
 
 from trmq.wire.trail import Mark
@@ -34,6 +35,7 @@ HISTORY_MAX = 10_000
 """The most entries in each table of a `ConnectionHistory`."""
 CLIENTS_MAX = 100_000
 """The most (client, group, queue) entries. A forgotten client that reconnects may get some messages twice."""
+_numbers = count(1)
 
 
 class OpenedQueue(Protocol):
@@ -76,9 +78,11 @@ def resume_at(offset: int, first: int, end: int, changed_at: int | None, finishe
 class ConnectionHistory:
     """The queues and offsets that this broker has served on one connection. Queues are identified by their number."""
 
-    __slots__ = ("served", "shows", "told")
+    __slots__ = ("number", "served", "shows", "told")
 
     def __init__(self) -> None:
+        self.number = next(_numbers)
+        """It stands for the history where a reference would keep it alive."""
         self.shows: set[str] = set()
         """The groups whose consumers send trails on this connection."""
         self.served: dict[tuple[str, int], None] = {}
