@@ -105,40 +105,38 @@ class RealFile:
 
     def _read_cached(self, offset: int, size: int) -> memoryview:
         """Read from the page cache. Raises `NotInMemory` if the read would wait for the disk."""
-        data = bytearray(min(size, max(0, self.size - offset)))
+        wanted = min(size, self.size - offset)
         try:
-            done = self._fill(data, offset) if data else 0
+            found = self._in_cache(offset, wanted) if wanted > 0 else memoryview(b"")
         except BlockingIOError:
-            done = -1
+            found = None
         except OSError as error:
             raise self._unreadable(offset, size, error) from error
-        if done < len(data):
+        if found is None or len(found) < wanted:
             if (failed := self._not_loaded.pop((offset, size), None)) is not None:
                 raise self._unreadable(offset, size, failed) from failed
-            if done >= 0 and offset + done >= os.fstat(self._fd).st_size:  # the file was truncated: the rest cannot be loaded
-                return memoryview(data)[:done]
-            raise NotInMemory(self, offset, size)
-        return memoryview(data)
+            if found is None or offset + len(found) < os.fstat(self._fd).st_size:  # else the file was truncated, and has no more
+                raise NotInMemory(self, offset, size)
+        return found
 
-    def _fill(self, data: bytearray, offset: int) -> int:
-        """Read what is in memory, and return its length. Raises `BlockingIOError` if that is nothing."""
+    def _in_cache(self, offset: int, size: int) -> memoryview:
+        """The first of these bytes, as far as they are in memory. Raises `BlockingIOError` if that is nothing."""
         if self._pages is None:
             try:
                 if RWF_NOWAIT:
-                    return os.preadv(self._fd, [data], offset, RWF_NOWAIT)
+                    data = bytearray(size)
+                    return memoryview(data)[: os.preadv(self._fd, [data], offset, RWF_NOWAIT)]
             except OSError as error:
                 if error.errno != errno.EOPNOTSUPP:
                     raise
             from .page_cache import PageCache  # imported late: it needs ctypes
 
             self._pages = PageCache(self._fd)
-        if not self._pages.holds(offset, len(data)):
-            there = min(len(data), os.fstat(self._fd).st_size - offset)  # less if the file was truncated
+        if not self._pages.holds(offset, size):
+            there = min(size, os.fstat(self._fd).st_size - offset)  # less if the file was truncated
             if there > 0 and not self._pages.holds(offset, there):
                 raise BlockingIOError
-        found = calls.pread(self._fd, len(data), offset)
-        data[: len(found)] = found
-        return len(found)
+        return memoryview(calls.pread(self._fd, size, offset))
 
     def write_at(self, offset: int, data: Buffer) -> None:
         """Write all of `data` at `offset`, extending the file if needed. Raises `DiskFull`, `DiskFailed`."""

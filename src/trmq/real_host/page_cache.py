@@ -10,6 +10,7 @@ import mmap
 import os
 
 PROT_NONE = 0
+FEW_PAGES = 64
 FAILED = ctypes.c_void_p(-1).value
 
 _libc = ctypes.CDLL(None)
@@ -25,6 +26,7 @@ class PageCache:
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._address = self._mapped = 0
+        self._few = ctypes.create_string_buffer(FEW_PAGES)  # making a buffer costs as much as the system call
 
     def holds(self, offset: int, size: int) -> bool:
         """Whether a read of these bytes would not wait. True if the system does not tell."""
@@ -36,8 +38,9 @@ class PageCache:
             if address == FAILED:
                 return True
             self._address, self._mapped = address, length
-        pages = ctypes.create_string_buffer(-((first - end) // mmap.PAGESIZE))
-        return _libc.mincore(self._address + first, end - first, pages) != 0 or b"\0" not in pages.raw
+        count = -((first - end) // mmap.PAGESIZE)
+        pages = self._few if count <= FEW_PAGES else ctypes.create_string_buffer(count)
+        return _libc.mincore(self._address + first, end - first, pages) != 0 or b"\0" not in pages.raw[:count]
 
     def close(self) -> None:
         if self._mapped:

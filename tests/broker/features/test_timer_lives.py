@@ -124,7 +124,7 @@ async def test_a_damaged_size_in_a_unit_causes_no_large_read(autojump_clock: Moc
             return read(file, at, size)
 
         ((phy, size, code),) = queue.units(0, 1)
-        monkeypatch.setattr(queue, "units", lambda *_: [(phy, size | 1 << 19, code)])
+        monkeypatch.setattr(queue, "_units_at", lambda *_: [(phy, size | 1 << 19, code)])
         monkeypatch.setattr(SimFile, "read_at", counted)
         assert queue.records([0], BATCH_BYTES) == []
         assert sum(sizes) <= BATCH_BYTES

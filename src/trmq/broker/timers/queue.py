@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 
 import msgspec
 import trio
@@ -13,7 +14,7 @@ from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.index_files import UNIT
+from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import record_front
 from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, timer_code
 from trmq.message import TIMER_TOPIC, StoredMessage
@@ -29,6 +30,8 @@ logger = logging.getLogger("trmq.broker")
 
 PROGRESS_QUEUE = 1
 RECORDS_A_STEP = 128
+NEAR_UNITS = 512
+"""Copying this many units costs less than another read."""
 DAMAGED_PROGRESS_MAX = 100
 OWED_MAX = 1000
 _decode_progress = msgspec.json.Decoder(Progress).decode
@@ -67,13 +70,9 @@ class TimerQueue:
     def records(self, offsets: list[int], room: int) -> list[memoryview]:
         """The first of these timers, as far as they fit into `room` bytes. Empty if none fits, or if one has a fault or is not in memory:
         then use `record`. Each wait for the disk would begin the whole read again."""
-        log, places, first = self._store.log, list[tuple[int, int]](), offsets[0]
+        log, places = self._store.log, list[tuple[int, int]]()
         with suppress(CorruptRecord, NotInMemory):
-            if offsets == list(range(first, first + len(offsets))):
-                units = self.units(first, first + len(offsets))
-            else:
-                units = [unit for offset in offsets for unit in self.units(offset, offset + 1)]
-            for phy, size, _ in units if len(units) == len(offsets) else ():
+            for phy, size, _ in self._units_at(offsets):
                 if (room := room - size) < 0 or size <= 0:
                     break
                 places.append((phy, size))
@@ -83,6 +82,17 @@ class TimerQueue:
                 if all(record_front(record, phy) == len(record) for phy, record in by_phy.items()):
                     return [by_phy[phy] for phy, _ in places]
         return []
+
+    def _units_at(self, offsets: list[int]) -> list[tuple[int, int, int]]:
+        """Neighbours in the queue are read together. Empty if one has expired."""
+        index, found, ordered = self._store.queue(TIMER_TOPIC, QUEUE), dict[int, tuple[int, int, int]](), sorted(offsets)
+        cuts = [at for at in range(1, len(ordered)) if ordered[at] - ordered[at - 1] > NEAR_UNITS]
+        for start, end in pairwise([0, *cuts, len(ordered)]):
+            first, count = ordered[start], ordered[end - 1] + 1 - ordered[start]
+            if index is None or len(units := index.units(first, count)) < count * UNIT_SIZE:
+                return []
+            found.update({offset: UNIT.unpack_from(units, (offset - first) * UNIT_SIZE) for offset in ordered[start:end]})
+        return [found[offset] for offset in offsets]
 
     async def read(self, offset: int) -> StoredMessage | None:
         return await loaded(self._store.disk, partial(self.message, offset))
