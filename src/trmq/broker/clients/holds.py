@@ -22,6 +22,7 @@ from typing import Generic, Protocol, TypeVar
 import trio
 from msgspec import Struct
 
+from trmq import kernel
 from trmq.signals import Signal
 
 C = TypeVar("C")
@@ -180,9 +181,10 @@ class SuspendedPulls(Generic[C]):
         return self._heap[0][0] if self._heap else math.inf
 
 
-AT_ONCE_MAX, AT_ONCE_WRITES, AT_ONCE_S = 128, 16, 0.001
+AT_ONCE_MAX, AT_ONCE_WRITES, AT_ONCE_S = 16, 16, 0.001
 """The most held pulls that a commit serves itself, on how many connections, and for how long. The driver serves others, so the producer's
 answer is hardly delayed."""
+AT_ONCE_MAX_WITH_KERNEL = 128
 
 
 HOLDS_A_STEP = 50
@@ -232,7 +234,7 @@ class HoldDriver(Generic[C]):
         """Retry the pulls of the queues that were marked while `quiet` was set. If they are many, wake the task instead."""
         if not self.holds.arrived:
             return
-        if self.holds.marked_holds > AT_ONCE_MAX:
+        if self.holds.marked_holds > (AT_ONCE_MAX_WITH_KERNEL if kernel.compiled else AT_ONCE_MAX):
             self._work.set()
         else:
             arrived = self.holds.take_arrived()
@@ -301,7 +303,8 @@ class HoldDriver(Generic[C]):
             holds.make_due(holds.take_expired(trio.current_time(), DUE_A_STEP))
             if not arrived:
                 new = holds.take_arrived()
-                served = 0 if holds.due else self._serve(new[:DUE_A_STEP])  # while no hold waits for its turn, none needs sorting
+                may_skip_sorting = kernel.compiled and not holds.due  # most holds then fit one short step, and none waits for its turn
+                served = self._serve(new[:DUE_A_STEP]) if may_skip_sorting else 0
                 arrived.extend(new[served:])
             holds.make_due([arrived.popleft() for _ in range(min(len(arrived), DUE_A_STEP))])
             self._serve_due()
