@@ -22,13 +22,13 @@ from trmq_specs.history import BrokerStarted
 
 GROUP, INVISIBLE_S, RETRIES_MAX = "workers", 5.0, 1
 DRAIN_S = 90.0
+DRAIN_RECEIVES_MAX = 1000
+"""Far more than a run has jobs. A broker that repeats acknowledged messages would keep the worker busy for hours."""
 
 
 def slave_has_served(brokers: Iterable[BrokerState], since: float) -> bool:
     """Whether an ack that was sent at this time may have gone to a slave. Its answer does not say who has confirmed it."""
     return any(broker.pops.stands_in or broker.pops.stood_in_at >= since for broker in brokers)
-DRAIN_RECEIVES_MAX = 1000
-"""Far more than a run has jobs. A broker that repeats acknowledged messages would keep the worker busy for hours."""
 
 
 class PopWorker:
