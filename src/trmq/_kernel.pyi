@@ -10,9 +10,16 @@ class _Queue(Protocol):
 
 _Q = TypeVar("_Q", bound=_Queue)
 
-class RunCutter:
+class SendCutter:
+    """It also cuts commits and pulls. A release has offered it under this name."""
+
     def __init__(
-        self, frame_bytes_max: int, header_bytes_max: int, rare: Sequence[bytes], rare_in_waiting: Sequence[bytes], cuts_pulls: bool
+        self,
+        frame_bytes_max: int,
+        header_bytes_max: int,
+        rare: Sequence[bytes],
+        rare_in_waiting: Sequence[bytes] = (),
+        cuts_pulls: bool = False,
     ) -> None:
         """A send with one of the `rare` properties is not plain, unless it is a timer or a half message without `rare_in_waiting`."""
 

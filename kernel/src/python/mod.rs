@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 
 #[pymodule]
 fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
-    module.add_class::<sends::RunCutter>()?;
+    module.add_class::<sends::SendCutter>()?;
     module.add_class::<sends::Sends>()?;
     module.add_class::<sends::Stamp>()?;
     module.add_function(wrap_pyfunction!(sends::deliver_timers, module)?)?;

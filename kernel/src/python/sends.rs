@@ -19,17 +19,18 @@ use crate::waiting::TimerRules;
 type Bytes<'py> = Bound<'py, PyBytes>;
 
 #[pyclass(frozen)]
-pub struct RunCutter {
+pub struct SendCutter {
     limits: Limits,
     cuts_pulls: bool,
 }
 
 #[pymethods]
-impl RunCutter {
+impl SendCutter {
     #[new]
+    #[pyo3(signature = (frame_bytes_max, header_bytes_max, rare, rare_in_waiting = Vec::new(), cuts_pulls = false))]
     fn new(frame_bytes_max: usize, header_bytes_max: usize, rare: Vec<Vec<u8>>, rare_in_waiting: Vec<Vec<u8>>, cuts_pulls: bool) -> Self {
         let frame = FrameLimits { frame_bytes_max, header_bytes_max };
-        RunCutter { limits: Limits { frame, rare: Names(rare), rare_in_waiting: Names(rare_in_waiting) }, cuts_pulls }
+        SendCutter { limits: Limits { frame, rare: Names(rare), rare_in_waiting: Names(rare_in_waiting) }, cuts_pulls }
     }
 
     fn cut(&self, data: Bytes, at: usize) -> PyResult<Option<Py<PyAny>>> {

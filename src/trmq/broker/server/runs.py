@@ -21,7 +21,7 @@ class Runs:
 
     def __init__(self, broker: BrokerState, *, with_pulls: bool) -> None:
         limits = remoting_limits(broker.config)
-        self.cut = kernel.native.RunCutter(limits.frame_bytes_max, limits.header_bytes_max, *rare_properties(broker), with_pulls).cut
+        self.cut = kernel.native.SendCutter(limits.frame_bytes_max, limits.header_bytes_max, *rare_properties(broker), with_pulls).cut
         self._takers = {kernel.native.Sends: SendRuns(broker).take, kernel.native.Pulls: PullRuns(broker).take}
 
     def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | Sequence[Deferred] | None:
