@@ -140,7 +140,7 @@ def _decision(runs: PullRuns, command: Command, facts: Facts) -> KnownPull | Unu
     return KnownPull(
         runs=runs,
         facts=facts,
-        command=pull.without_fields(command),
+        command=pull.lean(command),
         header=replace(header, proxy_froward_client_id=None),
         group=group,
         topic=topic,

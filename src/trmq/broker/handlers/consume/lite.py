@@ -36,7 +36,8 @@ from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisib
 from trmq.wire.lite import LiteSubscription, LiteSubscriptions, NotifyUnsubscribeLite, OffsetOption, PopLiteMessage
 from trmq.wire.pop import MESSAGES_MAX, ORDERLY, Handle
 
-from .pop import NOTHING, changed_invisible_ms, check_invisible_time, lean
+from .pop import NOTHING, changed_invisible_ms, check_invisible_time
+from .pull import lean
 
 T = TypeVar("T")
 Work = Generator[Any, None, T]

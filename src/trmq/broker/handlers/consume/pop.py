@@ -47,6 +47,7 @@ from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, ORDERLY, RETRY_V1, RE
 from trmq.wire.retry_policy import grpc_delay_ms
 
 from . import pull
+from .pull import lean
 
 INVISIBLE_MS_MAX = 3 * 86_400_000
 QUEUES_MAX = 1_024
@@ -116,11 +117,6 @@ def leases_max(broker: BrokerState) -> int:
 
 def _invalid(complaint: str) -> RemoteProtocolError:
     return RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
-
-
-def lean(command: Command) -> Command:
-    """Only what the answer needs. A request may have some MB, and many may wait."""
-    return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
 
 
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:

@@ -385,8 +385,8 @@ def hold_ms(config: BrokerConfig, header: PullMessage) -> int:
     return min(header.suspend_timeout_millis, config.hold_ms_max) if config.long_polling_enable else config.short_polling_time_mills
 
 
-def without_fields(command: Command) -> Command:
-    """As much of a request as its answer needs."""
+def lean(command: Command) -> Command:
+    """Only what the answer needs. A request may have some MB, and many may wait."""
     return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
 
 
@@ -399,7 +399,7 @@ def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullM
         wait_ms = min(wait_ms, ELSEWHERE_MS)
     deadline = trio.current_time() + wait_ms / 1000
     header = replace(header, last_read=None, proxy_froward_client_id=None)
-    request = HeldPull(broker, without_fields(command), header, broker.deleted.seen.get(header.topic, 0))
+    request = HeldPull(broker, lean(command), header, broker.deleted.seen.get(header.topic, 0))
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
     return broker.holds.hold(Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight))
 
