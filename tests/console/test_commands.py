@@ -7,8 +7,8 @@ import sys
 import pytest
 import trustme
 
-from cli.servers.test_dev import base_port
 from console.rig import ACCESS, PATIENCE_S, command
+from interop.cluster import base_port
 from process.server import trmq, wait_until
 from trmq.remoting import parse_address
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 import trustme
 
-from interop.cluster import free_ports
+from interop.cluster import base_port, free_ports
 from process.server import SMALL_STORE_ENV, trmq
 from trmq.cli import run
 from trmq.grpc import schema as pb
@@ -79,7 +79,8 @@ def test_the_port_of_one_group_reaches_the_other(tmp_path):
 
 
 def test_dev_runs_a_proxy(tmp_path):
-    with started("dev", "--slaves", 0, "--role", "async_master", "--folder", tmp_path, "--grpc-port", *free_ports(1)) as endpoint:
+    ports = "--base-port", base_port(2), "--grpc-port", *free_ports(1)
+    with started("dev", "--slaves", 0, "--role", "async_master", "--folder", tmp_path, *ports) as endpoint:
         assert sent(endpoint) == [0]
 
 

@@ -83,6 +83,14 @@ def broker_ports() -> int:
             return port
 
 
+def base_port(nodes: int) -> int:
+    """A `--base-port` for `trmq dev`. Without one it probes the default ports, as `trmq demo` may do in another worker at that moment."""
+    while True:
+        (port,) = free_ports(1)
+        if all(is_free(port + 10 * at) and is_free(port + 10 * at + 1) for at in range(nodes)):
+            return port
+
+
 def is_free(port: int) -> bool:
     with socket.socket() as s:
         try:

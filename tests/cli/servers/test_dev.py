@@ -14,20 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import free_ports, is_free
+from interop.cluster import base_port
 from process.server import SMALL_STORE_ENV, trmq, wait_until
 
 pytestmark = pytest.mark.slow
 
 ONE = ("--slaves", 0, "--role", "async_master")
-
-
-def base_port(nodes: int) -> int:
-    """A free port whose derived ports are free too."""
-    while True:
-        (port,) = free_ports(1)
-        if all(is_free(port + 10 * at) and is_free(port + 10 * at + 1) for at in range(nodes)):
-            return port
 
 
 def alive(pid: int) -> bool:
