@@ -25,6 +25,7 @@ pub struct Stored<'a> {
     pub offsets: &'a [i64],
     pub queue_offset: i64,
     pub recall_handle: Option<String>,
+    pub is_inner_batch: bool,
 }
 
 /// Appends the frame.
@@ -42,6 +43,9 @@ pub fn send_ok(out: &mut Vec<u8>, form: &Form, send: &Send, stored: &Stored) {
         head.number(out, b"queueOffset", stored.queue_offset);
         if let Some(handle) = &stored.recall_handle {
             head.field(out, b"recallHandle", |out| out.extend(handle.as_bytes()));
+        }
+        if stored.is_inner_batch {
+            head.field(out, b"batchUniqId", |out| out.extend(stored.unique));
         }
     });
 }

@@ -8,8 +8,9 @@ use std::borrow::Cow;
 use crate::answer::{self, Form, Stored};
 use crate::bytes::need;
 use crate::gathered::Gathered;
+use crate::inner_batch;
 use crate::properties::{Names, Summary, key_hash, topic_hash};
-use crate::record::{PLAIN_FLAGS, PROPERTIES_BYTES_MAX, Record, Shared, TOPIC_BYTES_MAX, TRANSACTION_COMMIT};
+use crate::record::{INNER_FLAGS, PLAIN_FLAGS, PROPERTIES_BYTES_MAX, Record, Shared, TOPIC_BYTES_MAX, TRANSACTION_COMMIT};
 use crate::sends::{Asked, Commit, Request, Send, Sends};
 use crate::waiting::{self, HALF_TOPIC, OP_HALF_TOPIC, Pairs, REAL_QID, REAL_TOPIC, TIMER_OUT_MS, TIMER_TOPIC, TimerRules, Wait, add_pair};
 
@@ -28,6 +29,8 @@ pub struct PlainTopic {
     pub read_queues: i32,
     /// A message that waits below this log offset was sent to a topic that has been deleted.
     pub deleted_below: i64,
+    /// It stores a batch as one record.
+    pub is_batch_topic: bool,
 }
 
 /// The broker's queues.
@@ -160,7 +163,10 @@ impl<'a, 'b, Q: Queues> Appender<'a, 'b, Q> {
     ) -> Option<()> {
         let (stamp, &Send { queue_id, sys_flag, born_ms, reconsume_times, .. }) = (self.stamp, send);
         let (topic, unique, messages) = (run.text(&send.topic), run.text(&send.unique), run.messages.get(send.messages.clone())?);
-        need(queue_id < self.queues.plain_topic(topic)?.write_queues)?;
+        let plain = self.queues.plain_topic(topic).filter(|plain| queue_id < plain.write_queues)?;
+        if send.batch && plain.is_batch_topic {
+            return self.add_inner_batch(run, data, (number, send), intake, broker);
+        }
         let timer = match send.wait {
             Some(Wait::Timer(time)) => {
                 let rules = intake.timers.as_ref()?;
@@ -199,7 +205,44 @@ impl<'a, 'b, Q: Queues> Appender<'a, 'b, Q> {
         self.out.timers.extend(timer.map(|(_, (out_ms, _))| (topic, out_ms)));
         if !run.oneway {
             let recall_handle = timer.map(|(rules, (out_ms, _))| rules.recall_handle(topic, out_ms, &unique));
-            let stored = Stored { unique: if send.batch { &[] } else { &unique }, offsets: &self.offsets, queue_offset, recall_handle };
+            let stored = Stored {
+                unique: if send.batch { &[] } else { &unique },
+                offsets: &self.offsets,
+                queue_offset,
+                recall_handle,
+                is_inner_batch: false,
+            };
+            answer::send_ok(&mut self.out.answers, &stamp.answer, send, &stored);
+        }
+        Some(())
+    }
+
+    fn add_inner_batch(
+        &mut self,
+        run: &'a Sends,
+        data: &[u8],
+        (number, send): (usize, &Send),
+        intake: &Intake,
+        broker: &mut impl Decisions<'a>,
+    ) -> Option<()> {
+        let (stamp, &Send { queue_id, born_ms, reconsume_times, .. }, inner) = (self.stamp, send, send.inner.as_ref()?);
+        let (topic, record, messages) = (run.text(&send.topic), &inner.record, send.messages.len());
+        let (body, properties) = (data.get(record.body.clone())?, run.text(&record.properties));
+        let units = self.units_of(topic, queue_id)?;
+        let (queue_offset, mut suffix) = (self.out.gathered.next_offset(units)?, stamp.suffix.clone());
+        inner_batch::add_numbers(&mut suffix, messages, queue_offset);
+        let sys_flag = send.sys_flag | INNER_FLAGS;
+        let shared = Shared { sys_flag, born_ms, reconsume_times, suffix: &suffix, ..self.shared(topic, queue_id, intake.born_host) };
+        need(body.len() <= stamp.body_bytes_max && properties.len() + suffix.len() <= PROPERTIES_BYTES_MAX)?;
+        self.has_room(shared.record_size(body.len(), properties.len()))?;
+        let (phy, key_hashes) = (self.place.phy, run.key_hashes.get(record.keys.clone())?.iter().copied());
+        let unique = broker.admit(number, topic, Some(run.text(&inner.unique)), phy)?;
+
+        self.write(&shared, units, Content { flag: record.flag, body, properties, tags_code: inner_batch::TAGS_CODE, key_hashes });
+        self.out.gathered.repeat_unit(units, messages.saturating_sub(1));
+        self.out.ends.push(self.place.phy);
+        if !run.oneway {
+            let stored = Stored { unique: &unique, offsets: &[phy], queue_offset, recall_handle: None, is_inner_batch: true };
             answer::send_ok(&mut self.out.answers, &stamp.answer, send, &stored);
         }
         Some(())

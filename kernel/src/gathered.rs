@@ -63,6 +63,14 @@ impl<'a> Gathered<'a> {
         (run.next, run.end) = (run.next.saturating_add(1), phy.saturating_add(size as i64));
     }
 
+    /// Repeats the last unit of a run, for the further messages of an inner batch.
+    pub fn repeat_unit(&mut self, run: usize, times: usize) {
+        let Some(run) = self.runs.get_mut(run) else { return };
+        let last = run.units.len().saturating_sub(UNIT_SIZE)..run.units.len();
+        (0..times).for_each(|_| run.units.extend_from_within(last.clone()));
+        run.next = run.next.saturating_add(times as i64);
+    }
+
     pub fn add_keys(&mut self, hashes: impl Iterator<Item = i32>, phy: i64, store_ms: i64) {
         for hash in hashes {
             self.keys.extend(hash.to_be_bytes());

@@ -9,6 +9,8 @@ pub mod bytes;
 pub mod gathered;
 pub mod grpc;
 pub mod header;
+pub mod holds;
+mod inner_batch;
 mod json;
 pub mod key_index;
 pub mod properties;

@@ -8,16 +8,14 @@ use std::ops::Range;
 
 use crate::bytes::{Reader, need};
 use crate::header::{Fields, Frame, FrameLimits};
+use crate::inner_batch;
 use crate::json::long;
-use crate::select::{self, Room, UNIT_SIZE};
+use crate::select::{self, Room, UNIT_SIZE, Unit};
 
 const PULL_MESSAGE: i32 = 11;
 const LITE_PULL_MESSAGE: i32 = 361;
 const PULLS_MAX: usize = 256;
 const HEADER_BYTES_MAX: usize = 1024;
-/// The first byte of the tags code in the units of an inner batch, and its place.
-const INNER_MARK: u8 = 0x40;
-const TAGS_AT: usize = 12;
 
 /// `frame` lies in the read, and `shape` in `Pulls::shapes`.
 pub struct Pull {
@@ -101,10 +99,20 @@ pub struct RecentWrites<T> {
     bytes_max: usize,
 }
 
-/// The records for a pull, and the number of units that it has passed.
+/// What the pulls of one shape take.
+pub struct Wish {
+    pub room: Room,
+    /// `None` for all messages.
+    pub tags_codes: Option<Vec<i64>>,
+    /// Its client can take an inner batch apart.
+    pub unpacks: bool,
+}
+
+/// The records for a pull, the messages in them, and the queue offset behind the units that it has passed.
 pub struct Found<'a> {
     pub records: Vec<&'a [u8]>,
-    pub passed: usize,
+    pub messages: i64,
+    pub next_offset: i64,
 }
 
 impl<T: AsRef<[u8]>> RecentWrites<T> {
@@ -135,15 +143,37 @@ impl<T: AsRef<[u8]>> RecentWrites<T> {
         data.as_ref().get(usize::try_from(start.checked_sub(*base)?).ok()?..)?.get(..size.try_into().ok()?)
     }
 
-    /// Chooses among `units` like `select::walk`. `None` also if the first lies below `min_phy`, for an inner batch, and
-    /// if a record is not here.
-    pub fn find(&self, units: &[u8], min_phy: i64, room: Room, mut is_wanted: impl FnMut(i64) -> Option<bool>) -> Option<Found<'_>> {
-        need(Reader(units).i64()? >= min_phy && units.chunks(UNIT_SIZE).all(|unit| unit.get(TAGS_AT) != Some(&INNER_MARK)))?;
-        let mut records = Vec::new();
-        let passed = select::choose(units, min_phy, room, &mut is_wanted, |start, size| {
+    /// Chooses among `units`, which begin at queue offset `offset`. `None` if the first lies below `min_phy`, if a chosen record is not
+    /// here, and if an inner batch would have to be taken apart.
+    pub fn find(&self, units: &[u8], offset: i64, min_phy: i64, wish: &Wish) -> Option<Found<'_>> {
+        need(Reader(units).i64()? >= min_phy)?;
+        if units.chunks(UNIT_SIZE).filter_map(Unit::read).any(|unit| unit.tags_code == inner_batch::TAGS_CODE) {
+            return need(wish.unpacks && wish.tags_codes.is_none()).and_then(|()| self.find_whole(units, offset, wish.room));
+        }
+        let (mut records, is_wanted) = (Vec::new(), |code| Some(wish.tags_codes.as_ref().is_none_or(|codes| codes.contains(&code))));
+        let passed = select::choose(units, min_phy, wish.room, is_wanted, |start, size| {
             records.push(self.get(start, size)?);
             Some(true)
         })?;
-        Some(Found { records, passed })
+        Some(Found { messages: records.len() as i64, records, next_offset: offset.checked_add(passed as i64)? })
+    }
+
+    /// Takes whole records, of which some are inner batches. Only the first may exceed the room.
+    fn find_whole(&self, units: &[u8], offset: i64, room: Room) -> Option<Found<'_>> {
+        let (mut found, mut bytes) = (Found { records: Vec::new(), messages: 0, next_offset: offset }, 0);
+        while found.messages < room.messages
+            && let Some(unit) = units.chunks(UNIT_SIZE).nth(found.messages.try_into().ok()?)
+        {
+            let Unit { start, size, tags_code } = Unit::read(unit)?;
+            let record = self.get(start, size)?;
+            let messages = if tags_code == inner_batch::TAGS_CODE { inner_batch::messages_from(record, found.next_offset)? } else { 1 };
+            if !found.records.is_empty() && (found.messages + messages > room.messages || bytes + size > room.bytes) {
+                break;
+            }
+            found.records.push(record);
+            (found.messages, found.next_offset, bytes) =
+                (found.messages + messages, found.next_offset.checked_add(messages)?, bytes + size);
+        }
+        Some(found)
     }
 }

@@ -8,6 +8,9 @@ const BORN_HOST_V6: i32 = 0x10;
 const STORE_HOST_V6: i32 = 0x20;
 /// The bits of sysFlag that only describe the message: compressed, how, and MULTI_TAGS.
 pub const PLAIN_FLAGS: i32 = 0x703;
+pub const COMPRESSED: i32 = 1;
+/// The bits of sysFlag that an inner batch has.
+pub const INNER_FLAGS: i32 = 0xC0;
 pub const TRANSACTION_PREPARED: i32 = 4;
 pub const TRANSACTION_COMMIT: i32 = 8;
 const HOST_V4_SIZE: usize = 8;

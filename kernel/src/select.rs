@@ -7,15 +7,15 @@ use crate::sql::Program;
 pub const UNIT_SIZE: usize = 20;
 
 /// An entry of a queue.
-struct Unit {
-    start: i64,
-    size: i64,
-    tags_code: i64,
+pub struct Unit {
+    pub start: i64,
+    pub size: i64,
+    pub tags_code: i64,
 }
 
 impl Unit {
     /// `None` for a lost or damaged unit.
-    fn read(bytes: &[u8]) -> Option<Self> {
+    pub fn read(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         let (start, size, tags_code) = (reader.i64()?, i64::from(reader.i32()?), reader.i64()?);
         need(start >= 0 && size > 0 && start.checked_add(size).is_some())?;

@@ -7,9 +7,9 @@ use std::ops::Range;
 use crate::bytes::{Reader, need};
 use crate::header::{Envelope, Frame, FrameLimits};
 use crate::properties::{NAME_END, Names, Summary, VALUE_END, pairs, topic_hash};
-use crate::record::{PLAIN_FLAGS, PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX, TRANSACTION_COMMIT, TRANSACTION_PREPARED};
+use crate::record::{COMPRESSED, PLAIN_FLAGS, PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX, TRANSACTION_COMMIT, TRANSACTION_PREPARED};
 use crate::send_fields::{EndFields, SendFields};
-use crate::waiting::{Pairs, Wait};
+use crate::waiting::{Pairs, Wait, add_pair};
 
 /// Properties of a batch that its messages get too.
 const COMMON_MAX: usize = 16;
@@ -78,6 +78,14 @@ pub struct Send {
     pub born_ms: i64,
     pub reconsume_times: i32,
     pub messages: Range<usize>,
+    /// A batch as a batch topic stores it. `None` for a batch that only Python can judge there.
+    pub inner: Option<Inner>,
+}
+
+/// The one record of a batch in a batch topic. `unique` is the batch's own UNIQ_KEY, in `Sends::text`.
+pub struct Inner {
+    pub record: Message,
+    pub unique: Range<usize>,
 }
 
 /// One record to be. `body` lies in the read, `properties` in `Sends::text`, `keys` in `Sends::key_hashes`.
@@ -94,6 +102,7 @@ pub struct Message {
 pub struct Sends {
     pub oneway: bool,
     pub waits: bool,
+    pub has_batches: bool,
     pub has_timers: bool,
     /// It has a half message or a commit.
     pub has_transactions: bool,
@@ -152,17 +161,33 @@ impl Sends {
         let unique = if batch {
             self.add_batch(data, frame.body.clone(), topic_hash, &limits.rare)?
         } else {
-            // The answer repeats the key.
-            need(own.unique.iter().all(|byte| (b' '..=b'~').contains(byte) && !b"\"\\".contains(byte)))?;
+            need(fits_an_answer(own.unique))?;
             self.add_message(fields.flag, frame.body.clone(), &fields.properties, &own, topic_hash)?;
             own.unique
         };
         let common = if batch { self.add_text(&common_properties(&fields.properties)?) } else { 0..0 };
+        let inner = if batch { self.add_inner(&fields, frame.body.clone(), &own, topic_hash) } else { None };
         let (topic, unique, messages) = (self.add_text(&fields.topic), self.add_text(unique), first..self.messages.len());
         let (binary, frame) = (frame.binary, frame.whole.clone());
+        self.has_batches |= batch;
         self.has_transactions |= is_half;
         self.has_timers |= matches!(wait, Some(Wait::Timer(_)));
-        Some(Send { frame, binary, opaque, batch, wait, topic, unique, common, queue_id, sys_flag, born_ms, reconsume_times, messages })
+        Some(Send {
+            frame,
+            binary,
+            opaque,
+            batch,
+            wait,
+            topic,
+            unique,
+            common,
+            queue_id,
+            sys_flag,
+            born_ms,
+            reconsume_times,
+            messages,
+            inner,
+        })
     }
 
     fn read_commit(&mut self, frame: &Frame) -> Option<Commit> {
@@ -200,12 +225,31 @@ impl Sends {
         unique
     }
 
+    /// The batch needs an id of its own, and flags that mean the same for the record as for its messages.
+    fn add_inner(&mut self, fields: &SendFields, body: Range<usize>, own: &Summary, topic_hash: i32) -> Option<Inner> {
+        need(!own.unique.is_empty() && fits_an_answer(own.unique) && fields.sys_flag & COMPRESSED == 0)?;
+        // The record has no empty values. Java's `autoBatch` sends KEYS without one.
+        let mut properties = Vec::with_capacity(fields.properties.len() + 1);
+        for (name, value) in pairs(&fields.properties).filter(|(_, value)| !value.is_some_and(<[u8]>::is_empty)) {
+            add_pair(&mut properties, name, value?);
+        }
+        need(own.waits == (Pairs::of(&properties, &Names::NONE)?.get(b"WAIT") != Some(b"false")))?;
+        let record = self.message(fields.flag, body, &properties, own, topic_hash);
+        Some(Inner { record, unique: self.add_text(own.unique) })
+    }
+
     fn add_message(&mut self, flag: i32, body: Range<usize>, own: &[u8], summary: &Summary, topic_hash: i32) -> Option<()> {
         need(self.messages.len() < MESSAGES_MAX && self.key_hashes.len() < KEYS_MAX && self.text.len() < TEXT_BYTES_MAX)?;
         if self.messages.is_empty() {
             self.text.reserve(4096);
             self.key_hashes.reserve(64);
         }
+        let message = self.message(flag, body, own, summary, topic_hash);
+        self.messages.push(message);
+        Some(())
+    }
+
+    fn message(&mut self, flag: i32, body: Range<usize>, own: &[u8], summary: &Summary, topic_hash: i32) -> Message {
         let (text_at, keys_at) = (self.text.len(), self.key_hashes.len());
         self.text.extend(own);
         if own.last().is_some_and(|last| *last != VALUE_END) {
@@ -213,14 +257,18 @@ impl Sends {
         }
         self.key_hashes.extend(summary.key_hashes(topic_hash));
         let (properties, keys) = (text_at..self.text.len(), keys_at..self.key_hashes.len());
-        self.messages.push(Message { flag, body, properties, tags_code: summary.tags_code(), keys });
-        Some(())
+        Message { flag, body, properties, tags_code: summary.tags_code(), keys }
     }
 
     fn add_text(&mut self, text: &[u8]) -> Range<usize> {
         self.text.extend(text);
         self.text.len() - text.len()..self.text.len()
     }
+}
+
+/// The answer repeats the UNIQ_KEY, and has no escapes.
+fn fits_an_answer(unique: &[u8]) -> bool {
+    unique.iter().all(|byte| (b' '..=b'~').contains(byte) && !b"\"\\".contains(byte))
 }
 
 fn common_properties(text: &[u8]) -> Option<Vec<u8>> {

@@ -2,7 +2,7 @@
 
 from array import array
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 class _Queue(Protocol):
     @property
@@ -43,7 +43,7 @@ class Stamp:
         """`suffix`: encoded properties. `fields`: of each answer, as name, value, and value in JSON without its quotes. A timer or a half
         message with one of the properties `rare_in_copies` is not copied into its own topic."""
 
-Target: TypeAlias = tuple[Stamp, int, int, int, Mapping[str, tuple[int, int, int] | None], Callable[[tuple[str, int]], _Q | None]]
+Target: TypeAlias = tuple[Stamp, int, int, int, Mapping[str, tuple[int, int, int, bool] | None], Callable[[tuple[str, int]], _Q | None]]
 """The log offset of the next record, that at which the last must end, the store time, `PlainTopics`, and the finder of open queues."""
 Records: TypeAlias = tuple[bytes, list[int], list[tuple[_Q, int, int, int, bytes]], bytes, list[int], list[int]]
 """Records, checksums, `QueueUnits`, packed keys, the end of each request or copy in the log, and the bytes of each queue's records."""
@@ -61,6 +61,7 @@ class Sends:
     end: int
     count: int
     waits: bool
+    has_batches: bool
     has_timers: bool
     has_transactions: bool
 
@@ -83,22 +84,15 @@ class Sends:
 def deliver_timers(records: bytes, at: int, target: Target[_Q]) -> Records[_Q]:
     """Copy the timers from byte `at` on into their own topics. It stops before one that is damaged or unusual."""
 
-PullRequest: TypeAlias = tuple[bytes, int, int, int]
-"""Shape, opaque, queueOffset and commitOffset. The shape is the header without these numbers and without a signature."""
-
 class Pulls:
     """Consecutive pulls of one read."""
 
     end: int
     count: int
-    requests: list[PullRequest]
 
     def frame(self, number: int) -> bytes: ...
-
-class PullForm:
-    """The header form, the limits and the tags codes that the pulls of one shape share."""
-
-    def __init__(self, binary: bool, version: int, messages: int, bytes: int, codes: frozenset[int] | None) -> None: ...
+    def shape(self, number: int) -> bytes:
+        """The header without opaque, queueOffset, commitOffset and a signature."""
 
 class RecentWrites:
     """The newest writes of a log, up to `bytes_max`. It copies none."""
@@ -109,12 +103,82 @@ class RecentWrites:
 
     def clear(self) -> None: ...
     def get(self, start: int, size: int) -> bytes | None: ...
-    def answer(
-        self, form: PullForm, opaque: int, units: bytes, offset: int, min_offset: int, max_offset: int, min_phy: int
-    ) -> tuple[bytes | None, int, int, int] | None:
-        """A master's answer FOUND for `units`, which begin at queue offset `offset`. Also the count and the bytes of its records, and the
-        next offset. There is no answer if the filter rejects all. None without units, for an inner batch, if the first lies below
-        `min_phy`, and if a chosen record is not here."""
+
+class _Index(Protocol):
+    min_offset: int
+    max_offset: int
+
+    def units_in_memory(self, offset: int, count: int) -> bytes: ...
+
+class _Known(Protocol):
+    def needs_handler(self, history: Any) -> bool:
+        """While no reset is pending, False holds until `history.number` changes."""
+
+    def ordinary_hold(self, conn: Any, opaque: int, asked_offset: int, commit_offset: int, offset: int, deadline: float) -> object: ...
+
+_K = TypeVar("_K", bound=_Known)
+_C = TypeVar("_C")
+_H = TypeVar("_H")
+
+class Decision:
+    """How a master holds and answers the pulls of one shape while `facts` are the present ones."""
+
+    facts: object
+
+    def __init__(
+        self,
+        known: _Known,
+        facts: object,
+        index: _Index,
+        queue: tuple[str, int],
+        binary: bool,
+        version: int,
+        room: tuple[int, int],
+        tags_codes: Sequence[int] | None,
+        unpacks: bool,
+        units_max: int,
+        wait_s: float,
+        commits: bool,
+    ) -> None:
+        """`room`: the messages and bytes of an answer. A client that `unpacks` gets inner batches whole. One pull looks at `units_max`
+        units of the queue."""
+
+Moment: TypeAlias = tuple[object, RecentWrites | None, int, bool]
+"""The present facts, the recent writes, the lowest log offset that is answered, and whether a reset is pending."""
+Delivered: TypeAlias = tuple[_K, int, int, int]
+"""Of one answer: the next offset, and its messages and bytes."""
+
+class HeldPulls(Generic[_K, _C, _H]):
+    """Held pulls that have a `Decision`. A hold that is given back is removed here, and made by `ordinary_hold`."""
+
+    @property
+    def has_marked(self) -> bool: ...
+    @property
+    def next_deadline(self) -> float: ...
+    def __len__(self) -> int: ...
+    def take(
+        self,
+        pulls: Pulls,
+        first: int,
+        decided: Mapping[bytes, object],
+        moment: Moment,
+        conn: _C,
+        history: object,
+        now: float,
+        holds_max: int,
+        permits: Callable[[int], bool] | None,
+    ) -> tuple[int, bytes, list[Delivered[_K]], list[tuple[_K, int]]]:
+        """Hold or answer the pulls from number `first` on. It stops before one without a `Decision` that applies, or whose records are not
+        among the recent writes. Returns how many it has taken, their answers, and the offsets that they commit."""
+
+    def mark(self, topic: str, queue_id: int) -> bool:
+        """Note that messages have arrived. True if a pull waits for them."""
+
+    def serve(self, moment: Moment) -> tuple[list[tuple[_C, bytes]], list[Delivered[_K]], list[_H]]:
+        """Look at some holds of the marked queues. Returns the answers for each connection, and gives back what it cannot judge."""
+
+    def give_back_expired(self, now: float, count_max: int) -> list[_H]: ...
+    def give_back_of(self, conn: _C, count_max: int) -> list[_H]: ...
 
 _Units: TypeAlias = tuple[bytes, int, int, int, int, bytes]
 """Topic, queue id, first queue offset, start and end in the log, units."""

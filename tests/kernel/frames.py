@@ -110,7 +110,7 @@ def damaged(draw: Any, data: bytes) -> bytes:
 @st.composite
 def sends(draw: Any) -> bytes:
     """One frame. Most are plain sends, so that runs form around the others."""
-    ext = fields(draw(st.sampled_from(["T", "T", "U"])), draw(st.integers(0, 1)), draw(properties()))
+    ext = fields(draw(st.sampled_from(["T", "T", "U", "Batches"])), draw(st.integers(0, 1)), draw(properties()))
     ext["sysFlag"] = draw(st.sampled_from(["0", "0", "769"]))
     code, body = draw(st.sampled_from([310, 310, 10, 320])), draw(BODIES)
     if code == 320 or draw(mostly([False], [True], 6)):

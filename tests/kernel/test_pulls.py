@@ -7,12 +7,13 @@ from itertools import count
 
 import hypothesis
 import pytest
+import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.secured import ROOT, SECURED, member, user
 from kernel.frames import FORMS, LETTERS, ODD_NUMBERS, batch, damaged, fields, frame, mostly, ordinary, pull, pull_fields
-from kernel.paths import needs_kernel
+from kernel.paths import RawPeer, needs_kernel
 from kernel.stories import codes, request, same_on_both, topic_frame
 from trmq.broker.server import pull_runs
 from trmq.log.commitlog import blocks
@@ -46,15 +47,14 @@ async def writes(peer, pieces):
 
 @pytest.fixture
 def answered(monkeypatch):
-    """The offsets of the pulls that the kernel has answered."""
-    offsets, read = [], pull_runs.KnownPull.read
+    """For each answer of the kernel: its next offset, less its messages. Without a filter, that is the offset of the pull."""
+    offsets, record = [], pull_runs.PullRuns._record
 
-    def counted(known, opaque, offset):
-        answer, next_offset = read(known, opaque, offset)
-        offsets.extend([offset] if answer else [])
-        return answer, next_offset
+    def counted(runs, delivered):
+        offsets.extend(next_offset - messages for _, next_offset, messages, _ in delivered)
+        record(runs, delivered)
 
-    monkeypatch.setattr(pull_runs.KnownPull, "read", counted)
+    monkeypatch.setattr(pull_runs.PullRuns, "_record", counted)
     return offsets
 
 
@@ -83,7 +83,7 @@ def test_a_held_pull_moves_past_the_tags_that_it_rejects(answered):
     ]
     seen, _ = same_on_both({}, writes, pieces)
     assert [len(some) for some in seen] == [1, 0, 1, 1, 3, 1, 1]
-    assert answered == [3, 1]
+    assert answered == [4, 4]
 
 
 @pytest.mark.parametrize(
@@ -128,11 +128,57 @@ def test_a_held_pull_ends_at_its_time():
     assert (early, codes(in_time)) == ([], [ResponseCode.PULL_NOT_FOUND])
 
 
-def test_python_reads_what_has_left_the_recent_writes_and_inner_batches(monkeypatch, answered):
+def test_python_reads_what_has_left_the_recent_writes(monkeypatch, answered):
     monkeypatch.setattr(blocks, "RECENT_BYTES", 600)
-    inner = [pull(0, topic="Batches"), pull(1, topic="Batches"), batch(9, [ordinary(1), ordinary(2)], topic="Batches")]
-    seen, _ = same_on_both({}, writes, [pull(0), pull(1), *map(send, range(1, 7)), pull(2), pull(6), *inner])
-    assert (codes(seen[8] + seen[9] + seen[12]), answered) == ([0] * 4, [1, 6])
+    seen, _ = same_on_both({}, writes, [pull(0), pull(1), *map(send, range(1, 7)), pull(2), pull(6)])
+    assert (codes(seen[8] + seen[9]), answered) == ([0] * 2, [1, 6])
+
+
+def inner(opaque, messages):
+    return batch(opaque, [ordinary(10 * opaque + at) for at in range(messages)], topic="Batches")
+
+
+@pytest.mark.parametrize(
+    ("wish", "offsets"),
+    [
+        ({"maxMsgBytes": "9000"}, [1, 4, 6, 7]),
+        ({"maxMsgBytes": "9000", "maxMsgNums": "2"}, [1, 4, 6, 7]),
+        ({"maxMsgBytes": "700"}, [1, 4, 6, 7]),
+        ({}, []),
+        ({"maxMsgBytes": "9000", "subscription": "paid"}, []),
+    ],
+    ids=["unpacks", "few messages", "few bytes", "an old client", "a filter"],
+)
+def test_the_kernel_answers_with_whole_inner_batches_and_python_takes_them_apart(wish, offsets, answered):
+    """The queue has a message at 0, batches at 1 to 3, at 4 and 5 and at 7 to 10, and a message at 6."""
+    pulls = [pull(offset, topic="Batches", **wish) for offset in (0, 1, 2, 4, 5, 6, 7, 8)]
+    seen, _ = same_on_both({}, writes, [*pulls[:2], inner(1, 3), inner(2, 2) + send(3, "Batches") + inner(4, 4), *pulls[2:]])
+    assert [codes(some) for some in seen[4:]] == [[0]] * 6
+    assert answered == offsets
+
+
+def test_the_holds_of_the_kernel_count_against_the_limit():
+    pieces = [pull(0), pull(1) * 3, pull(0, topic="U", queue_id=3), pull(1), send(1)]
+    seen, _ = same_on_both({"holds_max": 3}, writes, pieces)
+    assert [codes(some) for some in seen[1:]] == [[], [ResponseCode.PULL_NOT_FOUND], [ResponseCode.PULL_NOT_FOUND], [0] * 4]
+
+
+def test_the_holds_of_the_kernel_end_with_their_connection():
+    async def story(peer):
+        other = RawPeer(peer.lab)
+        await writes(peer, [pull(0), pull(1)])
+        await writes(other, [pull(0), pull(1) * 700])
+        before = len(peer.lab.broker.holds.holds)
+        await other.stream.aclose()
+        await trio.sleep(1)
+        return before, len(peer.lab.broker.holds.holds)
+
+    assert same_on_both({}, story)[0] == (701, 1)
+
+
+def test_many_holds_of_one_queue_are_all_answered_in_steps(answered):
+    seen, _ = same_on_both({}, writes, [pull(0), pull(1) * 700, send(1), send(2)])
+    assert ([len(some) for some in seen], answered) == ([1, 0, 701, 1], [1] * 700)
 
 
 def test_no_decision_keeps_a_large_filter_alive(answered):

@@ -49,6 +49,19 @@ def test_the_kernel_takes_all_ordinary_messages(config, form):
     assert taken == 18
 
 
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("config", CONFIGS, ids=str)
+def test_the_kernel_stores_a_batch_as_one_record_of_a_batch_topic(config, form):
+    def inner(number, **other):
+        return batch(number, [ordinary(10 * number + at) for at in range(number)], 0, form, topic="Batches", **other)
+
+    by_python = inner(2, properties="WAIT\x01true\x02") + inner(4, sysFlag="769")  # without an id, and compressed
+    automatic = inner(5, properties="KEYS\x01\x02UNIQ_KEY\x01B5\x02WAIT\x01true\x02TAGS\x01paid\x02")  # as Java's autoBatch
+    seen, taken = same_on_both(config, writes, [inner(1) + inner(3) + plain(7, 2, "Batches") + by_python + automatic, inner(3)])
+    assert codes(seen[0] + seen[1]) == [ResponseCode.SLAVE_NOT_AVAILABLE if "broker_role" in config else 0] * 8
+    assert taken == (5 if "duplicate_window_keys" in config else 6)
+
+
 def test_the_kernel_goes_on_behind_what_it_leaves_to_python():
     others = [frame(0, fields(properties="DELAY\x013\x02")), frame(0, fields("New")), frame(0, fields(), bytes(2001)), request(30, {})]
     seen, taken = same_on_both({}, writes, [b"".join(plain(3 * at, 3) + other for at, other in enumerate(others)) + plain(50, 3)])

@@ -20,7 +20,7 @@ struct AnyPlainTopic;
 impl Queues for AnyPlainTopic {
     fn plain_topic(&mut self, topic: &[u8]) -> Option<PlainTopic> {
         let is_name = !topic.is_empty() && topic.iter().all(u8::is_ascii_alphanumeric);
-        is_name.then_some(PlainTopic { write_queues: 100, read_queues: 100, deleted_below: 0 })
+        is_name.then_some(PlainTopic { write_queues: 100, read_queues: 100, deleted_below: 0, is_batch_topic: topic.len() % 2 == 0 })
     }
 
     fn next_offset(&mut self, _: &[u8], queue_id: i32) -> Option<i64> {

@@ -1,6 +1,7 @@
 //! The module `trmq._kernel`. `src/trmq/_kernel.pyi` describes it.
 
 mod grpc;
+mod known_pulls;
 mod log;
 mod pulls;
 mod select;
@@ -15,7 +16,8 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<sends::Stamp>()?;
     module.add_function(wrap_pyfunction!(sends::deliver_timers, module)?)?;
     module.add_class::<pulls::Pulls>()?;
-    module.add_class::<pulls::PullForm>()?;
+    module.add_class::<known_pulls::Decision>()?;
+    module.add_class::<known_pulls::HeldPulls>()?;
     module.add_class::<pulls::RecentWrites>()?;
     module.add_function(wrap_pyfunction!(grpc::cut_send_answers, module)?)?;
     module.add_class::<grpc::SendAnswers>()?;

@@ -37,11 +37,13 @@ impl SendCutter {
         let py = data.py();
         if let Some(run) = sends::Sends::cut(data.as_bytes(), at, &self.limits) {
             let (end, count) = (run.requests.last().map_or(at, |last| last.frame().end), run.requests.len());
-            let sends::Sends { waits, has_timers, has_transactions, .. } = run;
-            return Sends { end, count, waits, has_timers, has_transactions, run, data: data.into() }.into_py_any(py).map(Some);
+            let sends::Sends { waits, has_batches, has_timers, has_transactions, .. } = run;
+            return Sends { end, count, waits, has_batches, has_timers, has_transactions, run, data: data.into() }
+                .into_py_any(py)
+                .map(Some);
         }
         let found = self.cuts_pulls.then(|| pulls::Pulls::cut(data.as_bytes(), at, self.limits.frame)).flatten();
-        found.map(|found| Pulls::new(data, found)?.into_py_any(py)).transpose()
+        found.map(|found| Pulls::new(data, found).into_py_any(py)).transpose()
     }
 }
 
@@ -75,6 +77,8 @@ pub struct Sends {
     count: usize,
     #[pyo3(get)]
     waits: bool,
+    #[pyo3(get)]
+    has_batches: bool,
     #[pyo3(get)]
     has_timers: bool,
     #[pyo3(get)]
@@ -180,9 +184,9 @@ impl Queues for QueueCallbacks<'_, '_> {
             return Some(*plain);
         }
         let name = PyString::new(self.find_queue.py(), topic);
-        let found: Option<(i32, i32, i64)> = self.error.kept(self.plain_topics.get_item(&name).and_then(|found| found.extract()))?;
-        let (write_queues, read_queues, deleted_below) = found?;
-        Some(self.topic.insert((name, PlainTopic { write_queues, read_queues, deleted_below })).1)
+        let found: Option<(i32, i32, i64, bool)> = self.error.kept(self.plain_topics.get_item(&name).and_then(|found| found.extract()))?;
+        let (write_queues, read_queues, deleted_below, is_batch_topic) = found?;
+        Some(self.topic.insert((name, PlainTopic { write_queues, read_queues, deleted_below, is_batch_topic })).1)
     }
 
     fn next_offset(&mut self, topic: &[u8], queue_id: i32) -> Option<i64> {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from trmq.broker.stats import BrokerStats
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
@@ -19,23 +19,30 @@ if TYPE_CHECKING:
     from trmq._kernel import Records, Stamp, Target
 
 
-class PlainTopics(dict[str, tuple[int, int, int] | None]):
-    """For a topic that takes any message as it is: its write queues, its read queues, and the log offset of its last deletion.
+class PlainTopic(NamedTuple):
+    """A topic that takes any message as it is."""
 
-    That offset may have been lowered since. Python then gets more messages than it must."""
+    write_queues: int
+    read_queues: int
+    deleted_below: int
+    """The log offset of its last deletion. It may have been lowered since. Python then gets more messages than it must."""
+    is_batch_topic: bool
+
+
+class PlainTopics(dict[str, PlainTopic | None]):
+    """Remembers the plain topics. Other names are not kept, because clients can invent them."""
 
     def __init__(self, topics: TopicTable, deleted: DeletedTopics, not_sendable: Container[str]) -> None:
         self._topics, self._deleted, self._not_sendable = topics, deleted, not_sendable
 
-    def __missing__(self, topic: str) -> tuple[int, int, int] | None:
+    def __missing__(self, topic: str) -> PlainTopic | None:
         config = self._topics.table.get(topic)
         if config is None or not config.perm & WRITE or config.topic_filter_type == "MULTI_TAG":
             return None
-        if topic[:1] == "%" or topic in self._topics.mappings or topic in self._not_sendable:
+        if topic[:1] == "%" or topic in self._topics.mappings or topic in self._not_sendable or is_compacted(config):
             return None
-        if config.attributes and (is_compacted(config) or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES):
-            return None
-        found = self[topic] = config.write_queue_nums, config.read_queue_nums, self._deleted.table.get(topic, 0)
+        deleted_below, is_batch_topic = self._deleted.table.get(topic, 0), config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES
+        found = self[topic] = PlainTopic(config.write_queue_nums, config.read_queue_nums, deleted_below, is_batch_topic)
         return found
 
 

@@ -6,6 +6,9 @@ deadlines. Entries of removed holds are skipped, and swept out when they are the
 A hold is due after an arrival or its deadline. Connections with due holds take turns, a step each. So a client with thousands of costly
 filters delays its own pulls, and those of others only by its steps.
 
+The kernel holds most pulls of consumers that keep up (`server.pull_runs`). It only answers them with messages. For anything else, such as
+a deadline or the end of a connection, it gives them back, and they become ordinary holds.
+
 `SuspendedPulls` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
 Source: ref:client#4; `PullRequestHoldService`, `NotifyMessageArrivingListener`.
 """
@@ -17,13 +20,15 @@ import math
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Container, Iterable
 from itertools import count, islice
-from typing import Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import trio
 from msgspec import Struct
 
-from trmq import kernel
 from trmq.signals import Signal
+
+if TYPE_CHECKING:
+    from trmq._kernel import HeldPulls
 
 C = TypeVar("C")
 """A connection. It must be hashable."""
@@ -31,6 +36,8 @@ C = TypeVar("C")
 QueueKey = tuple[str, int]
 ANY_QUEUE = -1
 """The queue id of a held pop that takes messages from all queues of its topic."""
+GIVEN_BACK_MAX = 200
+"""The expired holds that the kernel gives back in one step. Each takes some microseconds."""
 
 
 class HeldRequest(Protocol[C]):
@@ -76,14 +83,28 @@ class SuspendedPulls(Generic[C]):
         self.marks = 0
         self.due: OrderedDict[C, OrderedDict[Hold[C], None]] = OrderedDict()
         """The holds that wait for the driver, by connection. They count against `holds_max` until they are answered."""
+        self.in_kernel: HeldPulls[Any, C, Hold[C]] | None = None
 
     def __len__(self) -> int:
-        return self._size
+        return self._size + len(self.in_kernel or ())
+
+    @property
+    def kernel_holds_max(self) -> int:
+        return max(0, self.holds_max - self._weight)
 
     def add(self, hold: Hold[C]) -> bool:
         """Add a hold. Returns False, and adds nothing, if it would exceed `holds_max`."""
-        if self._weight + hold.weight > self.holds_max:
+        if self._weight + len(self.in_kernel or ()) + hold.weight > self.holds_max:
             return False
+        self._add(hold)
+        return True
+
+    def take_back(self, given_back: Iterable[Hold[C]]) -> None:
+        """These holds of the kernel have passed the limit before."""
+        for hold in given_back:
+            self._add(hold)
+
+    def _add(self, hold: Hold[C]) -> None:
         self._by_queue[hold.key][hold] = self._by_conn[hold.conn][hold] = None
         heapq.heappush(self._heap, (hold.deadline, next(self._order), hold))
         self._size += 1
@@ -91,7 +112,6 @@ class SuspendedPulls(Generic[C]):
         if len(self._heap) > 64 and len(self._heap) > 2 * self._size:
             self._heap = [entry for entry in self._heap if entry[2].alive]
             heapq.heapify(self._heap)
-        return True
 
     def remove(self, hold: Hold[C]) -> None:
         if not hold.alive:
@@ -114,7 +134,7 @@ class SuspendedPulls(Generic[C]):
         del hold.request
 
     def mark(self, topic: str, queue_id: int) -> bool:
-        """Note that messages arrived. Returns True if a pull waits for them."""
+        """Note that messages arrived. Returns True if an ordinary hold waits for them."""
         key = (topic, queue_id)
         if key not in self._by_queue:
             return False
@@ -127,7 +147,7 @@ class SuspendedPulls(Generic[C]):
         return self._by_queue.get(key, ())
 
     def queues_of(self, topics: Container[str]) -> list[QueueKey]:
-        """The queues of these topics that have held pulls."""
+        """The queues of these topics that have ordinary holds. A slave has no others."""
         return [key for key in self._by_queue if key[0] in topics]
 
     def take_arrived(self) -> list[Hold[C]]:
@@ -137,6 +157,8 @@ class SuspendedPulls(Generic[C]):
 
     def take_expired(self, now: float, count_max: int = 1 << 62) -> list[Hold[C]]:
         """The expired holds among the first `count_max` heap entries, each once. They stay held; `forget` them after their answer."""
+        if self.in_kernel:
+            self.take_back(self.in_kernel.give_back_expired(now, min(count_max, GIVEN_BACK_MAX)))
         late: list[Hold[C]] = []
         rest = max(0, len(self._heap) - count_max)
         while len(self._heap) > rest and (not self._heap[0][2].alive or self._heap[0][0] <= now):
@@ -166,6 +188,8 @@ class SuspendedPulls(Generic[C]):
             del self.due[hold.conn]
 
     def of_connection(self, conn: C, count_max: int) -> list[Hold[C]]:
+        if self.in_kernel:
+            self.take_back(self.in_kernel.give_back_of(conn, max(0, count_max - len(self._by_conn.get(conn, ())))))
         return list(islice(self._by_conn.get(conn, ()), count_max))
 
     def drop(self, conn: C, count_max: int = 1 << 62) -> int:
@@ -177,16 +201,14 @@ class SuspendedPulls(Generic[C]):
 
     @property
     def next_deadline(self) -> float:
-        """A lower bound for the earliest deadline of an active hold. Infinity if the heap is empty."""
-        return self._heap[0][0] if self._heap else math.inf
+        """A lower bound for the earliest deadline of an active hold. Infinity if there is none."""
+        ordinary = self._heap[0][0] if self._heap else math.inf
+        return min(ordinary, self.in_kernel.next_deadline) if self.in_kernel else ordinary
 
 
 AT_ONCE_MAX, AT_ONCE_WRITES, AT_ONCE_S = 16, 16, 0.001
 """The most held pulls that a commit serves itself, on how many connections, and for how long. The driver serves others, so the producer's
 answer is hardly delayed."""
-AT_ONCE_MAX_WITH_KERNEL = 128
-
-
 HOLDS_A_STEP = 50
 """The number of held pulls that the driver checks in one step. A queue may have 100,000."""
 STEP_S = 0.005
@@ -207,8 +229,8 @@ class HoldDriver(Generic[C]):
         self._work = Signal()
         self._armed = math.inf
         self._now: Callable[[], float] = trio.current_time
-        self.steps = 0
-        """Grows before each series of looks. No request is handled within one."""
+        self.serve_in_kernel: Callable[[], object] = lambda: None
+        """Answers some of the kernel's marked holds, and writes to their connections. Set it together with `holds.in_kernel`."""
         self.quiet = False
         """Set around a commit that is followed by `serve_at_once`: arrivals are marked but do not wake the task."""
 
@@ -216,13 +238,18 @@ class HoldDriver(Generic[C]):
         """Add a hold. Returns False at the limit."""
         if not self.holds.add(hold):
             return False
-        if hold.deadline < self._armed:
-            self._work.set()
+        self.wake_by(hold.deadline)
         return True
+
+    def wake_by(self, deadline: float) -> None:
+        if deadline < self._armed:
+            self._work.set()
 
     def arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """For the store's `on_arrival`: cheap, and safe to call from the middle of a commit."""
-        if self.holds.mark(topic, queue_id) | self.holds.mark(topic, ANY_QUEUE) and not self.quiet:
+        holds = self.holds
+        is_awaited = holds.in_kernel is not None and holds.in_kernel.mark(topic, queue_id)
+        if holds.mark(topic, queue_id) | holds.mark(topic, ANY_QUEUE) | is_awaited and not self.quiet:
             self._work.set()
 
     def look_again(self, key: QueueKey) -> None:
@@ -232,9 +259,13 @@ class HoldDriver(Generic[C]):
 
     def serve_at_once(self) -> None:
         """Retry the pulls of the queues that were marked while `quiet` was set. If they are many, wake the task instead."""
+        if self._has_marked_in_kernel:
+            self.serve_in_kernel()
+            if self._has_marked_in_kernel:
+                self._work.set()
         if not self.holds.arrived:
             return
-        if self.holds.marked_holds > (AT_ONCE_MAX_WITH_KERNEL if kernel.compiled else AT_ONCE_MAX):
+        if self.holds.marked_holds > AT_ONCE_MAX:
             self._work.set()
         else:
             arrived = self.holds.take_arrived()
@@ -242,12 +273,15 @@ class HoldDriver(Generic[C]):
                 self.holds.mark(*hold.key)
                 self._work.set()
 
+    @property
+    def _has_marked_in_kernel(self) -> bool:
+        return self.holds.in_kernel is not None and self.holds.in_kernel.has_marked
+
     def _serve(self, arrived: list[Hold[C]]) -> int:
         """Retry holds up to `AT_ONCE_WRITES` and `AT_ONCE_S`. Returns how many were retried."""
         answered: dict[C, None] = {}
         now, forget = self._now, self.holds.forget
         done, until = 0, now() + AT_ONCE_S
-        self.steps += 1
         for hold in arrived:
             done += 1
             if hold.alive and hold.request.look(hold):
@@ -264,7 +298,6 @@ class HoldDriver(Generic[C]):
         holds, now = self.holds, self._now()
         answered: dict[C, None] = {}
         done = 0
-        self.steps += 1
         while holds.due:
             hold = holds.take_due()
             if expired := hold.deadline <= now:
@@ -294,17 +327,16 @@ class HoldDriver(Generic[C]):
         arrived: deque[Hold[C]] = deque()
         while True:
             self._armed = holds.next_deadline
-            if holds.due or arrived or holds.arrived:
+            if holds.due or arrived or holds.arrived or self._has_marked_in_kernel:
                 await trio.lowlevel.checkpoint()
             else:
                 with trio.move_on_at(self._armed):
                     await self._work.wait()
             self._work.clear()
             holds.make_due(holds.take_expired(trio.current_time(), DUE_A_STEP))
+            if self._has_marked_in_kernel:
+                self.serve_in_kernel()
             if not arrived:
-                new = holds.take_arrived()
-                may_skip_sorting = kernel.compiled and not holds.due  # most holds then fit one short step, and none waits for its turn
-                served = self._serve(new[:DUE_A_STEP]) if may_skip_sorting else 0
-                arrived.extend(new[served:])
+                arrived.extend(holds.take_arrived())
             holds.make_due([arrived.popleft() for _ in range(min(len(arrived), DUE_A_STEP))])
             self._serve_due()

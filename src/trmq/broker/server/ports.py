@@ -30,6 +30,7 @@ from trmq.wire.signature import FOR_BROKER
 
 from .declined import not_supported
 from .gate import Gate, admin_codes
+from .pull_runs import PullRuns
 from .refusals import refuse_leaving
 from .requests import REQUESTS
 from .runs import Runs
@@ -41,9 +42,9 @@ _UNFINISHED = (GeneratorType, Job)
 class MainPort:
     """The broker as a `remoting.Service`."""
 
-    def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None) -> None:
+    def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None, pulls: PullRuns | None = None) -> None:
         self.broker, self._forwarder = broker, forwarder
-        self.runs = Runs(broker, with_pulls=type(self) is MainPort) if kernel.compiled else None
+        self.runs = Runs(broker, pulls) if kernel.compiled else None
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         broker = self.broker
@@ -146,6 +147,7 @@ class Ports:
     def __init__(self, broker: BrokerState, nursery: trio.Nursery) -> None:
         self._broker, self._nursery = broker, nursery
         self._open: tuple[trio.CancelScope, trio.Event] | None = None
+        self._pulls = PullRuns(broker) if kernel.compiled else None
 
     async def open(self) -> None:
         """Serve the role of this round. Raises `ConfigError` for a busy port."""
@@ -157,7 +159,7 @@ class Ports:
         closed = trio.Event()
         try:
             async with trio.open_nursery() as nursery:
-                await _listen(self._broker, nursery)
+                await _listen(self._broker, nursery, self._pulls)
                 task_status.started((nursery.cancel_scope, closed))
         finally:
             closed.set()
@@ -183,20 +185,20 @@ class Ports:
             await conn.interrupt()  # the end of a hold may begin a job
 
 
-async def _listen(broker: BrokerState, nursery: trio.Nursery) -> None:
+async def _listen(broker: BrokerState, nursery: trio.Nursery, pulls: PullRuns | None) -> None:
     forwarder = None if broker.failover is None else Forwarder(broker, nursery)
     config, limits = broker.config, remoting_limits(broker.config)
     ip, port = config.bind_address, broker.address[1]
     budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     serve = partial(serve_remoting, meter=broker.stats.requests)
-    bound: Address = await nursery.start(serve, broker.host, _guarded(MainPort(broker, forwarder)), (ip, port), limits, budget)
+    bound: Address = await nursery.start(serve, broker.host, _guarded(MainPort(broker, forwarder, pulls)), (ip, port), limits, budget)
     broker.address = bound
     if bound[1] != port:  # the system chose a free port
         broker.use_store_host(broker.store_host)
     if config.listen_port > VIP_PORT_STEP:
         await nursery.start(serve, broker.host, _guarded(VipPort(broker, forwarder)), (ip, port - VIP_PORT_STEP), limits, budget)
     if broker.local_port is not None:
-        await nursery.start(serve, broker.local_port.host(broker.host), _local(MainPort(broker, forwarder)), bound, limits, budget)
+        await nursery.start(serve, broker.local_port.host(broker.host), _local(MainPort(broker, forwarder, pulls)), bound, limits, budget)
     if config.admin_listen_port:
         admin = AdminPort(broker, forwarder)
         address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, admin, admin.runs, frozenset())

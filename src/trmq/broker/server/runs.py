@@ -19,11 +19,15 @@ RUN_CODES = SEND_CODES | PULL_CODES | {END_TRANSACTION}
 class Runs:
     """One per port, and only with the kernel."""
 
-    def __init__(self, broker: BrokerState, *, with_pulls: bool) -> None:
+    def __init__(self, broker: BrokerState, pulls: PullRuns | None) -> None:
+        """Without `pulls`, the port leaves all pulls to its handler."""
         limits = remoting_limits(broker.config)
-        self.cut = kernel.native.SendCutter(limits.frame_bytes_max, limits.header_bytes_max, *rare_properties(broker), with_pulls).cut
-        self._takers = {kernel.native.Sends: SendRuns(broker).take, kernel.native.Pulls: PullRuns(broker).take}
+        sizes = limits.frame_bytes_max, limits.header_bytes_max
+        self.cut = kernel.native.SendCutter(*sizes, *rare_properties(broker), cuts_pulls=pulls is not None).cut
+        self._sends, self._pulls = SendRuns(broker), pulls
 
     def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | Sequence[Deferred] | None:
         """See `Connection.take_run`. `permits` says whether the user may send the request with this number."""
-        return self._takers[type(run.frames)](conn, run, permits)
+        if self._pulls is not None and type(run.frames) is kernel.native.Pulls:
+            return self._pulls.take(conn, run, permits)
+        return self._sends.take(conn, run, permits)

@@ -58,14 +58,14 @@ class SendRuns:
         admit = self._admit if permits is None else partial(self._admit, permits=permits)
         ask_each = permits is not None or broker.duplicates is not None
         encoded, frames, timers, commits = sends.append(run.at, target, conn.state["born_host"], admit, ask_each, waiting)
-        _, checks, _, _, ends, _ = encoded
+        _, _, _, _, ends, _ = encoded
         if not ends:
             return None
         run.at += len(ends)
         writer.append(encoded)
         if timers:
             broker.timers.note_admitted(timers)
-        request = BATCHES if len(checks) > len(ends) + len(commits) else SENDS
+        request = BATCHES if sends.has_batches else SENDS
         if not commits:
             return [RunAnswer(request, frames or None, ends[-1], sends.waits, ends)]
         broker.transactions.note_committed(commits)

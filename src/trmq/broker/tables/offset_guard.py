@@ -82,7 +82,7 @@ class ConnectionHistory:
 
     def __init__(self) -> None:
         self.number = next(_numbers)
-        """It stands for the history where a reference would keep it alive."""
+        """No other history has it. It changes when a group begins to send trails, because its pulls then need another check."""
         self.shows: set[str] = set()
         """The groups whose consumers send trails on this connection."""
         self.served: dict[tuple[str, int], None] = {}
@@ -97,8 +97,9 @@ class ConnectionHistory:
 
     def shown(self, group: str) -> None:
         """Note that a group sends trails. Clients can invent groups, so those beyond the limit are treated like Apache's clients."""
-        if len(self.shows) < HISTORY_MAX:
+        if group not in self.shows and len(self.shows) < HISTORY_MAX:
             self.shows.add(group)
+            self.number = next(_numbers)
 
     def tell(self, queue: OpenedQueue, offset: int) -> None:
         known = self.told.get(queue.number, ())

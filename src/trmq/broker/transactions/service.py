@@ -235,7 +235,8 @@ class Transactions(Feature):
         if not (unit := queue.index.units_in_memory(offset, 1)):
             return None
         start, size, _ = UNIT.unpack(unit)
-        record = self._store.log.blocks.recent.get(start, size) if start == phy else None
+        recent = self._store.log.blocks.recent
+        record = recent.get(start, size) if recent is not None and start == phy else None
         return None if record and ledger.copies and half.identity(decode_record(record)) in ledger.copies else record
 
     def note_committed(self, commits: Sequence[Commit]) -> None:

@@ -30,13 +30,11 @@ NEAR_BYTES = 4 * 1024
 
 
 class Blocks:
-    recent: RecentWrites
-    """The newest writes, for consumers that keep up and for commits. It exists after `keep_recent_writes`."""
-
     def __init__(self, read: Callable[[int, int], memoryview | None], segment_size: int) -> None:
         self._read = read
         self._segment_size = segment_size
-        self._keeps_recent = False
+        self.recent: RecentWrites | None = None
+        """The newest writes, for consumers that keep up and for commits. It exists after `keep_recent_writes`."""
         self._kept: dict[int, memoryview] = {}  # by log offset, most recently used last
         self.last_write: tuple[int, Buffer] = -1, b""
         """The log offset and the bytes of the last write. Replication reads them next."""
@@ -45,17 +43,17 @@ class Blocks:
         """Call this after a truncation."""
         self._kept.clear()
         self.last_write = -1, b""
-        if self._keeps_recent:
+        if self.recent is not None:
             self.recent.clear()
 
     def keep_recent_writes(self) -> None:
         """Does nothing without the kernel. A broker that only takes sends never asks, and its buffers stay in the processor's cache."""
-        if not self._keeps_recent and kernel.compiled:
-            self._keeps_recent, self.recent = True, kernel.native.RecentWrites(RECENT_BYTES)
+        if self.recent is None and kernel.compiled:
+            self.recent = kernel.native.RecentWrites(RECENT_BYTES)
 
     def wrote(self, start: int, data: Buffer) -> None:
         self.last_write = start, data
-        if self._keeps_recent and type(data) is bytes:
+        if self.recent is not None and type(data) is bytes:
             self.recent.add(start, data)
 
     def just_written(self, start: int, size: int) -> memoryview | None:
@@ -68,7 +66,7 @@ class Blocks:
         `CorruptRecord` for an offset where no record can be."""
         first, count = starts[0], len(starts)
         span = starts[-1] + sizes[-1] - first
-        if self._keeps_recent and count < MANY:
+        if self.recent is not None and count < MANY:
             recent = [memoryview(one) for start, size in zip(starts, sizes, strict=True) if (one := self.recent.get(start, size))]
             if len(recent) == count:
                 return recent

@@ -251,15 +251,19 @@ def _filters_by_itself(header: PullMessage, language: str) -> bool:
 
 def read(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
     most, size = asked(header, *limits(broker, header, offset))
-    unpacks = header.max_msg_bytes is not None  # this field came with inner batches, in Java's client 5.0
     source = broker.compaction if broker.compaction.used else broker.store
     began = trio.current_time()
-    pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks)
+    pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks(header))
     if (ms := (trio.current_time() - began) * 1000) > broker.stats.get_max_ms:
         broker.stats.get_max_ms = ms
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
         return without_deleted(pull, broker.deleted)
     return pull
+
+
+def unpacks(header: PullMessage) -> bool:
+    """Whether the client can take an inner batch apart. This field came with inner batches, in Java's client 5.0."""
+    return header.max_msg_bytes is not None
 
 
 def reads_differently(broker: BrokerState, topic: TopicConfig) -> bool:
