@@ -1,85 +1,127 @@
 //! The held pulls of consumers that keep up: by queue, by connection and by deadline. Each can be given back to Python at any time.
 //!
+//! A removed hold leaves its id behind in the tables, because finding it there would cost a cache miss for each message. Such ids are
+//! skipped, and swept out when they are the majority.
+//!
 //! The meaning: `trmq.broker.clients.holds`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, VecDeque};
+
+const SWEEP_MIN: usize = 64;
 
 /// The hash of the topic, and the queue id. Two topics with the same hash only cause a look that finds nothing.
 pub type QueueKey = (isize, i32);
 
-/// Names one hold. The numbers grow, so each table has equal keys in the order of their arrival.
+/// Names one hold. A later hold may get its slot, but not its number. The numbers grow.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HoldId {
-    queue: QueueKey,
     number: u64,
+    slot: usize,
 }
 
 pub struct Hold<T> {
-    /// Tells the connections apart.
-    pub connection: usize,
+    pub queue: QueueKey,
     /// In seconds, and not negative.
     pub deadline: f64,
     pub pull: T,
 }
 
+/// Who has a slot. A free one has the number 0.
+#[derive(Clone, Copy, Default)]
+struct Owner {
+    number: u64,
+    connection: usize,
+}
+
+/// The holds of one queue.
+#[derive(Default)]
+struct Line {
+    ids: VecDeque<HoldId>,
+    held: usize,
+    /// This many of the first ids have not been looked at since the last arrival.
+    unseen: usize,
+    is_marked: bool,
+}
+
 pub struct Holds<T> {
-    by_queue: BTreeMap<HoldId, Hold<T>>,
-    by_connection: BTreeMap<(usize, u64), QueueKey>,
+    slots: Vec<Option<Hold<T>>>,
+    owners: Vec<Owner>,
+    free: Vec<usize>,
+    lines: HashMap<QueueKey, Line>,
     /// The bits of a number that is not negative have the order of the number.
-    by_deadline: BTreeMap<(u64, u64), QueueKey>,
+    deadlines: BinaryHeap<Reverse<(u64, HoldId)>>,
     /// The queues with new messages, in their turn.
     marked: VecDeque<QueueKey>,
-    /// For each of them, the number of the next hold to look at, and whether more has arrived since the first one was looked at.
-    rounds: BTreeMap<QueueKey, (u64, bool)>,
-    next_number: u64,
+    last_number: u64,
 }
 
 impl<T> Default for Holds<T> {
     fn default() -> Self {
-        let (by_queue, by_connection, by_deadline, marked, rounds) = Default::default();
-        Holds { by_queue, by_connection, by_deadline, marked, rounds, next_number: 1 }
+        let (slots, owners, free, lines, deadlines, marked) = Default::default();
+        Holds { slots, owners, free, lines, deadlines, marked, last_number: 0 }
     }
+}
+
+fn is_held(owners: &[Owner], id: HoldId) -> bool {
+    owners.get(id.slot).is_some_and(|owner| owner.number == id.number)
 }
 
 impl<T> Holds<T> {
     pub fn count(&self) -> usize {
-        self.by_queue.len()
+        self.slots.len() - self.free.len()
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Hold<T>> {
-        self.by_queue.values()
+        self.slots.iter().flatten()
     }
 
-    pub fn add(&mut self, queue: QueueKey, hold: Hold<T>) {
-        let number = self.next_number;
-        self.next_number += 1;
-        self.by_connection.insert((hold.connection, number), queue);
-        self.by_deadline.insert((hold.deadline.to_bits(), number), queue);
-        self.by_queue.insert(HoldId { queue, number }, hold);
+    /// `connection` tells the connections apart.
+    pub fn add(&mut self, connection: usize, hold: Hold<T>) {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.owners.push(Owner::default());
+            self.slots.len() - 1
+        });
+        self.last_number += 1;
+        let (id, queue, deadline) = (HoldId { number: self.last_number, slot }, hold.queue, hold.deadline);
+        if let Some((place, owner)) = self.slots.get_mut(slot).zip(self.owners.get_mut(slot)) {
+            (*place, *owner) = (Some(hold), Owner { number: id.number, connection });
+        }
+        let line = self.lines.entry(queue).or_default();
+        line.ids.push_back(id);
+        line.held += 1;
+        if line.ids.len() > 2 * line.held {
+            line.ids.retain(|id| is_held(&self.owners, *id));
+            line.unseen = line.unseen.min(line.ids.len());
+        }
+        self.deadlines.push(Reverse((deadline.to_bits(), id)));
+        if self.deadlines.len() > SWEEP_MIN + 2 * self.count() {
+            self.deadlines.retain(|Reverse((_, id))| is_held(&self.owners, *id));
+            self.lines.retain(|_, line| line.held > 0 || line.is_marked);
+        }
     }
 
     pub fn get_mut(&mut self, id: HoldId) -> Option<&mut Hold<T>> {
-        self.by_queue.get_mut(&id)
+        self.slots.get_mut(id.slot).filter(|_| is_held(&self.owners, id))?.as_mut()
     }
 
     pub fn remove(&mut self, id: HoldId) -> Option<Hold<T>> {
-        let hold = self.by_queue.remove(&id)?;
-        self.by_connection.remove(&(hold.connection, id.number));
-        self.by_deadline.remove(&(hold.deadline.to_bits(), id.number));
+        let hold = self.slots.get_mut(id.slot).filter(|_| is_held(&self.owners, id))?.take()?;
+        *self.owners.get_mut(id.slot)? = Owner::default();
+        self.free.push(id.slot);
+        if let Some(line) = self.lines.get_mut(&hold.queue) {
+            line.held -= 1;
+        }
         Some(hold)
     }
 
     /// Notes that messages have arrived. False if no pull waits for them.
     pub fn mark(&mut self, queue: QueueKey) -> bool {
-        if self.first_of(queue, 0).is_none() {
-            return false;
-        }
-        match self.rounds.get_mut(&queue) {
-            Some((next, again)) => *again = *next > 0,
-            None => {
-                self.rounds.insert(queue, (0, false));
-                self.marked.push_back(queue);
-            }
+        let Some(line) = self.lines.get_mut(&queue).filter(|line| line.held > 0) else { return false };
+        line.unseen = line.ids.len();
+        if !std::mem::replace(&mut line.is_marked, true) {
+            self.marked.push_back(queue);
         }
         true
     }
@@ -91,14 +133,15 @@ impl<T> Holds<T> {
     /// The next hold of a marked queue. It stays held. The queues take turns, so one with thousands of holds delays no other.
     pub fn next_marked(&mut self) -> Option<HoldId> {
         while let Some(queue) = self.marked.pop_front() {
-            let (next, again) = self.rounds.remove(&queue)?;
-            let found = self.first_of(queue, next);
-            let following = found.and_then(|id| self.first_of(queue, id.number + 1));
-            let rest = following.map(|id| (id.number, again)).or(again.then_some((0, false)));
-            if let Some(rest) = rest {
-                self.rounds.insert(queue, rest);
-                self.marked.push_back(queue);
+            let Some(line) = self.lines.get_mut(&queue) else { continue };
+            let mut found = None;
+            while found.is_none() && line.unseen > 0 {
+                line.unseen -= 1;
+                found = line.ids.pop_front().filter(|id| is_held(&self.owners, *id));
             }
+            line.ids.extend(found);
+            line.is_marked = line.unseen > 0;
+            self.marked.extend(line.is_marked.then_some(queue));
             if found.is_some() {
                 return found;
             }
@@ -106,21 +149,29 @@ impl<T> Holds<T> {
         None
     }
 
+    /// A lower bound for the earliest deadline.
     pub fn next_deadline(&self) -> Option<f64> {
-        self.by_deadline.first_key_value().map(|((bits, _), _)| f64::from_bits(*bits))
+        self.deadlines.peek().map(|Reverse((bits, _))| f64::from_bits(*bits))
     }
 
-    pub fn first_expired(&self, now: f64) -> Option<HoldId> {
-        let (&(bits, number), &queue) = self.by_deadline.first_key_value()?;
-        (f64::from_bits(bits) <= now).then_some(HoldId { queue, number })
+    /// The expired holds among the first `count_max` deadlines. The caller must remove them.
+    pub fn take_expired(&mut self, now: f64, count_max: usize) -> Vec<HoldId> {
+        let mut expired = Vec::new();
+        for _ in 0..count_max {
+            let Some(&Reverse((bits, id))) = self.deadlines.peek() else { break };
+            let is_alive = is_held(&self.owners, id);
+            if is_alive && f64::from_bits(bits) > now {
+                break;
+            }
+            self.deadlines.pop();
+            expired.extend(is_alive.then_some(id));
+        }
+        expired
     }
 
-    pub fn first_of_connection(&self, connection: usize) -> Option<HoldId> {
-        let (&(_, number), &queue) = self.by_connection.range((connection, 0)..=(connection, u64::MAX)).next()?;
-        Some(HoldId { queue, number })
-    }
-
-    fn first_of(&self, queue: QueueKey, number: u64) -> Option<HoldId> {
-        self.by_queue.range(HoldId { queue, number }..).next().map(|(id, _)| *id).filter(|id| id.queue == queue)
+    /// It scans all slots: 100,000 take a tenth of a millisecond.
+    pub fn of_connection(&self, connection: usize, count_max: usize) -> Vec<HoldId> {
+        let owned = self.owners.iter().enumerate().filter(|(_, owner)| owner.connection == connection && owner.number > 0);
+        owned.map(|(slot, owner)| HoldId { number: owner.number, slot }).take(count_max).collect()
     }
 }

@@ -154,7 +154,9 @@ class HeldPulls(Generic[_K, _C, _H]):
     @property
     def has_marked(self) -> bool: ...
     @property
-    def next_deadline(self) -> float: ...
+    def next_deadline(self) -> float:
+        """A lower bound."""
+
     def __len__(self) -> int: ...
     def take(
         self,

@@ -207,7 +207,7 @@ impl HeldPulls {
                     commit_offset: pull.commit_offset,
                     offset: pull.offset,
                 };
-                self.0.add(decision.queue, Hold { connection: conn.as_ptr().addr(), deadline: now + decision.wait_s, pull: held });
+                self.0.add(conn.as_ptr().addr(), Hold { queue: decision.queue, deadline: now + decision.wait_s, pull: held });
             } else {
                 break;
             }
@@ -268,30 +268,16 @@ impl HeldPulls {
     }
 
     fn give_back_expired<'py>(&mut self, py: Python<'py>, now: f64, count_max: usize) -> PyResult<Vec<Object<'py>>> {
-        self.give_back_while(py, count_max, |holds| holds.first_expired(now))
+        self.0.take_expired(now, count_max).into_iter().filter_map(|id| self.give_back(py, id).transpose()).collect()
     }
 
     fn give_back_of<'py>(&mut self, conn: Object<'py>, count_max: usize) -> PyResult<Vec<Object<'py>>> {
-        self.give_back_while(conn.py(), count_max, |holds| holds.first_of_connection(conn.as_ptr().addr()))
+        let ids = self.0.of_connection(conn.as_ptr().addr(), count_max);
+        ids.into_iter().filter_map(|id| self.give_back(conn.py(), id).transpose()).collect()
     }
 }
 
 impl HeldPulls {
-    fn give_back_while<'py>(
-        &mut self,
-        py: Python<'py>,
-        count_max: usize,
-        next: impl Fn(&Holds<HeldPull>) -> Option<HoldId>,
-    ) -> PyResult<Vec<Object<'py>>> {
-        let mut given_back = Vec::new();
-        while given_back.len() < count_max
-            && let Some(id) = next(&self.0)
-        {
-            given_back.extend(self.give_back(py, id)?);
-        }
-        Ok(given_back)
-    }
-
     /// Removes a hold, and returns the `Hold` that the handler would have made.
     fn give_back<'py>(&mut self, py: Python<'py>, id: HoldId) -> PyResult<Option<Object<'py>>> {
         let Some(Hold { deadline, pull, .. }) = self.0.remove(id) else { return Ok(None) };

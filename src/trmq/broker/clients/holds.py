@@ -157,7 +157,7 @@ class SuspendedPulls(Generic[C]):
 
     def take_expired(self, now: float, count_max: int = 1 << 62) -> list[Hold[C]]:
         """The expired holds among the first `count_max` heap entries, each once. They stay held; `forget` them after their answer."""
-        if self.in_kernel:
+        if self.in_kernel is not None:
             self.take_back(self.in_kernel.give_back_expired(now, min(count_max, GIVEN_BACK_MAX)))
         late: list[Hold[C]] = []
         rest = max(0, len(self._heap) - count_max)
@@ -203,7 +203,7 @@ class SuspendedPulls(Generic[C]):
     def next_deadline(self) -> float:
         """A lower bound for the earliest deadline of an active hold. Infinity if there is none."""
         ordinary = self._heap[0][0] if self._heap else math.inf
-        return min(ordinary, self.in_kernel.next_deadline) if self.in_kernel else ordinary
+        return min(ordinary, self.in_kernel.next_deadline) if self.in_kernel is not None else ordinary
 
 
 AT_ONCE_MAX, AT_ONCE_WRITES, AT_ONCE_S = 16, 16, 0.001
