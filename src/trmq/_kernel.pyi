@@ -111,8 +111,8 @@ class _Index(Protocol):
     def units_in_memory(self, offset: int, count: int) -> bytes: ...
 
 class _Known(Protocol):
-    def needs_handler(self, history: Any) -> bool:
-        """While no reset is pending, False holds until `history.number` changes."""
+    def needs_handler(self, conn: Any) -> bool:
+        """While no reset is pending, False holds until the `number` of the connection's history changes."""
 
     def ordinary_hold(self, conn: Any, opaque: int, asked_offset: int, commit_offset: int, offset: int, deadline: float) -> object: ...
 

@@ -76,15 +76,15 @@ impl Decision {
         self.index.bind(py).getattr(intern!(py, "max_offset"))?.extract()
     }
 
-    /// Whether it applies now to a pull of the connection with this `history`.
-    fn applies(&self, history: &Object, moment: &Moment) -> PyResult<bool> {
+    /// Whether it applies now to a pull of this connection.
+    fn applies(&self, conn: &Object, history: &Object, moment: &Moment) -> PyResult<bool> {
         let py = history.py();
         if !self.facts.is(&moment.facts) {
             return Ok(false);
         }
         let number = history.getattr(intern!(py, "number"))?.extract()?;
         if moment.has_resets || self.cleared_for.load(Relaxed) != number {
-            if self.known.bind(py).call_method1(intern!(py, "needs_handler"), (history,))?.is_truthy()? {
+            if self.known.bind(py).call_method1(intern!(py, "needs_handler"), (conn,))?.is_truthy()? {
                 return Ok(false);
             }
             self.cleared_for.store(number, Relaxed);
@@ -190,8 +190,8 @@ impl HeldPulls {
             let Some(Ok(decided)) = decided.get_item(pulls.shape(py, number))?.map(Bound::cast_into::<Decision>) else { break };
             let (decision, max_offset) = (decided.get(), decided.get().max_offset(py)?);
             let is_permitted = || permits.as_ref().map_or(Ok(true), |permits| permits.call1((number,))?.is_truthy());
-            let is_known = pull.commit_offset <= max_offset && decision.applies(&history, &moment)?;
-            if !is_known || answers.size > ANSWERS_BYTES_MAX || !is_permitted()? {
+            let may_go_on = pull.commit_offset <= max_offset && answers.size <= ANSWERS_BYTES_MAX;
+            if !may_go_on || !is_permitted()? || !decision.applies(&conn, &history, &moment)? {
                 break;
             }
             if pull.offset != max_offset {
@@ -236,7 +236,7 @@ impl HeldPulls {
             let Some(id) = self.0.next_marked() else { break };
             let Some(Hold { pull, .. }) = self.0.get_mut(id) else { continue };
             let decision = pull.decision.get();
-            let applies = decision.applies(pull.history.bind(py), &moment)?;
+            let applies = decision.applies(pull.conn.bind(py), pull.history.bind(py), &moment)?;
             let found = if applies { decision.find(pull.offset, &moment)? } else { None };
             match found {
                 Some(found) if found.messages > 0 => {

@@ -209,6 +209,12 @@ class RequestCode(IntEnum):
     TRMQ_GET_USERS = 31031  # trmq only: a slave copies the sealed users of its master
     TRMQ_GET_TABLE = 31032  # trmq only: a slave copies another table that Apache lacks
     TRMQ_KEEP_LEASES = 31040  # trmq only: a gRPC endpoint says that a push consumer lives, and which messages it has
+    TRMQ_GET_GROUP_STATE = 31050  # trmq only: an operator asks for a consumer group's members, queues and their owners
+    TRMQ_GET_GROUP_STATES = 31051  # trmq only: the same for all groups, in pages
+    TRMQ_GET_MESSAGE_FATE = 31052  # trmq only: an operator asks what each group has done with a message
+    TRMQ_GET_TOPIC_NUMBERS = 31053  # trmq only: an operator asks for the messages and bytes of topics
+    TRMQ_GET_WAITING = 31054  # trmq only: an operator lists the pending timers or open transactions of a topic
+    TRMQ_COUNT_WAITING = 31055  # trmq only: their numbers in all topics
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055

@@ -19,12 +19,13 @@ from collections.abc import Callable
 import attrs
 import trio
 
+from trmq.broker.clients.refusals import GroupRefusals
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
 from trmq.errors import RemoteProtocolError
 from trmq.host import Host
 from trmq.remoting import Connection
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command
 from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
 
@@ -38,6 +39,9 @@ QUIET_S = 10.0
 CHECKED = "".join(("checked", " by the broker"))  # an object that no decoder returns
 """Replaces a valid signature. So a request that had to wait is not taken for a replay, and one that is relayed to a consumer does not give
 the signature away."""
+_OF_MEMBERS = "HEART_BEAT GET_CONSUMER_LIST_BY_GROUP LOCK_BATCH_MQ PULL_MESSAGE LITE_PULL_MESSAGE POP_MESSAGE UPDATE_CONSUMER_OFFSET"
+OF_MEMBERS = frozenset(RequestCode[name] for name in _OF_MEMBERS.split())
+"""A consumer that is refused one of these cannot go on."""
 NOT_AUTHORIZING = "policies have no effect, and every user may do everything: set authorizationEnabled=true on the broker"
 
 
@@ -56,6 +60,7 @@ class Guard:
         self.sessions: dict[Connection, Session] = {}
         self._refused, self._untold = Counter[str](), Counter[str]()
         self._quiet_until: dict[str, float] = {}
+        self.of_groups = GroupRefusals()
         users.on_loss = self._disconnect
 
     def warn_of_idle_policies(self) -> None:
@@ -76,6 +81,9 @@ class Guard:
         found = self.identify(conn, command)
         if isinstance(found, str):
             self._count("Authentication", conn, command, found)
+            if command.code in OF_MEMBERS:
+                reason = f"a client at {conn.peer[0]} has no user, or a wrong password"
+                self.of_groups.note(command.ext.get("consumerGroup", ""), reason, trio.current_time())
             raise RemoteProtocolError(NOT_AUTHENTICATED, ResponseCode.NO_PERMISSION)
         return found
 
@@ -113,15 +121,25 @@ class Guard:
     # --- what
 
     def require(
-        self, conn: Connection, command: Command, account: Account | None, need: Need, *, hidden: bool = False, ip: str = ""
+        self,
+        conn: Connection,
+        command: Command,
+        account: Account | None,
+        need: Need,
+        *,
+        hidden: bool = False,
+        ip: str = "",
+        group: str = "",
     ) -> None:
         """Raises `RemoteProtocolError`. A `hidden` resource is one that the request did not name, so the answer does not either. `ip` is
-        that of the caller, if a slave has passed the request on."""
+        that of the caller, if a slave has passed the request on. `group` is the consumer group that the request's body has named."""
         if not allows(account, need, conn, ip):
             resource = "the topic of that message" if hidden else need.resource[:300]
             what = "be a Super user" if need is SUPER else f"have {' or '.join(need.actions)} on {resource}"
             remark = f"User:{account.user.name if account else ''} has no permission from {ip or conn.peer[0]}: the user must {what}"
             self._count("Authorization", conn, command, remark)
+            if command.code in OF_MEMBERS:
+                self.of_groups.note(group or command.ext.get("consumerGroup", ""), remark, trio.current_time())
             raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
 
     def limits(self, command: Command) -> bool:

@@ -18,6 +18,7 @@ from trmq.signals import Signal
 
 from .holds import SuspendedPulls
 from .notices import RebalanceNotifier
+from .offset_watch import OffsetWatch
 from .registry import Clients
 
 AT_ONCE = 100
@@ -43,6 +44,7 @@ class ClientHousekeeping:
         self._offsets = offsets
         self._holds = holds
         self._notices = notices
+        self.offset_watch = OffsetWatch(offsets)
         self.histories: dict[Connection, ConnectionHistory] = {}
         """The history of each open connection."""
         self._unfinished: list[Connection] = []
@@ -74,12 +76,15 @@ class ClientHousekeeping:
             await self._work.wait()
 
     async def watch(self) -> None:
-        """Check heartbeats and memory limits at an interval, so that pulls do not have to. Never returns."""
+        """Check heartbeats, memory limits and offsets at an interval, so that pulls do not have to. Never returns."""
+        self.offset_watch.begin_again()
         while True:
             await trio.sleep(CLIENT_SCAN_S)
             await close_by_turns(self._clients.silent(trio.current_time()), "no heartbeat")
             await close_by_turns(self._largest_histories(), "it has asked for too many different queues")
             self._offsets.limit_pulled()
+            for _ in self.offset_watch.sample(trio.current_time()):
+                await trio.lowlevel.checkpoint()
 
     def _largest_histories(self) -> list[Connection]:
         """The connections to close, largest history first, so that the rest fit `HISTORIES_MAX`."""

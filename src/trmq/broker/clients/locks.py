@@ -114,6 +114,11 @@ class QueueLocks:
         held = self._groups.get(group, {}).get(queue)
         return None if held is None or self._expired(held, now_ms) else held.client_id
 
+    def lease(self, group: str, queue: MessageQueue, now_ms: int) -> tuple[str, int] | None:
+        """The holder, and the ms until its lock expires."""
+        held = self._groups.get(group, {}).get(queue)
+        return None if held is None or self._expired(held, now_ms) else (held.client_id, held.taken_ms + self.lease_ms - now_ms)
+
     def any_held(self, group: str, now_ms: int) -> bool:
         """Whether the group holds an unexpired lock, which shows that it consumes in order."""
         table = self._groups.get(group)

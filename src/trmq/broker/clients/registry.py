@@ -23,9 +23,11 @@ from trmq.errors import RemoteProtocolError
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.client import ConsumerData, ConsumerList
 from trmq.wire.codes import ResponseCode
+from trmq.wire.group_state import NO_WISHES, Wishes, wishes_of
 from trmq.wire.names import TOPIC_LENGTH_MAX
 
 from .conflicts import Conflicts
+from .pullers import Pullers
 from .subscription import Subscription, from_heartbeat
 
 EXPIRY_S = 120.0
@@ -62,6 +64,9 @@ class ClientMembership(Generic[C]):
     version: int
     heard: float
     since_ms: int = 0
+    wishes: Wishes = NO_WISHES
+    holder: int = 0
+    """What the leases of a gRPC push consumer name it by."""
 
 
 @attrs.define
@@ -80,6 +85,10 @@ class ConsumerGroup(Generic[C]):
     """The member whose heartbeat last set the subscriptions."""
     conflicts: str = ""
     """The first topics found on which the members' subscriptions or filters differ."""
+    changed_at: float = 0.0
+    """When a member has last joined. One that leaves sets the time of the group's last heartbeat."""
+    _heard: float = 0.0
+    _wishes: Wishes = NO_WISHES  # the last that were announced, so that members share equal ones
     _listed: bytes | None = None
 
     @property
@@ -98,8 +107,11 @@ class ConsumerGroup(Generic[C]):
         before = self.members.get(member.conn)
         if before is None or before.client_id != member.client_id:
             self._listed = None
-        if before is not None:
-            member.since_ms = before.since_ms  # later heartbeats may omit the subscriptions
+        self._heard = member.heard
+        if before is None:
+            self.changed_at = member.heard
+        else:  # later heartbeats may omit the subscriptions
+            member.since_ms, member.wishes, member.holder = before.since_ms, before.wishes, before.holder
         self.members[member.conn] = member
         return before is None
 
@@ -107,6 +119,7 @@ class ConsumerGroup(Generic[C]):
         """True if it was a member."""
         self._listed = None
         if conn in self.members:
+            self.changed_at = self._heard
             self.conflicts = ""  # it may have been the one that differed; if not, the next heartbeats show that
         return self.members.pop(conn, None) is not None
 
@@ -128,6 +141,11 @@ class ConsumerGroup(Generic[C]):
         for topic in self.subscriptions.keys() - wanted.keys():
             del self.subscriptions[topic]
         return changed
+
+    def note_wishes(self, member: ClientMembership[C], wishes: Wishes) -> None:
+        if wishes != self._wishes:
+            self._wishes = wishes
+        member.wishes = self._wishes
 
     def kept_of(self, data: ConsumerData) -> ConsumerData:
         """`data` with the subscriptions that the group will have after `subscribe`. Only a newer version replaces a subscription."""
@@ -176,6 +194,7 @@ class Clients(Generic[C]):
         self.producers: dict[str, dict[C, ClientMembership[C]]] = {}
         self.consumers: dict[str, ConsumerGroup[C]] = {}
         self.conflicts = Conflicts()
+        self.pullers: Pullers[C] = Pullers()
         self.changes = 0
         """Grows when a consumer group comes or goes, or gets another model or subscription. Most heartbeats change nothing."""
         self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> its weight, in members
@@ -253,6 +272,7 @@ class Clients(Generic[C]):
         self._weight += after - before
         group.weight = after
         if not without_subscriptions:
+            group.note_wishes(member, wishes_of(data.subscription_data_set))
             former = dict(group.subscriptions)
             changed |= group.subscribe((from_heartbeat(one) for one in data.subscription_data_set), member.conn)
             self.changes += group.subscriptions != former

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from trmq.broker.access.guard import Session, allows
-from trmq.broker.server.requests import REQUESTS, Request, in_steps
+from trmq.broker.server.requests import REQUESTS, Request, in_steps, is_change
 from trmq.broker.server.runs import RUN_CODES, Runs
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
@@ -28,8 +28,7 @@ EVERYWHERE = ("0.0.0.0", "::")
 
 def is_admin(request: Request) -> bool:
     """The requests of operators that change something, and all about users. Slaves and controllers keep the usual port."""
-    changes = request.action in ("Create", "Update", "Delete") and request.resource != "anyone" and request.code != RequestCode.TRMQ_JOIN
-    return changes or request.code.name.startswith("AUTH_")
+    return is_change(request) or request.code.name.startswith("AUTH_")
 
 
 def admin_codes(config: BrokerConfig) -> frozenset[int]:
@@ -103,8 +102,11 @@ class Gate:
         rule = self._rules[command.code]
         assert rule.body is not None
         needs, pace = rule.needs((yield from decode_in_steps(command.body, rule.body))), Pace()
+        group = ""  # a body names each group before its topics
         for need in needs:
-            self._guard.require(conn, command, self._guard.caller(command), need)
+            if need.resource.startswith("Group:"):
+                group = need.resource.removeprefix("Group:")
+            self._guard.require(conn, command, self._guard.caller(command), need, group=group)
             if pace.due():
                 yield
         answer = self._serve(conn, command)

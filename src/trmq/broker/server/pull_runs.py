@@ -23,7 +23,6 @@ from trmq.broker.clients.holds import Hold
 from trmq.broker.handlers.consume import pull
 from trmq.broker.operations.offset_check import doubts_log, in_doubt
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.errors import TrmqError
 from trmq.log.base.index_files import UNIT_SIZE
 from trmq.log.reader import FILTER_SCAN_BYTES_MAX
@@ -211,8 +210,10 @@ class KnownPull(Struct, kw_only=True, eq=False):
     queue_number: int
     deleted_ms: int
 
-    def needs_handler(self, history: ConnectionHistory) -> bool:
-        """To check a connection's first offset, or to announce a reset."""
+    def needs_handler(self, conn: Connection) -> bool:
+        """To check a connection's first offset, or to announce a reset. The kernel asks once for a connection, and not for each pull."""
+        pull.note_puller(self.broker, conn, self.header)
+        history = conn.state["history"]
         if (self.in_doubt or self.group in history.shows) and (self.group, self.queue_number) not in history.served:
             return True
         return self.queue_id in self.broker.offsets.resets.get(self.name, ())

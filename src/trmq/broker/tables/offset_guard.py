@@ -82,7 +82,7 @@ class ConnectionHistory:
 
     def __init__(self) -> None:
         self.number = next(_numbers)
-        """No other history has it. It changes when a group begins to send trails, because its pulls then need another check."""
+        """No other history has it."""
         self.shows: set[str] = set()
         """The groups whose consumers send trails on this connection."""
         self.served: dict[tuple[str, int], None] = {}
@@ -99,7 +99,11 @@ class ConnectionHistory:
         """Note that a group sends trails. Clients can invent groups, so those beyond the limit are treated like Apache's clients."""
         if group not in self.shows and len(self.shows) < HISTORY_MAX:
             self.shows.add(group)
-            self.number = next(_numbers)
+            self.renumber()
+
+    def renumber(self) -> None:
+        """The kernel then shows Python the next pull of each of the connection's queues."""
+        self.number = next(_numbers)
 
     def tell(self, queue: OpenedQueue, offset: int) -> None:
         known = self.told.get(queue.number, ())

@@ -52,7 +52,7 @@ def consume(
     ----------
     group
         Consumer group. Its members share the messages, and need the same topic and filter. Default: trmq_consume_TOPIC,
-        which begins at the offsets of the group trmq_consume if that has any.
+        which begins at the offsets of the group trmq_consume if that has any. It stays for the next call, and raises no alert.
     filter
         Tags, as "paid || refunded".
     sql

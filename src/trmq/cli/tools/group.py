@@ -2,24 +2,40 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from trmq.cli.base.common import moment_ms, when
 from trmq.cli.base.exit_codes import fail
 from trmq.cli.base.options import Change, Format, NameServer
-from trmq.cli.base.output import Output, show
+from trmq.cli.base.output import Output, as_json, show
 from trmq.cli.base.session import unless_denied, with_client
 from trmq.client import Client
 from trmq.errors import ConfigError
-from trmq.survey.groups import consumer_row, group_rows, progress_row
+from trmq.plain_text import inert
+from trmq.survey.causes import duration
+from trmq.survey.groups import group_rows, group_view
 
 
 def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """List consumer groups with members, lag and dead letters. `--all` includes system groups. (mqadmin consumerProgress)"""
+    """List consumer groups with members, lag, dead letters and findings. `--all` includes system groups. (mqadmin consumerProgress)"""
 
     async def work(mq: Client) -> None:
         rows = await group_rows(mq, unless_denied, system=all)
+        if output is Output.table:
+            rows = [_for_people(row) | {"finding": ", ".join(_causes(row["findings"]))} for row in rows]
         show(rows, output, empty="no groups (yet); --all shows system groups")
 
     return with_client(work, namesrv)
+
+
+def _for_people(row: dict[str, Any]) -> dict[str, Any]:
+    """The row with its age in words, and without the keys that a table shows otherwise."""
+    shown = {("oldest" if key == "age_ms" else key): value for key, value in row.items() if key not in ("stuck", "findings")}
+    return shown | {"oldest": None if row["age_ms"] is None else duration(row["age_ms"])}
+
+
+def _causes(findings: list[dict[str, Any]]) -> list[str]:
+    return list(dict.fromkeys(("STUCK: " if one["stuck"] else "") + one["cause"].replace("_", " ") for one in findings))
 
 
 def create_group(
@@ -72,28 +88,58 @@ def _seconds(text: str) -> list[float]:
         raise ConfigError(f"--retry-delays {text}: give seconds with commas between them, such as 1,10,60, or the word levels") from None
 
 
-def show_group(group: str, *, topic: str | None = None, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """Offsets and lag per queue, and the members. (mqadmin consumerProgress -g, consumerConnection)
+def show_group(
+    group: str, *, topic: str | None = None, why: bool = False, namesrv: NameServer = None, output: Format = Output.table
+) -> int:
+    """Lag and owner of each queue, the members, and why the group does not keep up. (mqadmin consumerProgress -g, consumerConnection)
 
+    The lag is the messages that the group still has to finish. "oldest" (in JSON: age_ms) is the age of the oldest of them.
     "consumed up to" (in JSON: last_consumed) is the time at which the last consumed message was stored.
+
+    Parameters
+    ----------
+    why
+        Only the findings. With `-o json`: one object that has the findings, the members and the queues.
     """
 
     async def work(mq: Client) -> int | None:
         if await mq.admin.group(group) is None:
             return fail(f"group {group} does not exist")
-        progress = await mq.admin.progress(group, topic)
-        last = "consumed_up_to" if output is Output.table else "last_consumed"
-        rows = [progress_row(one) | {last: when(one.last_ms)} for one in progress]
-        show(rows, output, empty=f"group {group} has not consumed anything")
-        members = await mq.admin.members(group)
-        if output is Output.table:
-            show([consumer_row(member) for member in members], output, empty="no member is online")
-            with unless_denied("the number of dead letters"):
-                if dead := await mq.admin.dead_letters(group):
-                    print(f"dead letters: {dead} (trmq dlq list {group})")
+        view = await group_view(mq, group, topic)
+        if output is not Output.table and why:
+            print(as_json(view))
+        elif output is not Output.table:
+            show([_queue_row(row, "last_consumed") for row in view["queues"]], output)
+        else:
+            if not why:
+                _show_tables(group, view)
+            _show_findings(view, even_none=why)
         return None
 
     return with_client(work, namesrv)
+
+
+def _queue_row(row: dict[str, Any], last: str) -> dict[str, Any]:
+    return {key: value for key, value in row.items() if key != "last_ms"} | {last: when(row["last_ms"])}
+
+
+def _show_tables(group: str, view: dict[str, Any]) -> None:
+    rows = [_for_people(_queue_row(row, "consumed_up_to")) for row in view["queues"]]
+    show(rows, Output.table, empty=f"group {group} has not consumed anything")
+    show(view["members"], Output.table, empty="no member is online")
+    if view["waiting_retries"]:
+        print(f"retries that wait for their time: {view['waiting_retries']}, so the lag is {view['lag']}")
+    if view["dead_letters"]:
+        print(f"dead letters: {view['dead_letters']} (trmq dlq list {group})")
+
+
+def _show_findings(view: dict[str, Any], *, even_none: bool) -> None:
+    for finding in view["findings"]:
+        print(f"{'STUCK' if finding['stuck'] else 'note'}: {inert(finding['text'])}\n  {inert(finding['remedy'])}")
+    if even_none and not view["findings"]:
+        print(f"no finding; the lag is {view['lag']}")
+    for sentence in view["unknown"]:
+        print(f"unknown: {inert(sentence)}")
 
 
 def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:

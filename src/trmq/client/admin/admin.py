@@ -52,6 +52,7 @@ from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 from .access import CHANGE_S, Access
 from .dead_letters import DeadLetters, Selection
 from .elections import Elections
+from .group_states import GroupStates
 from .key_query import QUERY_TIMEOUT, KeyQuery
 from .offset_reset import OffsetReset
 from .results import BrokerInfo, QueueProgress, QueueStats
@@ -451,6 +452,19 @@ class Admin:
             elif not found and topic is not None and topic not in await self.topics():
                 logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
         return sorted(found, key=lambda progress: progress.queue)
+
+    async def group_states(self, *, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupStates]:
+        """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         await mq.admin.create_group("billing")
+        ...         for broker, states in (await mq.admin.group_states()).items():
+        ...             print(broker, (await states.of_group("billing")).member_count)
+        >>> trio.run(main)
+        broker-a 0
+        """
+        return {name: GroupStates(self._groups, name, members) for name, members in (await self._broker_groups(brokers=brokers)).items()}
 
     async def dead_letters(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> int:
         """The number of messages in the group's dead-letter topic. `brokers`: see `progress`."""

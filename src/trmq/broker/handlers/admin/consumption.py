@@ -15,6 +15,7 @@ from itertools import count
 from typing import Any
 
 from trmq.broker.handlers.consume.offset import keep_offsets
+from trmq.broker.operations.lag import consumed_topics, known_topics, owed
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS
 from trmq.config.fields import LONG_MAX
@@ -48,7 +49,6 @@ from trmq.wire.headers.admin import (
     QueryTopicsByConsumer,
 )
 from trmq.wire.headers.pull import ResetConsumerClientOffset
-from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
 
 REPORTED_MAX = 200_000
@@ -74,15 +74,13 @@ def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterabl
 
 
 def _progress(broker: BrokerState, group: str, topic: str, queue_id: int) -> OffsetWrapper:
-    consumed = max(0, broker.offsets.query(group, topic, queue_id) or 0)
-    pulled = broker.offsets.query_pull(group, topic, queue_id) or 0
-    last = broker.store.store_time(topic, queue_id, consumed - 1) if consumed else None
-    return OffsetWrapper(
-        broker_offset=_ends(broker, topic, queue_id)[1],
-        consumer_offset=consumed,
-        pull_offset=max(consumed, pulled),
-        last_timestamp=last or 0,
-    )
+    """Apache's tools take the difference of two offsets for the lag. So the group's offset is that of its oldest unfinished message."""
+    offset, end, fetched = max(0, broker.offsets.query(group, topic, queue_id) or 0), 0, 0
+    if (queue := broker.store.find_queue(topic, queue_id)) is not None:
+        its = owed(broker, group, topic, queue)
+        offset, end, fetched = max(offset, its.oldest), its.end, its.unfetched
+    last = broker.store.store_time(topic, queue_id, offset - 1) if offset else None
+    return OffsetWrapper(broker_offset=end, consumer_offset=offset, pull_offset=max(offset, fetched), last_timestamp=last or 0)
 
 
 def _add_stats(
@@ -110,11 +108,7 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Ha
     elif header.topic:
         topics = _consumed(broker, group, [header.topic])
     else:
-        with_offsets, known = (yield from broker.offsets.topics_of(group)), broker.clients.consumers.get(group)
-        is_lite = (settings := broker.groups.get(group)) is not None and BIND_TOPIC in settings.attributes  # it never has offsets
-        pops = known is not None and known.consume_type == "CONSUME_POP" and not is_lite
-        popped = known.subscriptions if known is not None and pops else ()  # no offset before a message
-        topics = _consumed(broker, group, dict.fromkeys((*with_offsets, *popped)))
+        topics = consumed_topics(broker, group, (yield from known_topics(broker, group)).get(group, ()))
     stats, looks, pace = ConsumeStats(), count(1), Pace()
     for topic in list(topics):
         config = broker.topics.get(topic)  # it may be deleted between two steps
@@ -127,12 +121,12 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
     """The progress of all groups, and their total lag."""
     only_ordered = command.header(GetBrokerConsumeStats).is_order
     answer = ConsumeStatsList(broker_addr=broker.public_address)
-    topics = yield from broker.offsets.topics_by_group()
+    topics = yield from known_topics(broker)
     looks, pace = count(1), Pace()
     for group in list(broker.groups.table):
         yield
         listed = []
-        for topic in sorted(_consumed(broker, group, topics.get(group, ()))):
+        for topic in consumed_topics(broker, group, topics.get(group, ())):
             config = broker.topics.get(topic)
             if config is None or (only_ordered and not config.order):
                 continue

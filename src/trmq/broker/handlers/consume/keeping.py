@@ -22,6 +22,7 @@ from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.keeping import ALIVE_MS_MAX, KeepLeases, KeptBody, Lent
+from trmq.wire.names import TOPIC_LENGTH_MAX
 from trmq.wire.pop import MESSAGES_MAX, asked_topic
 
 from .ack import current_progress
@@ -37,6 +38,7 @@ def keep_leases(broker: BrokerState, conn: Connection, command: Command) -> Hand
     if header.stops:
         yield partial(broker.holds.end_all, conn)
     broker.pops.check()
+    _note_for_operators(broker, conn, header, body.denied)
     keeping = Keeping(broker, header)
     if keeping.may_hold():
         keeping.heard()
@@ -48,6 +50,16 @@ def keep_leases(broker: BrokerState, conn: Connection, command: Command) -> Hand
     if (body.leaves or body.denied) and keeping.may_hold():
         yield from keeping.give_back(None if body.leaves else frozenset(body.denied))
     return encode_response(command, ResponseCode.SUCCESS)
+
+
+def _note_for_operators(broker: BrokerState, conn: Connection, header: KeepLeases, denied: list[str]) -> None:
+    """An endpoint checks the rights of its clients itself, so this is all that a broker hears of a refusal."""
+    online = broker.clients.consumers.get(header.consumer_group)
+    if online is not None and (member := online.members.get(conn)) is not None:
+        member.holder = header.holder
+    if denied:
+        reason = f"the user of a gRPC client lacks Sub on the group or on topic {denied[0][:TOPIC_LENGTH_MAX]}"
+        broker.guard.of_groups.note(header.consumer_group, reason, trio.current_time())
 
 
 class Keeping:

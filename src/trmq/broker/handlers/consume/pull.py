@@ -138,6 +138,7 @@ def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Comma
 
 def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Answer:
     subscription = check(broker, header, conn.language)
+    note_puller(broker, conn, header)
     offset = header.queue_offset
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
         return reset
@@ -242,6 +243,15 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
     if subscription.kind != TAG and not broker.config.enable_property_filter:
         raise switched_off(subscription.kind)
     return subscription
+
+
+def note_puller(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
+    """For an operator who asks for the owner of a queue. The former owner may get the queue back, and its next pull must get here."""
+    group = header.consumer_group
+    if (online := broker.clients.consumers.get(group)) is None or online.broadcasting or header.own_place:
+        return
+    if (former := broker.clients.pullers.note(group, header.topic, header.queue_id, conn)) is not None:
+        former.state["history"].renumber()
 
 
 def _filters_by_itself(header: PullMessage, language: str) -> bool:

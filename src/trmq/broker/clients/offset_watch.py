@@ -1,0 +1,97 @@
+"""`OffsetWatch`: since when each consumer offset stands still, and how fast groups advance. No Trio: times are plain numbers.
+
+It compares the offsets at an interval, so that a commit has nothing to record.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from trmq.broker.tables.offsets import OffsetTable
+from trmq.pacing import Pace
+from trmq.wire.fastjson import Steps
+
+RATE_S = 60.0
+
+
+class Totals(NamedTuple):
+    """The sums of a group's offsets in the queues of a topic."""
+
+    at: float
+    committed: int
+    fetched: int
+
+
+class Age(NamedTuple):
+    """When a message was stored, and the age that was last reported for it."""
+
+    queue_number: int
+    offset: int
+    stored_ms: int
+    age_ms: int
+
+
+class Track(Struct, gc=False):
+    """Of one group in one topic."""
+
+    began: float
+    offsets: dict[int, int]
+    totals: list[Totals]
+    """The samples of about the last minute."""
+    moved: dict[int, float] = field(default_factory=dict)
+    ages: dict[tuple[int, bool], Age] = field(default_factory=dict)
+    """By queue id, and by whether the message is the oldest unfetched one. So a group that stands still costs no reads."""
+
+    def still_s(self, queue_id: int, offset: int | None, now: float) -> float:
+        """For how long the committed offset has surely been `offset`."""
+        return now - self.moved.get(queue_id, self.began) if self.offsets.get(queue_id) == offset else 0.0
+
+
+class OffsetWatch:
+    def __init__(self, offsets: OffsetTable) -> None:
+        self._offsets = offsets
+        self._tracks: dict[str, Track] = {}
+
+    def begin_again(self) -> None:
+        """For a new role. The log may have been truncated, and consumers need time to find their broker."""
+        self._tracks = {}
+
+    def track(self, key: str, now: float) -> Track:
+        """`key` is `topic@group`."""
+        if (track := self._tracks.get(key)) is None:  # the next sample drops it, unless the group has begun to consume the topic
+            track = self._tracks[key] = Track(now, dict(self._offsets.table.get(key, {})), [self._totals(key, now)])
+        return track
+
+    def per_s(self, key: str, now: float, *, is_popped: bool) -> float:
+        """The messages that the group passes in a second. A popped message in a retry holds the committed offset back."""
+        first, last = self.track(key, now).totals[0], self._totals(key, now)
+        passed = last.fetched - first.fetched if is_popped else last.committed - first.committed
+        return max(0, passed) / max(1.0, now - first.at)
+
+    def sample(self, now: float) -> Steps[None]:
+        table, began, pace = self._offsets.table, self._offsets.began, Pace()
+        for keys in list(table), list(began), list(self._tracks):
+            for key in keys:
+                if key not in table and key not in began:
+                    self._tracks.pop(key, None)
+                elif (track := self.track(key, now)).totals[-1].at < now:
+                    self._compare(key, track, now)
+                if pace.due():
+                    yield
+
+    def _compare(self, key: str, track: Track, now: float) -> None:
+        if (offsets := self._offsets.table.get(key, {})) != track.offsets:
+            track.moved.update((queue_id, now) for queue_id, offset in offsets.items() if track.offsets.get(queue_id) != offset)
+            if offsets.keys() != track.offsets.keys():  # a first commit adds all earlier messages of its queue to the sums
+                track.totals.clear()
+            track.offsets = dict(offsets)
+        track.totals.append(self._totals(key, now))
+        while track.totals[0].at < now - RATE_S:
+            del track.totals[0]
+
+    def _totals(self, key: str, now: float) -> Totals:
+        committed = self._offsets.table.get(key, {})
+        fetched = committed | self._offsets.pulled.get(key, {})  # a restart forgets how far a queue was fetched
+        return Totals(now, sum(committed.values()), sum(fetched.values()))

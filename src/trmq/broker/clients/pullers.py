@@ -1,0 +1,32 @@
+"""`Pullers`: which connection has pulled each queue last, for each group. Consumers share the queues among themselves, and tell nobody."""
+
+from __future__ import annotations
+
+import weakref
+from collections import OrderedDict
+from typing import Generic, TypeVar
+
+C = TypeVar("C")
+
+QUEUES_MAX = 500_000
+"""Of all groups together. At the limit, the oldest entry is forgotten."""
+
+
+class Pullers(Generic[C]):
+    """It keeps no connection alive."""
+
+    def __init__(self) -> None:
+        self._table: OrderedDict[tuple[str, str, int], weakref.ref[C]] = OrderedDict()
+
+    def get(self, group: str, topic: str, queue_id: int) -> C | None:
+        found = self._table.get((group, topic, queue_id))
+        return None if found is None else found()
+
+    def note(self, group: str, topic: str, queue_id: int, conn: C) -> C | None:
+        """Returns the connection that `conn` takes the queue from, if there is one."""
+        if (former := self.get(group, topic, queue_id)) is conn:
+            return None
+        self._table[group, topic, queue_id] = weakref.ref(conn)
+        if len(self._table) > QUEUES_MAX:
+            self._table.popitem(last=False)
+        return former

@@ -1,0 +1,311 @@
+"""Why a consumer group does not keep up. It judges the states that the brokers give, and asks nobody.
+
+The commands and the console judge the states of all broker groups together. A broker's metrics judge its own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+import attrs
+
+from trmq.message import RETRY_PREFIX
+from trmq.wire.group_state import GroupState, MemberState, QueueState, TopicState
+
+STUCK_MS = 60_000
+"""A healthy offset can stand for 35 s: a pull that its filter gives nothing is held for 30 s, and the commit follows within 5 s."""
+SETTLED_MS = 25_000
+"""After a member has joined or left, the others share the queues again within 20 s."""
+STORM_FAILURES_MIN, STORM_SHARE = 20, 0.5
+"""Of the deliveries in a minute."""
+NAMED_MAX = 3
+"""Members in one sentence, and findings of one cause."""
+ONE_OFF_PREFIX = "trmq_consume"
+"""Of the groups that `trmq consume` makes when it is given none. Nobody waits for them."""
+
+
+class Cause(StrEnum):
+    """In the order in which they are shown."""
+
+    REFUSED = "refused"
+    NO_MEMBER = "no_member"
+    DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
+    DEAD_LOCK_HOLDER = "dead_lock_holder"
+    MEMBER_STUCK = "member_stuck"
+    QUEUE_WITHOUT_OWNER = "queue_without_owner"
+    RETRY_STORM = "retry_storm"
+    TOO_SLOW = "too_slow"
+    MORE_MEMBERS_THAN_QUEUES = "more_members_than_queues"
+
+
+class Place(NamedTuple):
+    """One queue of a group."""
+
+    broker: str
+    topic: TopicState
+    queue: QueueState
+
+    def __str__(self) -> str:
+        return f"queue {self.queue.queue_id} of {self.topic.topic} at {self.broker}"
+
+    @property
+    def key(self) -> tuple[str, str, int]:
+        return self.topic.topic, self.broker, self.queue.queue_id
+
+    @property
+    def oldest_message(self) -> dict[str, Any]:
+        return {"topic": self.topic.topic, "broker": self.broker, "queue": self.queue.queue_id, "offset": self.queue.offset}
+
+
+@attrs.frozen
+class Finding:
+    """`stuck`: messages stay unfinished until somebody acts. `values` are the facts in `text`, for a translation."""
+
+    cause: Cause
+    stuck: bool
+    text: str
+    remedy: str
+    values: dict[str, Any]
+    places: Sequence[Place] = ()
+    """The queues that stand still for this cause, the oldest first."""
+
+    def as_dict(self) -> dict[str, Any]:
+        found = {"cause": str(self.cause), "stuck": self.stuck, "text": self.text, "remedy": self.remedy, "values": self.values}
+        return found | {"message": self.places[0].oldest_message} if self.places else found
+
+
+class Group:
+    """One consumer group, from its state at one or more broker groups."""
+
+    def __init__(self, states: Sequence[GroupState]) -> None:
+        self.name, self.states = states[0].group, states
+        self.places = [Place(state.broker, topic, queue) for state in states for topic in state.topics for queue in topic.queues]
+        self.topics = [topic for state in states for topic in state.topics]
+        self.members: dict[str, MemberState] = {}
+        for member in (member for state in states for member in state.members):
+            if not (known := self.members.get(member.client_id)) or not known.digest:
+                self.members[member.client_id] = member
+        self.member_count = max(len(self.members), *(state.member_count for state in states))
+        self.waiting_retries = sum(state.waiting_retries for state in states)
+        self.lag = sum(place.queue.lag for place in self.places) + self.waiting_retries
+        self.age_ms = max([0, *(place.queue.age_ms for place in self.places)])
+        self.pops = any(state.pops for state in states) or any(place.queue.is_popped for place in self.places)
+        self.broadcasts = any(state.broadcasts for state in states)
+
+    def standing(self) -> list[Place]:
+        """The queues that do not advance although they have work, the oldest first."""
+        unsettled = {state.broker for state in self.states if state.members and state.settled_ms < SETTLED_MS}
+        found = [place for place in self.places if place.broker not in unsettled and _stands_still(place)]
+        return sorted(found, key=lambda place: -place.queue.age_ms)
+
+
+def _stands_still(place: Place) -> bool:
+    queue = place.queue
+    if not queue.lag or min(queue.still_ms, queue.age_ms) < STUCK_MS:
+        return False
+    if not queue.is_popped:
+        return True
+    # A popped message that waits for its retry holds the offset back, while the later ones are consumed as usual.
+    is_left_alone = not place.topic.deliveries and (queue.ready_age_ms >= STUCK_MS or not queue.in_flight)
+    return _is_held(queue) or is_left_alone
+
+
+def _is_held(queue: QueueState) -> bool:
+    """Whether a consumer has the oldest message, or an orderly queue waits for its retry."""
+    if queue.is_popped:
+        return queue.held_ms >= STUCK_MS or (queue.attempts > 1 and queue.ready > 0)
+    return bool(queue.owner and queue.in_flight)
+
+
+def findings(group: Group) -> list[Finding]:
+    """A cause that explains a standing queue hides the later causes of that queue."""
+    standing = group.standing()
+    found = [*_refused(group, standing)] or [*_no_member(group, standing)]
+    if not found:
+        found += _different_subscriptions(group)
+        found += (dead_locks := list(_dead_lock_holders(group)))
+        explained = {place.key for finding in dead_locks for place in finding.places}
+        found += _standing(group, [place for place in standing if place.key not in explained])
+        found += _retry_storm(group)
+        found += _too_slow(group, standing)
+        found += _idle_members(group)
+    if group.name.startswith(ONE_OFF_PREFIX):
+        return [attrs.evolve(finding, stuck=False) for finding in found]
+    return found
+
+
+def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    by_setting = next((topic.refusal for topic in group.topics if topic.refusal), "")
+    by_rights = next((state.refusal for state in group.states if state.refusal), "")
+    if by_setting:
+        remedy = "Change that setting: `trmq group create`, `trmq topic create` and `trmq config set` do so."
+        yield Finding(Cause.REFUSED, bool(standing), f"The brokers refuse it: {by_setting}.", remedy, {"reason": by_setting}, standing)
+    # Anybody can name a group in a request. So a refusal explains only a group that lacks members, or that stands still.
+    elif by_rights and (standing or not group.member_count):
+        remedy = "Check the consumer's user and password, and give the user Sub on the group and its topics (`trmq user show`)."
+        yield Finding(Cause.REFUSED, bool(standing), f"Access control refuses it: {by_rights}.", remedy, {"reason": by_rights}, standing)
+
+
+def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    is_read_anyway = any(topic.deliveries for topic in group.topics) and any(place.queue.is_popped for place in group.places)
+    if group.member_count or not group.lag or (is_read_anyway and not standing):  # a client that pops may send no heartbeats
+        return
+    if group.name.startswith(ONE_OFF_PREFIX):
+        remedy = f"It is left from `trmq consume`. Remove it with `trmq group delete {group.name} --yes`."
+    else:
+        remedy = f"Start its consumers. If it is no longer needed, run `trmq group delete {group.name} --yes`."
+    is_stuck = bool(standing) or (any(state.is_partial for state in group.states) and group.age_ms >= STUCK_MS)
+    text = f"No member is online, and {_count(group.lag, 'message waits', 'messages wait')}."
+    yield Finding(Cause.NO_MEMBER, is_stuck, text, remedy, {"lag": group.lag}, standing)
+
+
+def _different_subscriptions(group: Group) -> Iterator[Finding]:
+    members = [member for member in group.members.values() if member.digest]
+    if group.broadcasts:
+        return
+    if group.pops:  # each pops only its own topics, and an endpoint may not have seen them all. But each passes what its filter rejects.
+        first: dict[str, MemberState] = {}
+        pairs = ((first.setdefault(topic, member), member, topic) for member in members for topic in member.filters)
+        differing = next(([one, other] for one, other, topic in pairs if one.filters[topic] != other.filters[topic]), [])
+    else:
+        differing = list({member.digest: member for member in members}.values())
+    if len(differing) > 1:
+        shown = {member.client_id: subscriptions_of(member) for member in differing[:NAMED_MAX]}
+        each = "; ".join(f"{client} has {text}" for client, text in shown.items())
+        text = f"Its members have different subscriptions, so some messages reach nobody: {each}."
+        remedy = "Give all members the same topics and filters, or give each service a group of its own."
+        yield Finding(Cause.DIFFERENT_SUBSCRIPTIONS, True, text, remedy, {"members": shown})
+
+
+def subscriptions_of(member: MemberState) -> str:
+    return ", ".join(topic if text == "*" else f"{topic} ({text})" for topic, text in member.filters.items())
+
+
+def _dead_lock_holders(group: Group) -> Iterator[Finding]:
+    """After a failover, a living holder pulls before its next heartbeat makes it a member."""
+    by_holder: dict[str, list[Place]] = {}
+    for place in group.places:
+        queue = place.queue
+        if queue.lag and queue.lock_holder and queue.lock_holder not in group.members and not queue.owner:
+            by_holder.setdefault(queue.lock_holder, []).append(place)
+    if len(group.members) < group.member_count:  # the holder may be one of those that are not listed
+        return
+    for holder, places in list(by_holder.items())[:NAMED_MAX]:
+        left_ms = max(place.queue.lock_left_ms for place in places)
+        text = f"{holder} is no member any more, but still has the lock of {_some(places)}."
+        remedy = f"Wait: the lock expires in {duration(left_ms)}. If it comes back, end that process, because it still renews its locks."
+        yield Finding(Cause.DEAD_LOCK_HOLDER, True, text, remedy, {"client": holder, "left_ms": left_ms} | _values(places), places)
+
+
+def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    """A member that is stuck in one queue may have stopped fetching its others, because its cache is full."""
+    holders = {place.queue.owner for place in standing if _is_held(place.queue)} - {""}
+    by_owner: dict[str, list[Place]] = {}
+    left_alone: list[Place] = []
+    for place in sorted(standing, key=lambda place: not _is_held(place.queue)):
+        if _is_held(place.queue) or place.queue.owner in holders:
+            by_owner.setdefault(place.queue.owner, []).append(place)
+        else:
+            left_alone.append(place)
+    for owner, places in list(by_owner.items())[:NAMED_MAX]:
+        yield _member_stuck(group, owner, places)
+    # At Apache's broker, only the members can tell their queues. `QueueState.owner` has their answers, if all have answered.
+    told = {state.broker for state in group.states if state.is_partial and state.members_told_queues}
+    left_alone += [place for place in group.places if place.broker in told and not place.queue.owner and place.queue.age_ms >= STUCK_MS]
+    if left_alone:
+        lag = sum(place.queue.lag for place in left_alone)
+        text = f"No member fetches {_some(left_alone)}, where {_count(lag, 'message waits', 'messages wait')}."
+        if group.pops:
+            remedy = "Check that a member subscribes to that topic and still receives. One whose handlers all hang stops receiving."
+        else:
+            remedy = (
+                "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker."
+            )
+        yield Finding(Cause.QUEUE_WITHOUT_OWNER, True, text, remedy, {"lag": lag} | _values(left_alone), left_alone)
+
+
+def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
+    first = places[0]
+    queue, who = first.queue, owner or "A member"
+    still_ms = queue.held_ms if queue.held_ms >= STUCK_MS else min(queue.still_ms, queue.age_ms)
+    more = f" {_count(len(places) - 1, 'more queue of it stands', 'more queues of it stand')} still." if len(places) > 1 else ""
+    attempt = f", in attempt {queue.attempts}" if queue.attempts > 1 else ""
+    text = f"{who} holds {first} and has not advanced for {duration(still_ms)}: it is stuck at offset {queue.offset}{attempt}.{more}"
+    look = f"trmq message get --topic {first.topic.topic} --broker {first.broker} --queue {queue.queue_id} --offset {queue.offset}"
+    remedy = f"Its handler hangs, fails or does not commit. Look at that member's log and threads, and at the message: `{look}`."
+    values = {"client": owner, "still_ms": still_ms, "offset": queue.offset, "attempts": queue.attempts} | _values(places)
+    return Finding(Cause.MEMBER_STUCK, True, text, remedy, values, places)
+
+
+def _retry_storm(group: Group) -> Iterator[Finding]:
+    failures, deliveries = sum(topic.failures for topic in group.topics), sum(topic.deliveries for topic in group.topics)
+    if failures >= max(STORM_FAILURES_MIN, STORM_SHARE * deliveries):
+        deliveries = max(deliveries, failures)
+        text = f"{failures:,} of {deliveries:,} deliveries have failed in the last minute, and are retried."
+        remedy = f"Look at the handlers' errors. What fails to the end becomes a dead letter: `trmq dlq list {group.name}`."
+        yield Finding(Cause.RETRY_STORM, False, text, remedy, {"failures": failures, "deliveries": deliveries})
+
+
+def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    """A queue is behind if a message has waited long for its first delivery, or for its turn in a consumer's cache."""
+    stands = {place.key for place in standing}
+    behind = [
+        place
+        for place in group.places
+        if place.key not in stands
+        and place.topic.done_per_s
+        and not place.topic.topic.startswith(RETRY_PREFIX)
+        and (place.queue.ready_age_ms if place.queue.is_popped else place.queue.age_ms) >= STUCK_MS
+    ]
+    if not behind:
+        return
+    topics = {(place.broker, place.topic.topic): place.topic for place in behind}.values()
+    done, new = sum(topic.done_per_s for topic in topics), sum(topic.in_per_s for topic in topics)
+    lag = sum(place.queue.lag for place in behind)
+    catch_up_ms = int(1000 * lag / (done - new)) if done > new else None
+    outlook = "so it never catches up" if catch_up_ms is None else f"so it catches up in about {duration(catch_up_ms)}"
+    text = f"It is too slow for its lag of {lag:,}: it finishes {done:,.1f} messages a second while {new:,.1f} arrive, {outlook}."
+    is_full = not group.pops and group.member_count >= _most_queues(group)
+    remedy = "Make the handlers faster, or give them more threads." if is_full else "Add members, or give them more threads."
+    yield Finding(Cause.TOO_SLOW, False, text, remedy, {"lag": lag, "done_per_s": done, "in_per_s": new, "catch_up_ms": catch_up_ms})
+
+
+def _idle_members(group: Group) -> Iterator[Finding]:
+    """Each topic's queues go to the first members, so the topic with the most queues decides."""
+    queues = _most_queues(group)
+    if 0 < queues < group.member_count and not (group.pops or group.broadcasts):
+        idle = group.member_count - queues
+        text = f"It has {group.member_count} members but only {_count(queues, 'queue', 'queues')}, so {_count(idle, 'is', 'are')} idle."
+        remedy = "Give the topic more queues (`trmq topic create --queues`), or run fewer members."
+        yield Finding(Cause.MORE_MEMBERS_THAN_QUEUES, False, text, remedy, {"members": group.member_count, "queues": queues})
+
+
+def _most_queues(group: Group) -> int:
+    counts = Counter[str]()
+    for topic in group.topics:
+        if not topic.topic.startswith(RETRY_PREFIX):
+            counts[topic.topic] += topic.queue_count
+    return max(counts.values(), default=0)
+
+
+def _some(places: Sequence[Place]) -> str:
+    return f"{places[0]} and {_count(len(places) - 1, 'other queue', 'other queues')}" if len(places) > 1 else str(places[0])
+
+
+def _values(places: Sequence[Place]) -> dict[str, Any]:
+    return {"topic": places[0].topic.topic, "broker": places[0].broker, "queue": places[0].queue.queue_id, "queues": len(places)}
+
+
+def _count(number: int, one: str, many: str) -> str:
+    return f"{number:,} {one if number == 1 else many}"
+
+
+def duration(ms: float) -> str:
+    """In the largest unit of which it has two."""
+    for unit, unit_ms in ("days", 86_400_000), ("h", 3_600_000), ("min", 60_000):
+        if ms >= 2 * unit_ms:
+            return f"{ms / unit_ms:.0f} {unit}"
+    return f"{ms / 1000:.0f} s"

@@ -1,0 +1,145 @@
+"""TRMQ_GET_GROUP_STATE and TRMQ_GET_GROUP_STATES: what one broker knows about consumer groups. `survey.causes` judges it."""
+
+from __future__ import annotations
+
+import zlib
+from typing import NamedTuple
+
+from msgspec import field
+
+from trmq.message import RETRY_PREFIX
+from trmq.message_filter import ALL_TAGS, TAG
+from trmq.wire.bodies.base import Body
+from trmq.wire.bodies.client import SubscriptionData
+from trmq.wire.headers.base import Header
+
+UNKNOWN = -1
+"""In place of a duration."""
+SHOWN_TOPICS_MAX, SHOWN_CHARS_MAX = 8, 127
+"""What is kept of the subscriptions of each member."""
+
+
+class GetGroupState(Header):
+    consumer_group: str
+    topic: str | None = None
+    """Only this topic, also if the broker does not know that the group consumes it."""
+
+
+class GetGroupStates(Header):
+    """The answer lists only the queues with a lag."""
+
+    after: str = ""
+    """The page begins with the first group behind this name."""
+
+
+class QueueState(Body, omit_defaults=True, gc=False):
+    """The group still has to finish `in_flight + ready` messages of this queue."""
+
+    queue_id: int
+    end: int = 0
+    offset: int = 0
+    """Of the oldest unfinished message, or the end."""
+    in_flight: int = 0
+    """A consumer has fetched them."""
+    ready: int = 0
+    age_ms: int = 0
+    """Of the oldest unfinished message."""
+    ready_age_ms: int = 0
+    """Of the oldest message that was never fetched."""
+    still_ms: int = 0
+    """For at least this long, the group's offset has not moved."""
+    last_ms: int = 0
+    """When the message before `offset` was stored. Only the state of one group has it."""
+    owner: str = ""
+    """The client that has pulled the queue last, or that has popped the oldest message. Its address, if it is no member."""
+    lock_holder: str = ""
+    lock_left_ms: int = 0
+    is_popped: bool = False
+    held_ms: int = 0
+    """How long a push consumer has had the oldest popped message."""
+    attempts: int = 0
+    """The deliveries of the oldest popped message, if it blocks an orderly queue."""
+
+    @property
+    def lag(self) -> int:
+        return self.in_flight + self.ready
+
+
+class TopicState(Body, omit_defaults=True, gc=False):
+    """The rates are those of the last minute."""
+
+    topic: str
+    queue_count: int
+    queues: list[QueueState] = field(default_factory=list)
+    in_per_s: float = 0.0
+    done_per_s: float = 0.0
+    """Messages that the group has finished or that its filter has passed."""
+    deliveries: int = 0
+    """In the last minute, as are `failures`."""
+    failures: int = 0
+    refusal: str = ""
+    """Why the broker's settings keep the group from reading."""
+
+
+class MemberState(Body, omit_defaults=True, gc=False):
+    client_id: str
+    address: str = ""
+    language: str = ""
+    filters: dict[str, str] = field(default_factory=dict)
+    """By topic, without the retry topic. It has only the first topics, and the start of a long filter."""
+    digest: int = 0
+    """Of all its topics and filters. 0 if they are unknown."""
+
+
+class Wishes(NamedTuple):
+    """The subscriptions of one member, for an operator."""
+
+    filters: dict[str, str]
+    """Of its first topics, and shortened."""
+    digest: int
+    """Of all. 0 if they are unknown."""
+
+
+NO_WISHES = Wishes({}, 0)
+
+
+def wishes_of(announced: list[SubscriptionData]) -> Wishes:
+    """The order of topics and of tags makes no difference, and neither does the retry topic."""
+    filters = sorted((one.topic, _filter_text(one)) for one in announced if not one.topic.startswith(RETRY_PREFIX))
+    shown = {topic[:SHOWN_CHARS_MAX]: text[:SHOWN_CHARS_MAX] for topic, text in filters[:SHOWN_TOPICS_MAX]}
+    return Wishes(shown, 1 + zlib.crc32(ascii(filters).encode())) if filters else NO_WISHES
+
+
+def _filter_text(data: SubscriptionData) -> str:
+    """Filters that differ only in the order of their tags get the same text."""
+    if (data.expression_type or TAG) != TAG:
+        return data.sub_string
+    return " || ".join(sorted(data.tags_set)) if data.tags_set and data.sub_string != ALL_TAGS else data.sub_string or ALL_TAGS
+
+
+class GroupState(Body, omit_defaults=True, gc=False):
+    group: str
+    broker: str
+    retries_max: int = 0
+    topics: list[TopicState] = field(default_factory=list)
+    members: list[MemberState] = field(default_factory=list)
+    member_count: int = 0
+    """`members` may have only the first."""
+    pops: bool = False
+    broadcasts: bool = False
+    settled_ms: int = 0
+    """Since a member has joined or left."""
+    refusal: str = ""
+    """Why access control has refused a consumer of the group a short time ago."""
+    waiting_retries: int = 0
+    """Failed messages that come into the retry topic when their delay is over."""
+    dead_letters: int = 0
+    is_partial: bool = False
+    """It is put together from the answers of Apache's broker, which watches nothing over time."""
+    members_told_queues: bool = False
+    """Of a partial state: each member has said which queues it has."""
+
+
+class GroupStatePage(Body):
+    groups: list[GroupState] = field(default_factory=list)
+    has_more: bool = False
