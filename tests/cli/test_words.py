@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 VERBS = {
     "topic": ["list", "create", "show", "delete"],
     "group": ["list", "create", "show", "reset", "clone", "delete"],
-    "message": ["get", "query", "resume", "trace"],
+    "message": ["get", "query", "timers", "transactions", "resume", "trace"],
     "cluster": ["list"],
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "voters", "controllers", "epochs"],
     "store": ["check", "backup", "restore", "resync", "tail"],

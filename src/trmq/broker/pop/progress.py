@@ -50,6 +50,8 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     """The holder is known to have the message. So the lease goes on beyond `until` while the holder lives."""
     lender: int = 0
     """The `revive_qid` of its handle if a slave has given that, else 0."""
+    given_back: bool = False
+    """Its consumer surely has the message no more. Other changes of the invisible time may just ask for time. The journal lacks it."""
 
     @property
     def counted(self) -> int:
@@ -57,7 +59,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
     def changed(self, until: float, *, free: bool) -> Lease:
         """The lease with an end that its consumer has chosen. No sign of life extends it any more."""
-        return msgspec.structs.replace(self, until=until, free=free, holder=0, kept=False)
+        return msgspec.structs.replace(self, until=until, free=free, holder=0, kept=False, given_back=free or self.holder != 0)
 
 
 class Progress:

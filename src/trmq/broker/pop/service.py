@@ -31,11 +31,12 @@ from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
-from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, encode_host, message_id
+from trmq.message import ORIGIN_MESSAGE_ID, RETRY_PREFIX, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, encode_host, message_id
 from trmq.record import decode_record
 from trmq.signals import Signal
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
+from trmq.wire.fate import FOR_POPS
 from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.pop import OF_A_SLAVE, asked_topic
@@ -44,6 +45,7 @@ from trmq.wire.retry_policy import with_reason
 from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, InFlight, Journal, Replay, Span, record_at, restated
 from .lease_table import LeaseTable
 from .progress import Lease, Place, Progress
+from .resends import Resends
 from .revival import APACHE_QUEUES_MAX, Revival
 
 logger = logging.getLogger("trmq.broker")
@@ -67,6 +69,8 @@ class Pops(Feature):
     and the next deadline in the same step.
     """
 
+    properties = frozenset({FOR_POPS})
+
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
         self.store, self.offsets, self.topics, self.groups = broker.store, broker.offsets, broker.topics, broker.groups
@@ -82,6 +86,7 @@ class Pops(Feature):
         """The searches that found nothing since `SuspendedPulls.marks` had the value `dry_at`. Equal held pops need not repeat them."""
         self.dry_at = 0
         self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
+        self._resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
         self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
@@ -215,6 +220,12 @@ class Pops(Feature):
         """Let the held pops of its queue look again."""
         self.holds.arrived(asked_topic(place.topic, place.group), place.queue_id, 0)
 
+    def put_hook(self, draft: PutRequest) -> PutRequest | None:
+        if FOR_POPS not in draft.properties or draft.again or not draft.topic.startswith(RETRY_PREFIX):
+            return None
+        self.check()
+        return self._resends.moved(draft)
+
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE_ID:
             self.journal.visible.advance(max_offset)
@@ -253,7 +264,7 @@ class Pops(Feature):
         try:
             await self.load()
             async with trio.open_nursery() as nursery:
-                for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run):
+                for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run, self._resends.run):
                     nursery.start_soon(task)
         finally:
             self._forget()

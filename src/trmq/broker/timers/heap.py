@@ -107,15 +107,23 @@ class TimerHeap:
 
     def oldest_block(self) -> list[int]:
         """The offsets in the lowest block, in no order."""
-        return self._offsets(min(self._blocks)) if self._blocks else []
+        return self.offsets(min(self._blocks)) if self._blocks else []
 
     def ends(self) -> tuple[int, int]:
         """The lowest and the highest offset. It must not be empty."""
-        return self.lowest(), max(self._offsets(max(self._blocks)))
+        return self.lowest(), max(self.offsets(max(self._blocks)))
 
-    def _offsets(self, number: int) -> list[int]:
+    def offsets(self, number: int) -> list[int]:
+        """The offsets in a block, in no order."""
         start = number << BLOCK_BITS
-        return [start | -key & IN_BLOCK for key in self._blocks[number]]
+        return [start | -key & IN_BLOCK for key in self._blocks.get(number, ())]
+
+    def numbers(self) -> list[int]:
+        """Of the blocks that have entries."""
+        return list(self._blocks)
+
+    def count(self, number: int) -> int:
+        return len(self._blocks.get(number, ()))
 
     def remove_through(self, offset: int) -> None:
         """Remove the offsets up to `offset` from its block."""

@@ -7,11 +7,14 @@ wait in an agenda of their own, and their records are read just before their tim
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
+from functools import partial
 from math import inf
 
+from trmq.broker.base.census import Part
 from trmq.log.base.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
-from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, UNIQ_KEY, StoredMessage
+from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_TOPIC, UNIQ_KEY, StoredMessage
 
+from .admission import QUEUE
 from .clock import ClockSegment, ClockSegments
 from .heap import BLOCK, Entry, TimerHeap
 from .progress import Done, Progress
@@ -43,6 +46,19 @@ class Pending:
     @property
     def earliest_ms(self) -> float:
         return min([first[0] for agenda in self.timers.values() if (first := agenda.first())], default=inf)
+
+    def has(self, offset: int) -> bool:
+        """Whether the timer at this queue offset is not done. It may be recalled."""
+        unseen = offset >= self.scanned or offset in self.progress.owed
+        return unseen or any(offset in agenda.offsets(offset // BLOCK) for agenda in self.timers.values())
+
+    def parts(self) -> Iterator[Part]:
+        """For the census. Only a scan adds to a block, so with the same `scanned` an equal size means equal offsets."""
+        for recalls, agendas in (True, [self.unread, self.read]), (False, list(self.timers.values())):
+            for number in sorted({number for agenda in agendas for number in agenda.numbers()}):
+                start, size = number * BLOCK, sum(agenda.count(number) for agenda in agendas)
+                version, offsets = (size, min(self.scanned, start + BLOCK)), partial(_offsets, agendas, number, self.scanned)
+                yield Part((recalls, number), TIMER_TOPIC, QUEUE, start, size, version, offsets, recalls)
 
     # --- the queue
 
@@ -128,6 +144,10 @@ class Pending:
             return False
         self._cancelled = {out_ms: slot for out_ms, slot in self._cancelled.items() if out_ms > before_ms}
         return all(self.read.pop_until(before_ms) or self.unread.pop_until(before_ms) for _ in range(count_max))
+
+
+def _offsets(agendas: list[TimerHeap], number: int, end: int) -> list[int]:
+    return [offset for agenda in agendas for offset in agenda.offsets(number) if offset < end]
 
 
 def first_offset(message: StoredMessage) -> int | None:

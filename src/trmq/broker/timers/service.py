@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from trmq import kernel
+from trmq.broker.base.census import Census
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, Event
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
@@ -23,7 +24,7 @@ from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_OUT_MS, TIMER_TOPIC, TIMERS, encode_properties
 from trmq.record import record_size
-from trmq.signals import Signal
+from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 
 from .admission import QUEUE, slot_ms, timer_draft
@@ -63,6 +64,8 @@ class TimerService(Feature):
         broker.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.outlet.delivered
         self.pending: Pending | None = None
         """None on a slave, and while a master reads the queue."""
+        self.census = Census(broker.store, broker.deleted)
+        """Of the timers, and of the messages with a delay level."""
         self.admitted = 0
         self._eras = self._new_eras()
         self._wake = Signal()
@@ -70,7 +73,7 @@ class TimerService(Feature):
         self._asked_at = 0.0
         self._holds_up: tuple[int, float] | None = None
         """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
-        self._progressed = Signal()
+        self._progressed, self._scans = Signal(), Broadcast()
         self._series: tuple[ClockSegments, int, int, int] | None = None
 
     def _deliver(self, draft: PutRequest) -> Put:
@@ -168,6 +171,7 @@ class TimerService(Feature):
         super().start(nursery)
 
     async def run(self) -> None:
+        self.census = Census(self._store, self.broker.deleted)
         try:
             await self._work()
         finally:
@@ -189,6 +193,7 @@ class TimerService(Feature):
             await self._dispatched(QUEUE)  # a recall that was accepted by now may still wait for the flush or the slaves
             self._wake.clear()
             await self._queue.scan(pending)
+            self._scans.notify_all()
             worker.roll_below = self._roll_below
             may_write = self._store.writable or self._holds_up is not None
             wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
@@ -217,6 +222,15 @@ class TimerService(Feature):
                 era.inherited_ms, era.ahead_ms = stored_ms, stored_ms - steady_ms()
 
     # --- for retention, Apache's slaves and operators
+
+    async def scanned(self, wait_s: float) -> bool:
+        """Wait until `pending` has the timers that the queue shows now. False if that takes longer, as it may at a new master."""
+        end = self._queue.span().stop
+        with trio.move_on_after(wait_s):
+            while self.working and (0 if self.pending is None else self.pending.scanned) < end:
+                await self._scans.wait()
+            return self.working
+        return self.pending is not None
 
     def needed_from(self) -> int:
         """The log offset of the oldest record that is not done, or the log's end. Retention keeps the log from there on."""

@@ -77,6 +77,13 @@ class Ledger:
         at = self._states.find(State.OPEN, max(0, offset - self._base), max(0, end - self._base))
         return end if at < 0 else self._base + at
 
+    def count_open(self, start: int, end: int) -> int:
+        return self._states.count(State.OPEN, max(0, start - self._base), max(0, end - self._base))
+
+    def open_offsets(self, start: int, end: int) -> list[int]:
+        start = max(start, self._base)
+        return [at for at, state in enumerate(self._states[start - self._base : max(0, end - self._base)], start) if not state]
+
     def arrived(self, end: int, now: float) -> None:
         self._reach(end)
         self.end = end

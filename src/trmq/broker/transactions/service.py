@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.base.census import BLOCK, Census, Part
 from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import Event
@@ -88,6 +90,7 @@ class Transactions(Feature):
         self._store, self._deleted, self._put, self._put_encoded = broker.store, broker.deleted, broker.put, broker.put_encoded
         self.ledger: Ledger | None = None
         self.position = Position(broker.store, broker.offsets)
+        self.census = Census(broker.store, broker.deleted)
         self.counts: Counter[State] = Counter()
         self._checks = 0
         self._repeated: OrderedDict[int, float] = OrderedDict()  # by identity
@@ -306,6 +309,7 @@ class Transactions(Feature):
     async def run(self) -> None:
         """At a stop the two offsets may stay behind: that only makes the next master read more."""
         self._end, self._hold_until = 0, inf
+        self.census = Census(self._store, self._deleted)
         try:
             ledger = await self._recover()
             async with trio.open_nursery() as nursery:
@@ -428,6 +432,15 @@ class Transactions(Feature):
         header = CheckTransactionState(message.queue_offset, message.phy_offset, topic, key, key, offset_id, self.broker.config.broker_name)
         producer.oneway(RequestCode.CHECK_TRANSACTION_STATE, header, half.as_checked(message, half.checks_of(message) + 1))
         self._checks += 1
+
+    def parts(self) -> Iterator[Part]:
+        """The open transactions, for the census."""
+        ledger, offset = self.ledger, 0
+        while ledger is not None and (offset := ledger.next_open(offset)) < ledger.end:
+            start = offset // BLOCK * BLOCK
+            offset = min(start + BLOCK, ledger.end)
+            size = ledger.count_open(start, offset)
+            yield Part(start, HALF_TOPIC, 0, start, size, (size, offset), partial(ledger.open_offsets, start, offset))
 
     def report(self) -> dict[str, str]:
         """Apache has none of these keys. The totals count from the start of the process."""

@@ -64,8 +64,10 @@ NOUNS: dict[str, dict[str, str]] = {
         "delete": "Delete a consumer group.",
     },
     "message": {
-        "get": "One message by its id (offset id or unique key).",
+        "get": "One message, and its fate in each group: by id, or by queue and offset.",
         "query": "Messages of a topic by key.",
+        "timers": "The pending timers of a topic.",
+        "transactions": "The open transactions of a topic.",
         "resume": "Ask the producers again about a transaction that had too many checks.",
         "trace": "Who sent and who consumed a message.",
     },

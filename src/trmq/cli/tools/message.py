@@ -1,7 +1,9 @@
-"""`trmq message`: find messages by id or by key."""
+"""`trmq message`: find messages and their fate, and list pending timers and open transactions."""
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from trmq.cli.base.bodies import Bodies
@@ -11,30 +13,146 @@ from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.client.admin.offset_query import MessageExpired
 from trmq.client.values.messages import Received
-from trmq.errors import MessageIllegal, RouteNotFound
-from trmq.message import TRACE_TOPIC
-from trmq.plain_text import printable
+from trmq.errors import ConfigError, MessageIllegal, RouteNotFound
+from trmq.message import HALF_TOPIC, TRACE_TOPIC, MessageQueue
+from trmq.plain_text import inert, printable
+from trmq.survey.fate import fate_at, fate_of
+from trmq.survey.waiting import open_transactions, pending_timers
+from trmq.wire.waiting import WAITING_TOPICS
 
 
-def get_message(id: str, *, topic: str | None = None, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """One message by its offset message id, or by its unique key with --topic. (mqadmin queryMsgById, queryMsgByUniqueKey)"""
+def get_message(
+    id: str | None = None,
+    *,
+    topic: str | None = None,
+    queue: str | None = None,
+    offset: int | None = None,
+    namesrv: NameServer = None,
+    output: Format = Output.table,
+) -> int:
+    """One message, and its fate in each group of its topic. (mqadmin queryMsgById, queryMsgByUniqueKey, queryMsgByOffset)
+
+    Example: trmq message get --topic orders --queue broker-a/3 --offset 120
+
+    Parameters
+    ----------
+    id
+        An offset message id, or a unique key with --topic.
+    queue
+        With --topic and --offset, in place of an id: BROKER/NUMBER, or only the number if one broker group has the topic.
+    offset
+        The message's offset in that queue.
+    """
     bodies = Bodies()
+    if None in (topic, queue, offset) if id is None else (queue, offset) != (None, None):
+        raise ConfigError("name the message by its id, or else by --topic, --queue and --offset")
 
     async def work(mq: Client) -> int:
-        if topic is not None:
-            found = await mq.admin.message_by_unique_key(topic, id)
+        if id is not None:
+            found = await _by_id(mq, id, topic)
             if not found:
                 return fail(f"topic {topic} has no message with unique key {id}", EXIT_FAILED)
-            for message in found:
-                show_one(fields(message, bodies, output), output)
-            return bodies.code
-        try:
-            found_one = await mq.admin.message_by_id(id, listed_only=True)
-        except MessageIllegal as error:
-            raise MessageIllegal(f"{error}; a unique key needs --topic") from None
-        show_one(fields(found_one, bodies, output), output)
+        else:
+            assert topic is not None
+            assert queue is not None
+            assert offset is not None
+            place = await _queue_named(mq, topic, queue)
+            try:
+                found = [await mq.admin.message_at(place, offset)]
+            except MessageExpired as error:
+                fate = await fate_at(mq, place, offset)
+                _show_fate(fate) if output is Output.table else show_one({"fate": fate}, output)
+                return fail(str(error), EXIT_FAILED)
+        for message in found:
+            await _show_with_fate(mq, message, bodies, output)
         return bodies.code
+
+    return with_client(work, namesrv)
+
+
+async def _by_id(mq: Client, id: str, topic: str | None) -> list[Received]:
+    if topic is not None:
+        found = await mq.admin.message_by_unique_key(topic, id)
+        # Each check of a transaction and each roll of a timer makes a copy.
+        return list({(one.born_ms, one.phy_offset * (one.queue.topic == topic)): one for one in found}.values())
+    try:
+        return [await mq.admin.message_by_id(id, listed_only=True)]
+    except MessageIllegal as error:
+        raise MessageIllegal(f"{error}; a unique key needs --topic") from None
+
+
+async def _queue_named(mq: Client, topic: str, text: str) -> MessageQueue:
+    broker, _, number = text.rpartition("/")
+    names = [broker] if broker else sorted({stats.queue.broker_name for stats in await mq.admin.topic_stats(topic)})
+    if len(names) != 1 or not (number.isascii() and number.isdigit()):
+        raise ConfigError(f"--queue {text} names no single queue of {topic}: give BROKER/NUMBER, such as {[*names, 'broker-a'][0]}/0")
+    return MessageQueue(topic, names[0], int(number))
+
+
+async def _show_with_fate(mq: Client, message: Received, bodies: Bodies, output: Output) -> None:
+    if output is Output.table:
+        show_one(fields(message, bodies, output), output)
+        _show_fate(await fate_of(mq, message))
+    else:
+        show_one(fields(message, bodies, output) | {"fate": await fate_of(mq, message)}, output)
+
+
+def _show_fate(fate: dict[str, Any]) -> None:
+    if fate["waiting"] is not None:
+        print(f"\n{inert(fate['waiting']['text'])}")
+    elif fate["groups"]:
+        show(
+            [{"group": one["group"], "fate": one["state"].replace("_", " "), "detail": one["text"]} for one in fate["groups"]], Output.table
+        )
+    elif not fate["unknown"]:
+        print(inert(f"\nNo group has consumed topic {fate['topic']}."))
+    _tell(fate["unknown"])
+
+
+def _tell(sentences: list[str]) -> None:
+    sys.stdout.flush()
+    for sentence in sentences:
+        print(inert(sentence), file=sys.stderr)
+
+
+def timers_message(topic: str, *, max: int = 100, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """The pending timers of a topic, and its messages with a delay level. Those that are due first come first.
+
+    Parameters
+    ----------
+    max
+        Show at most this many, up to 1000.
+    """
+    return _show_waiting(lambda mq: pending_timers(mq, topic, max), f"pending timers in {topic}", "due", namesrv, output)
+
+
+def transactions_message(topic: str, *, max: int = 100, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """The transactions of a topic that are neither committed nor rolled back.
+
+    Parameters
+    ----------
+    max
+        Show at most this many, up to 1000.
+    """
+    return _show_waiting(lambda mq: open_transactions(mq, topic, max), f"open transactions in {topic}", "began", namesrv, output)
+
+
+def _show_waiting(ask: Callable[[Client], Awaitable[dict[str, Any]]], what: str, time: str, namesrv: str | None, output: Output) -> int:
+    """The exit code is 1 if the list may be incomplete. So a script does not take a silent broker for an empty one."""
+
+    def readable(row: dict[str, Any]) -> dict[str, Any]:
+        own = {time: when(row["at_ms"]), "id": row["message_id"], "broker": row["broker"], "keys": " ".join(row["keys"])}
+        return own | {name: row[name] for name in ("tag", "producer_group", "checks") if name in row}
+
+    async def work(mq: Client) -> int:
+        found = await ask(mq)
+        if found["rows"] or output is not Output.table:
+            show([readable(row) for row in found["rows"]] if output is Output.table else found["rows"], output)
+        total = [] if found["total"] is None else [f"{what}: {'at least ' * bool(found['unknown'])}{found['total']:,}"]
+        _tell(total + found["unknown"])
+        return EXIT_FAILED if found["unknown"] else 0
 
     return with_client(work, namesrv)
 
@@ -49,7 +167,9 @@ def query_message(
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
-    """Messages of a topic that carry a key. (mqadmin queryMsgByKey)
+    """Messages of a topic that carry a key, with its pending timers and open transactions. (mqadmin queryMsgByKey)
+
+    If only one message has the key, the table is followed by its fate. `trmq message get` shows that of any other.
 
     Parameters
     ----------
@@ -71,6 +191,8 @@ def query_message(
             return bodies.code
         rows = [row(message, bodies) for message in found]
         show(rows, output, empty=f"no message of {topic} has key {key}")
+        if len(found) == 1:
+            _show_fate(await fate_of(mq, found[0]))
         return bodies.code if found else EXIT_FAILED
 
     return with_client(work, namesrv)
@@ -129,10 +251,12 @@ def fields(message: Received, bodies: Bodies, output: Output) -> dict[str, Any]:
 
 
 def row(message: Received, bodies: Bodies) -> dict[str, Any]:
+    waits = message.queue.topic in WAITING_TOPICS
+    place = "open transaction" if message.queue.topic == HALF_TOPIC else "pending timer" if waits else message.queue.queue_id
     return {
         "id": message.message_id,
-        "queue": f"{message.queue.broker_name}/{message.queue.queue_id}",
-        "offset": message.offset,
+        "queue": f"{message.queue.broker_name}/{place}",
+        "offset": None if waits else message.offset,
         "stored": when(message.store_ms),
         "body": printable(message.body)[:60] if bodies.readable(message) else None,
     }

@@ -50,11 +50,15 @@ from trmq.wire.retry_policy import listed_policy
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
 from .access import CHANGE_S, Access
-from .dead_letters import DeadLetters, Selection
+from .dead_letters import DeadLetter, DeadLetters, Selection
 from .elections import Elections
 from .group_states import GroupStates
+from .inquiries import Inquiries
 from .key_query import QUERY_TIMEOUT, KeyQuery
+from .new_broker import introduce_groups
+from .offset_query import message_at
 from .offset_reset import OffsetReset
+from .pop_resend import needs_way_for_pops
 from .results import BrokerInfo, QueueProgress, QueueStats
 from .role_change import change_role
 
@@ -91,6 +95,7 @@ class Admin:
         self.name_servers = instance.name_servers
         self._instance = instance
         self._groups = BrokerGroups(instance)
+        self.inquiries = Inquiries(self._groups, self.route, self._broker_groups)
         self._lacking: dict[str, list[str]] = {}
 
     # --- the cluster and its brokers
@@ -247,9 +252,11 @@ class Admin:
         fields = {"topic": topic, "defaultTopic": AUTO_CREATE_TOPIC}
         if attributes:
             fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
-        perms = []
+        perms, new_at = [], []
         for address in [broker] if broker else await self._available_masters(cluster, f"topic {topic}"):
-            old = await self._topic_config(address, topic, before or NEW_TOPIC_QUEUES)
+            if (old := await self._topic_config(address, topic)) is None:
+                old = TopicConfig(topic, before or NEW_TOPIC_QUEUES, before or NEW_TOPIC_QUEUES)
+                new_at.append(address)
             perms.append(old.perm if perm is None else perm)
             settings = {
                 "readQueueNums": str(read_queues or old.read_queue_nums),
@@ -260,17 +267,19 @@ class Admin:
                 "topicSysFlag": str(old.topic_sys_flag),
             }
             await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, fields | settings, timeout=5.0)
+        if new_at and (before or broker):
+            await introduce_groups(self._instance, self._groups, topic, new_at)
         if any(each & 2 for each in perms):
             await self._until_known(topic, queues or old.write_queue_nums)
 
-    async def _topic_config(self, address: str, topic: str, queues: int) -> TopicConfig:
-        """The topic's configuration on this broker, or the defaults with `queues` queues if the topic is new."""
+    async def _topic_config(self, address: str, topic: str) -> TopicConfig | None:
+        """The topic's configuration on this broker. None if the topic is new there."""
         try:
             answer = await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
         except RemoteRefused as error:
             if error.code not in (ResponseCode.TOPIC_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED):
                 raise
-            return TopicConfig(topic, queues, queues)
+            return None
         return decode_body(answer.body, TopicConfig)
 
     async def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
@@ -550,8 +559,10 @@ class Admin:
         ...         (by_key,) = await mq.admin.messages_by_key("orders", "o-17")
         ...         (copy,) = await mq.admin.message_by_unique_key("orders", sent.message_id)
         ...         print((await mq.admin.message_by_id(sent.offset_message_id)).body, by_key.body, copy.body)
+        ...         print((await mq.admin.message_at(sent.queue, sent.offset)).body)
         >>> trio.run(main)
         b'paid' b'paid' b'paid'
+        b'paid'
         """
         (ip, port), phy_offset = decode_message_id(offset_message_id)
         brokers = await self.cluster()
@@ -561,6 +572,11 @@ class Admin:
         if listed_only and not name:
             raise MessageIllegal(f"no broker of this cluster has a message with the id {offset_message_id}")
         return await self._message_at(f"{ip}:{port}", name or f"{ip}:{port}", phy_offset)
+
+    async def message_at(self, queue: MessageQueue, offset: int) -> Received:
+        """The message at an offset of a queue. Raises `RouteNotFound`, `ConfigError` if the topic has no such queue, and `MessageIllegal`
+        if the message has expired or is not there yet."""
+        return await message_at(self._instance, queue, offset, await self.topic_stats(queue.topic))
 
     async def _search(self, offset_message_id: str, brokers: Collection[BrokerInfo]) -> Received | None:
         """The message with exactly this id. The broker at the id's address is asked first, and then all others."""
@@ -632,32 +648,37 @@ class Admin:
         selection = Selection(frozenset([ids] if isinstance(ids, str) else ids), topic, since_ms, until_ms, offsets)
         return DeadLetters(self._instance, self, group, selection)
 
-    async def _has_copy(self, topic: str, letter: Received) -> bool:
-        """Whether a resend of this dead letter has reached the topic."""
+    async def _has_copy(self, topic: str, letter: Received, route_of: str | None = None) -> bool:
+        """Whether a resend of this dead letter has reached the topic. `route_of` is a topic on the same brokers, if it has no route yet."""
 
         def is_copy(message: Received) -> bool:
             return message.properties.get(DEAD_LETTER_ID) == letter.offset_message_id
 
-        return await KeyQuery(letter.message_id, unique=True).any_is(is_copy, self._groups, await self.route(topic))
+        route = await self.route(route_of or topic)
+        return await KeyQuery(letter.message_id, unique=True, topic=topic).any_is(is_copy, self._groups, route)
+
+    async def _way_for_pops(self, group: str, letter: DeadLetter, origin: str) -> bool:
+        return await needs_way_for_pops(self._groups, await self.route(origin), group, await self.group(group) or {}, letter)
 
     async def messages_by_key(
-        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = (1 << 63) - 1
+        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = (1 << 63) - 1, waiting: bool = True
     ) -> list[Received]:
         """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
+        `waiting`: trmq's brokers add the pending timers and, for a Super user, the open transactions. Their `queue` is a system topic's.
         Raises `ConnectionLost` if no message was found while a master of the topic is down.
         """
-        return await KeyQuery(key, max_count, begin_ms, end_ms).run(self._groups, await self.route(topic))
+        return await KeyQuery(key, max_count, begin_ms, end_ms, waiting=waiting).run(self._groups, await self.route(topic))
 
     async def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True) -> list[Received]:
         """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-        `delayed`: also find a message that is not due yet. With access control, that needs a Super user.
+        `delayed`: also find a message that is not due or not committed. With access control, only a pending timer needs no Super user.
         The key of a batch finds its first message; a batch is stored whole or not at all.
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """
         key = unique_key.partition(",")[0]
-        return await KeyQuery(key, unique=True, delayed=delayed).run(self._groups, await self.route(topic))
+        return await KeyQuery(key, unique=True, delayed=delayed, waiting=delayed).run(self._groups, await self.route(topic))
 
     async def message_trace(self, key: str, *, trace_topic: str = TRACE_TOPIC) -> list[TraceRecord]:
         """What clients with a message trace have reported about the messages with this id or key, oldest first.

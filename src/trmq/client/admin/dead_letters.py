@@ -3,8 +3,8 @@
 A dead letter stays in its topic until retention deletes it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
 the property DEAD_LETTER_ID. So the key index tells whether a dead letter was resent, and an interrupted run can be repeated.
 
-The copy goes to the group's retry topic, because other groups have handled the message. That does not work for two kinds of group. A broker
-makes each retry of a group with queue locks a dead letter, and a `LiteConsumer` does not read the retry topic.
+The copy goes to the group's retry topic, because other groups have handled the message. If the group only pops, the broker moves the copy
+on (`pop_resend`). Neither works for a group that consumes in order, or for a `LiteConsumer`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ from trmq.client.values.retry import BROKER_ADDS
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.fate import FOR_POPS
 from trmq.wire.names import INNER_PRODUCER_GROUP
+from trmq.wire.pop import RETRY_V2, real_topic
 
 from .results import QueueStats
 
@@ -98,7 +100,8 @@ class Queries(Protocol):
 
     async def _dead_letter_queues(self, group: str) -> list[QueueStats]: ...
     async def message_by_id(self, offset_message_id: str) -> Received: ...
-    async def _has_copy(self, topic: str, letter: Received) -> bool: ...
+    async def _has_copy(self, topic: str, letter: Received, route_of: str | None = None) -> bool: ...
+    async def _way_for_pops(self, group: str, letter: DeadLetter, origin: str) -> bool: ...
     async def _retry_obstacle(self, group: str) -> str | None: ...
 
 
@@ -135,6 +138,8 @@ class DeadLetters:
         self._page: deque[DeadLetter] = deque()
         self._damaged: list[tuple[MessageQueue, int]] = []
         self._retry_topic_works = False
+        self._for_pops: set[tuple[str, str]] = set()
+        """The topics that the group is known to pop, each with a broker group."""
 
     def __aiter__(self) -> Self:
         return self
@@ -185,20 +190,33 @@ class DeadLetters:
         try:
             if not again and (found := await self._earlier_copy(letter, letter.origin_topic)) is not None:
                 return Resent(Outcome.ALREADY_RESENT, found)
-            copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None)
-            if (obstacle := await self._obstacle(topic)) is not None:
+            for_pops = not to_origin and await self._is_for_pops(letter, letter.origin_topic)
+            copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None, for_pops=for_pops)
+            if for_pops:
+                topic = real_topic(letter.origin_topic, self._group, RETRY_V2)
+            elif (obstacle := await self._obstacle(topic)) is not None:
                 return Resent(Outcome.FAILED, topic, obstacle)
-            return Resent(Outcome.WOULD_RESEND, topic) if dry_run else await self._send(copy)
+            queue = MessageQueue(copy.topic, letter.queue.broker_name, 0) if for_pops else None  # the group pops the topic there
+            return Resent(Outcome.WOULD_RESEND, topic) if dry_run else await self._send(copy, topic, queue)
         except TrmqError as error:
             return Resent(Outcome.UNKNOWN if isinstance(error, SendFailed) and error.unknown else Outcome.FAILED, topic, str(error))
 
     async def _earlier_copy(self, letter: DeadLetter, origin: str) -> str | None:
         """The topic that has a copy of this dead letter."""
-        for topic in (RETRY_PREFIX + self._group, origin):
+        retries = RETRY_PREFIX + self._group
+        for topic, route_of in (retries, retries), (real_topic(origin, self._group, RETRY_V2), retries), (origin, origin):
             with suppress(RouteNotFound):
-                if await self._admin._has_copy(topic, letter):
+                if await self._admin._has_copy(topic, letter, route_of):
                     return topic
         return None
+
+    async def _is_for_pops(self, letter: DeadLetter, origin: str) -> bool:
+        """Raises `ConfigError` if the group pops, but cannot get a copy."""
+        if (place := (origin, letter.queue.broker_name)) not in self._for_pops and not self._retry_topic_works:
+            with suppress(RouteNotFound):  # the retry topic may still serve for a deleted topic
+                if await self._admin._way_for_pops(self._group, letter, origin):
+                    self._for_pops.add(place)
+        return place in self._for_pops
 
     async def _obstacle(self, topic: str) -> str | None:
         if topic == RETRY_PREFIX + self._group and not self._retry_topic_works:
@@ -207,21 +225,21 @@ class DeadLetters:
             self._retry_topic_works = True
         return None if (await self._instance.route(topic)).publish else f"topic {topic} has no writable queue now"
 
-    async def _send(self, copy: Message) -> Resent:
-        sent = await self._sender.send(copy)
+    async def _send(self, copy: Message, topic: str, queue: MessageQueue | None) -> Resent:
+        sent = await self._sender.send(copy, queue=queue)
         if sent.status in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT):
-            return Resent(Outcome.UNKNOWN, copy.topic, f"the copy is stored, but may still be lost: {sent.status.name}")
-        if copy.topic.startswith(RETRY_PREFIX):
+            return Resent(Outcome.UNKNOWN, topic, f"the copy is stored, but may still be lost: {sent.status.name}")
+        if topic.startswith(RETRY_PREFIX):
             try:
                 stored = await self._admin.message_by_id(sent.offset_message_id)
             except TrmqError as error:
-                return Resent(Outcome.UNKNOWN, copy.topic, f"the copy is stored, but could not be read: {error}")
+                return Resent(Outcome.UNKNOWN, topic, f"the copy is stored, but could not be read: {error}")
             if stored.queue.topic.startswith(DLQ_PREFIX):
-                return Resent(Outcome.FAILED, copy.topic, "the copy is a dead letter too, because the group holds queue locks")
-        return Resent(Outcome.RESENT, copy.topic)
+                return Resent(Outcome.FAILED, topic, "the copy is a dead letter too, because the group holds queue locks")
+        return Resent(Outcome.RESENT, topic)
 
 
-def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None) -> Message:
+def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *, for_pops: bool) -> Message:
     """`again_key` makes the copy differ from earlier ones, or a window for duplicates would drop it. Raises `MessageIllegal`."""
     properties = {name: value for name, value in letter.properties.items() if name not in NOT_RESENT}
     properties |= {names.UNIQ_KEY: letter.message_id, names.DEAD_LETTER_ID: letter.offset_message_id, names.WAIT: "true"}
@@ -229,6 +247,8 @@ def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None) ->
         properties[names.DEAD_LETTER_AGAIN] = again_key
     if topic != origin:
         properties[names.RETRY_TOPIC] = origin
+    if for_pops:
+        properties[FOR_POPS] = "true"
     encoded = encode_properties(properties)
     if len(encoded) > names.PROPERTIES_BYTES_MAX - BROKER_ADDS:
         raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import attrs
 
@@ -11,8 +11,10 @@ from trmq.client.core.broker_groups import BrokerGroups, GroupAnswers, without_m
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Received, decode_received
 from trmq.errors import ConnectionLost, RemoteRefused
-from trmq.message import KEYS, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_TOPIC
+from trmq.message import HALF_TOPIC, KEYS, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_TOPIC
+from trmq.wire.bodies import decode_body
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.waiting import WaitingList
 
 logger = logging.getLogger("trmq.client")
 
@@ -25,7 +27,8 @@ UNCUT = 1 << 20
 class KeyQuery:
     """`unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive.
 
-    `delayed`: also look among the messages that are not due yet. That needs a Super user.
+    `waiting`: trmq's brokers add the pending timers and the open transactions. `delayed`: if nothing is found, search the system topics in
+    which messages wait or have waited. That needs a Super user.
     """
 
     key: str
@@ -34,12 +37,18 @@ class KeyQuery:
     end_ms: int = (1 << 63) - 1
     unique: bool = False
     delayed: bool = False
+    waiting: bool = False
+    topic: str | None = None
+    """The topic to search, if it is not that of the route."""
 
     async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
         """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
-        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC) if self.delayed else (route.topic,):
-            result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self._fields(topic), timeout=QUERY_TIMEOUT)
-            if found := self._matches(result):
+        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC) if self.delayed else (self.topic or route.topic,):
+            result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self.fields(topic), timeout=QUERY_TIMEOUT)
+            found = self._matches(result)
+            if self.waiting and topic == route.topic and not (self.unique and found):
+                found += await self._waiting(groups, route, result)
+            if found:
                 break
         missing = [*result.silent, *groups.gone(route)]
         if not found and (unsure := [*missing, *result.by_slave]):
@@ -58,7 +67,15 @@ class KeyQuery:
             query = attrs.evolve(query, end_ms=max(oldest_ms.values()) - 1)
         return False
 
-    def _fields(self, topic: str) -> dict[str, str]:
+    async def _waiting(self, groups: BrokerGroups, route: TopicRoute, before: GroupAnswers) -> list[Received]:
+        """A broker that refuses adds nothing: it is Apache's, or the user may only consume the topic."""
+        fields = {"topic": route.topic, "key": self.key, "beginMs": str(self.begin_ms), "endMs": str(self.end_ms)}
+        brokers = {name: members for name, members in route.brokers.items() if name not in before.silent}
+        result = await groups.collect(brokers, RequestCode.TRMQ_GET_WAITING, fields, timeout=QUERY_TIMEOUT)
+        records = {name: b"".join(decode_body(answer.body, WaitingList).records) for name, answer in result.answers.items()}
+        return self._with_key(records)
+
+    def fields(self, topic: str) -> dict[str, str]:
         return {
             "topic": topic,
             "key": self.key,
@@ -73,7 +90,10 @@ class KeyQuery:
         for error in result.failures.values():
             if isinstance(error, RemoteRefused) and error.code != ResponseCode.QUERY_NOT_FOUND:
                 raise error
-        read = [message for name, answer in result.answers.items() for message in decode_received(answer.body, name, Received)]
+        return self._with_key({name: answer.body for name, answer in result.answers.items()})
+
+    def _with_key(self, records: Mapping[str, bytes]) -> list[Received]:
+        read = [message for name, data in records.items() for message in decode_received(data, name, Received)]
         if self.unique:
             return [message for message in read if message.message_id == self.key and TIMER_DEL_UNIQKEY not in message.properties]
         return [message for message in read if self.key in message.properties.get(KEYS, "").split(" ")]

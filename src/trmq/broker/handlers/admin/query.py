@@ -5,20 +5,17 @@ Source: ref:client#11; `QueryMessageProcessor`, `AdminBrokerProcessor#queryConsu
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 
-import trio
-
 from trmq.broker.operations.cold import waits_for_the_disk
+from trmq.broker.operations.detours import search_waits
 from trmq.broker.operations.records import permitted_record
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
-from trmq.host import NotInMemory
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.log.base.index_files import UNIT
 from trmq.log.reader import KeySearch
-from trmq.remoting import Answer, Connection, HandlerSteps, Job, Wait
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.bodies.report import ConsumeQueueData, QueryConsumeQueueResponseBody
 from trmq.wire.codes import ResponseCode
@@ -68,30 +65,12 @@ def query_message(broker: BrokerState, conn: Connection, command: Command) -> An
     async def in_turn() -> bytes:
         async with broker.searches:
             search = begin()
-            for wait in _waits(broker, search):
+            for wait in search_waits(broker, search):
                 await wait()
             return answer(search)
 
     quick = begin()
-    return answer(quick) if next(_waits(broker, quick), None) is None else Job(in_turn)
-
-
-def _waits(broker: BrokerState, search: KeySearch) -> Iterator[Wait]:
-    """Run a search. Between two steps, yield a checkpoint or a disk load for the caller to await."""
-    disk, missing, again = broker.host.disk, "", False
-    while True:
-        disk.memory_only = not again  # data that was evicted right after its load is read on the event loop
-        wait: Wait = trio.lowlevel.checkpoint
-        try:
-            if search.step():
-                return
-            missing, again = "", False
-        except NotInMemory as error:
-            missing, again = str(error), str(error) == missing
-            wait = partial(disk.load, error)
-        finally:
-            disk.memory_only = False
-        yield wait
+    return answer(quick) if next(search_waits(broker, quick), None) is None else Job(in_turn)
 
 
 def query_consume_queue(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:

@@ -1,0 +1,241 @@
+"""`Census`: how many messages of each topic wait in some system queues, and which come first.
+
+Only a record names the topic that it goes to. So the census reads each waiting record once, when somebody asks, and remembers 22 bytes of
+it. Sends and deliveries do not know the census. It finds their changes by comparing blocks of `BLOCK` queue offsets with its last look.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from heapq import nsmallest
+from itertools import compress, repeat
+from operator import eq
+from typing import NamedTuple
+
+import attrs
+import trio
+
+from trmq.broker.tables.deletion import DeletedTopics
+from trmq.errors import CorruptRecord, DiskFull
+from trmq.log import Store
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.timer_code import KIND_BITS, timer_code
+from trmq.message import (
+    REAL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_DEL_UNIQKEY,
+    TIMER_OUT_MS,
+    TIMER_ROLL_TIMES,
+    TIMER_TOPIC,
+    UNIQ_KEY,
+    decode_properties,
+)
+from trmq.record import properties_of, store_time
+from trmq.signals import paced
+
+BLOCK = 4096
+RECALLS_AT_ONCE = 32_768
+"""A larger dict would take too long to grow."""
+NO_TOPIC = 0
+"""The number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
+
+
+class Part(NamedTuple):
+    """The waiting records of one queue within one block. `version` changes when they do. A part of `recalls` cancels timers."""
+
+    name: Hashable
+    topic: str
+    queue_id: int
+    start: int
+    size: int
+    version: Hashable
+    offsets: Callable[[], Iterable[int]]
+    recalls: bool = False
+
+
+class Found(NamedTuple):
+    """A waiting record. `order` is a timer's time, and the log offset of other records."""
+
+    order: int
+    topic: str
+    queue_id: int
+    offset: int
+
+
+@attrs.define
+class _Block:
+    """The arrays have one item for each record. A mark is equal for a timer and its recall, and 0 for other records."""
+
+    part: Part
+    places: array[int]
+    topics: array[int]
+    orders: array[int]
+    marks: array[int]
+    counts: Counter[int] = attrs.Factory(Counter)
+
+
+class Census:
+    """It is true for one term of a master, in which a queue offset names one record."""
+
+    def __init__(self, store: Store, deleted: DeletedTopics) -> None:
+        self._store, self._deleted = store, deleted
+        self._blocks: dict[Hashable, _Block] = {}
+        self._totals = Counter[int]()
+        self._numbers: dict[str, int] = {}
+        self._deleted_at: dict[str, int | None] = {}
+        """The last deletion of each topic, as it was when the topic got its number."""
+        self._done: trio.Event | None = None
+        self.uncounted = 0
+        """While `update` goes on: about how many records it has yet to look at."""
+
+    async def update(self, nursery: trio.Nursery, parts: Callable[[], Iterable[Part]], wait_s: float) -> None:
+        """Catch up with `parts`, which names its recalls first. After `wait_s` the work goes on in the background."""
+        if self._done is None:
+            self._done, self.uncounted = trio.Event(), 1
+            nursery.start_soon(self._update, parts, self._done)
+        with trio.move_on_after(wait_s):
+            await self._done.wait()
+
+    async def counts(self) -> dict[str, int]:
+        return {topic: count async for topic, number in paced(list(self._numbers.items())) if (count := self._totals[number])}
+
+    def count(self, topic: str) -> int:
+        return self._totals[self._numbers[topic]] if topic in self._numbers else 0
+
+    async def first(self, topic: str, limit: int) -> list[Found]:
+        number, found = self._numbers.get(topic), list[Found]()
+        async for block in paced(list(self._blocks.values())):
+            if number in block.counts and (len(found) < limit or min(block.orders) <= found[-1].order):
+                own = compress(zip(block.orders, block.places, strict=True), map(eq, block.topics, repeat(number)))
+                part = block.part
+                found += [Found(order, part.topic, part.queue_id, part.start + place) for order, place in nsmallest(limit, own)]
+                found = sorted(found)[:limit]
+        return found
+
+    # --- catching up
+
+    async def _update(self, parts: Callable[[], Iterable[Part]], done: trio.Event) -> None:
+        try:
+            if any([self._deleted.table.get(topic) != at async for topic, at in paced(self._deleted_at.items())]):
+                self._blocks, self._totals, self._numbers, self._deleted_at = {}, Counter(), {}, {}
+            now = {part.name: part async for part in paced(parts())}
+            async for name in paced(self._blocks.keys() - now.keys()):
+                self._totals.subtract(self._blocks.pop(name).counts)
+            changed = [part async for part in paced(now.values()) if self._has_changed(part)]
+            self.uncounted += sum(part.size for part in changed)
+            recalls, rolled = list[_Block](), list[_Block]()
+            for part in changed:
+                new = await self._read_block(part)
+                (recalls if part.recalls else rolled).append(new)
+                self.uncounted -= part.size
+            await self._cancel(recalls, rolled)
+        finally:
+            self._done, self.uncounted = None, 0
+            done.set()
+
+    def _has_changed(self, part: Part) -> bool:
+        return part.name not in self._blocks or self._blocks[part.name].part.version != part.version
+
+    async def _read_block(self, part: Part) -> _Block:
+        """Returns its new recalls, or its new timers that are rolled copies."""
+        await trio.lowlevel.checkpoint()
+        old, block, special = self._blocks.get(part.name), _empty(part), _empty(part)
+        known = {} if old is None else dict(zip(old.places, range(len(old.places)), strict=True))
+        async for offset in paced(sorted(part.offsets())):
+            if old is not None and (at := known.get(offset - part.start)) is not None:
+                _append(block, offset, old.topics[at], old.orders[at], old.marks[at])
+                continue
+            topic, order, mark, is_rolled = NO_TOPIC, 0, 0, False
+            with suppress(CorruptRecord, DiskFull, *UNUSABLE):
+                topic, order, mark, is_rolled = await loaded(self._store.disk, partial(self._read, part, offset))
+            _append(block, offset, topic, order, mark)
+            if mark and (part.recalls or is_rolled):
+                _append(special, offset, topic, order, mark)
+        block.counts = Counter(block.topics)
+        if old is not None:
+            self._totals.subtract(old.counts)
+        self._totals.update(block.counts)
+        self._blocks[part.name] = block
+        return special
+
+    def _read(self, part: Part, offset: int) -> tuple[int, int, int, bool]:
+        index = self._store.queue(part.topic, part.queue_id)
+        unit = None if index is None else index.unit(offset)
+        if unit is None or (record := self._store.stored(unit[0], unit[1])) is None:
+            return NO_TOPIC, 0, 0, False
+        phy, _, code = unit
+        properties = decode_properties(properties_of([record])[0])
+        topic, is_timer = properties.get(REAL_TOPIC), part.topic == TIMER_TOPIC
+        if part.recalls:  # the others in such a part are rolled copies
+            return NO_TOPIC, 0, recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0, False
+        if topic is None or self._deleted.covers(topic, phy):
+            return NO_TOPIC, 0, 0, False
+        if topic not in self._numbers:
+            self._numbers[topic], self._deleted_at[topic] = len(self._numbers) + 1, self._deleted.table.get(topic)
+        if not is_timer:
+            return self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, False
+        due_ms = (timer_code(properties, store_time(record)) or 0) >> KIND_BITS
+        return self._numbers[topic], due_ms, recall_mark(properties), TIMER_ROLL_TIMES in properties
+
+    async def _cancel(self, recalls: list[_Block], rolled: list[_Block]) -> None:
+        """A recalled timer stays in its queue until it is due. A new recall cancels earlier timers. A rolled copy lies behind its recall,
+        so it is compared with all recalls."""
+        blocks = list(self._blocks.values())
+        timers = [block for block in blocks if block.part.topic == TIMER_TOPIC and not block.part.recalls]
+        while marks := await _take_marks(recalls):
+            async for block in paced(timers):
+                self._strike(block, marks)
+        while copies := await _take_marks(rolled):
+            recalled: dict[int, int] = {}
+            async for block in paced(block for block in blocks if block.part.recalls):
+                recalled |= {mark: copies[mark] + 1 for mark in copies.keys() & block.marks}
+            async for block in paced(timers if recalled else ()):
+                self._strike(block, recalled)
+
+    def _strike(self, block: _Block, below: Mapping[int, int]) -> None:
+        """Stop counting the timers with these marks, each below its queue offset."""
+        for at in compress(range(len(block.marks)), map(below.__contains__, block.marks)):
+            if (topic := block.topics[at]) != NO_TOPIC and block.part.start + block.places[at] < below[block.marks[at]]:
+                block.topics[at] = NO_TOPIC
+                block.counts[topic] -= 1
+                self._totals[topic] -= 1
+
+
+def recall_mark(properties: Mapping[str, str]) -> int:
+    """Equal for a timer and the records that recall it. It is not 0."""
+    topic = properties.get(REAL_TOPIC)
+    key = properties.get(TIMER_DEL_UNIQKEY, properties.get(UNIQ_KEY, "")).removeprefix(f"{topic}+")
+    return hash((topic, key, properties.get(TIMER_OUT_MS))) | 1
+
+
+def parts_of(topic: str, queue_id: int, offsets: range) -> Iterator[Part]:
+    """The parts of a queue in which all these offsets wait."""
+    for start in range(offsets.start // BLOCK * BLOCK, offsets.stop, BLOCK):
+        if own := range(max(start, offsets.start), min(start + BLOCK, offsets.stop)):
+            yield Part((topic, queue_id, start), topic, queue_id, start, len(own), own, own.__iter__)
+
+
+def _empty(part: Part) -> _Block:
+    return _Block(part, array("H"), array("I"), array("q"), array("q"))
+
+
+def _append(block: _Block, offset: int, topic: int, order: int, mark: int) -> None:
+    block.places.append(offset - block.part.start)
+    block.topics.append(topic)
+    block.orders.append(order)
+    block.marks.append(mark)
+
+
+async def _take_marks(blocks: list[_Block]) -> dict[int, int]:
+    """Mark -> queue offset, for the last few blocks. It removes them from the list."""
+    marks: dict[int, int] = {}
+    while blocks and len(marks) < RECALLS_AT_ONCE:
+        block = blocks.pop()
+        marks.update(zip(block.marks, map(block.part.start.__add__, block.places), strict=True))
+        await trio.lowlevel.checkpoint()
+    return marks

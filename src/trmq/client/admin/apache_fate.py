@@ -1,0 +1,201 @@
+"""`ApacheFate`: what Apache's requests show of a message's fate at one broker group. It also serves trmq's earlier releases.
+
+They show offsets, subscriptions and the key index, but no lease of a pop, and not whether a transaction is open.
+Source: `DefaultMQAdminExtImpl#messageTrackDetail`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.routes import TopicRoute
+from trmq.client.values.messages import Received, decode_received
+from trmq.config.fields import parse_delay_levels
+from trmq.errors import RemoteRefused
+from trmq.message import (
+    CHECK_MAX_TOPIC,
+    DEAD_LETTER_ID,
+    DEAD_LETTER_REASON,
+    DELAY,
+    DELAY_LEVELS_MS,
+    DLQ_PREFIX,
+    PRODUCER_GROUP,
+    REAL_TOPIC,
+    RETRY_PREFIX,
+    SCHEDULE_TOPIC,
+    TIMER_DEL_UNIQKEY,
+    TIMER_DELIVER_MS,
+    TIMER_OUT_MS,
+    TIMER_TOPIC,
+    MessageQueue,
+)
+from trmq.message_filter import TAG, split_tags
+from trmq.sql92 import BadSelector, read_selector
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.fate import Detour, MessageFate, Standing, by_offsets, origin_of, retry_topics
+from trmq.wire.names import is_system_group
+from trmq.wire.waiting import WAITING_TOPICS
+
+from .key_query import QUERY_TIMEOUT, KeyQuery
+
+Json = dict[str, Any]
+COPIES_MAX = 64
+
+
+class ApacheFate:
+    """One inquiry. `key` is the message's UNIQ_KEY."""
+
+    def __init__(self, groups: BrokerGroups, name: str, route: TopicRoute, key: str | None) -> None:
+        self._groups, self._name, self._brokers, self._key = groups, name, {name: route.brokers[name]}, key
+        self._topic, self._is_static = route.topic, bool(route.leaders)
+        self._fate = MessageFate()
+        self._levels_ms: tuple[int, ...] = ()
+
+    async def run(self, place: tuple[MessageQueue, int] | None, message: Received | None) -> MessageFate:
+        """The arguments are those of `Inquiries.fate`."""
+        fate, topic = self._fate, self._topic
+        known = await self._json(RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
+        fate.groups = sorted(name for name in known.get("groupList") or () if not is_system_group(name))
+        if place is None or place[0].broker_name != self._name or place[0].topic != topic:
+            message = await self._original(message if place and place[0].broker_name == self._name else None, search=place is None)
+            place = None if message is None else (message.queue, message.offset)
+        first = 0
+        if place is not None:
+            first = await self._first(place[0])
+            fate.ahead, fate.expired = max(0, place[1] - first), place[1] < first
+        shared = await self._copies(topic, lambda one: DEAD_LETTER_ID in one.properties)
+        for system_topic in SCHEDULE_TOPIC, TIMER_TOPIC:
+            shared += await self._copies(system_topic, lambda one: one.properties.get(REAL_TOPIC, "").startswith(RETRY_PREFIX))
+        for group in fate.groups:
+            try:
+                fate.standings += await self._standings(group, place, first, message, shared)
+            except RemoteRefused as error:
+                if error.code != ResponseCode.NO_PERMISSION:
+                    raise
+                fate.standings.append(Standing(group, "unknown", doubt="denied"))
+        return fate
+
+    # --- requests
+
+    async def _body(self, code: int, fields: Mapping[str, str], *nothing: int) -> bytes:
+        answers = await self._groups.ask(self._brokers, code, fields, timeout=QUERY_TIMEOUT, nothing=nothing)
+        return bytes(answers[self._name].body) if answers else b""
+
+    async def _json(self, code: int, fields: Mapping[str, str], *nothing: int) -> Json:
+        found: Json = fastjson.loads(await self._body(code, fields, *nothing) or b"{}")
+        return found
+
+    async def _first(self, queue: MessageQueue) -> int:
+        fields = {"topic": queue.topic, "queueId": str(queue.queue_id)}
+        return int((await self._groups.ask(self._brokers, RequestCode.GET_MIN_OFFSET, fields))[self._name].ext["offset"])
+
+    async def _copies(self, topic: str, wanted: Callable[[Received], bool] = lambda one: True) -> list[Received]:
+        """The message's records in a topic, oldest first."""
+        if not self._key:
+            return []
+        try:
+            fields = KeyQuery(self._key, COPIES_MAX, unique=True).fields(topic)
+            body = await self._body(RequestCode.QUERY_MESSAGE, fields, ResponseCode.QUERY_NOT_FOUND)
+        except RemoteRefused as error:
+            if error.code != ResponseCode.NO_PERMISSION:
+                raise
+            self._fate.unknown.append(f"Copies in {topic} may be missing, because the user may not read that topic.")
+            return []
+        found = (one for one in decode_received(body, self._name, Received) if (one.queue.topic, one.message_id) == (topic, self._key))
+        own = (one for one in found if origin_of(topic, one.properties) in (self._topic, topic))
+        return sorted(filter(wanted, own), key=lambda one: one.phy_offset)
+
+    async def _due_ms(self, message: Received) -> int:
+        properties = message.properties
+        if message.queue.topic == TIMER_TOPIC:
+            return _number(properties.get(TIMER_DELIVER_MS)) or _number(properties.get(TIMER_OUT_MS))
+        if not self._levels_ms:
+            self._levels_ms = DELAY_LEVELS_MS
+            lines = (await self._body(RequestCode.GET_BROKER_CONFIG, {}, ResponseCode.NO_PERMISSION)).decode(errors="replace").splitlines()
+            for text in (line.partition("=")[2] for line in lines if line.startswith("messageDelayLevel=")):
+                self._levels_ms = parse_delay_levels(text)
+        return message.store_ms + self._levels_ms[min(max(_number(properties.get(DELAY)), 1), len(self._levels_ms)) - 1]
+
+    # --- the message
+
+    async def _original(self, waiting: Received | None, *, search: bool) -> Received | None:
+        """The message in its own topic. Notes the detour of a `waiting` one that has not arrived there."""
+        if waiting is None and not search:
+            return None
+        found = await self._copies(self._topic, lambda one: DEAD_LETTER_ID not in one.properties)
+        found = [one for one in found if waiting is None or (one.born_ms == waiting.born_ms and one.phy_offset > waiting.phy_offset)]
+        if waiting is not None and not found:
+            self._fate.detour = await self._detour(waiting)
+        return found[-1] if found else None
+
+    async def _detour(self, message: Received) -> Detour:
+        if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
+            recalls = await self._copies(TIMER_TOPIC, lambda one: TIMER_DEL_UNIQKEY in one.properties)
+            is_recalled = any(one.properties.get(TIMER_OUT_MS) == message.properties.get(TIMER_OUT_MS) for one in recalls)
+            return Detour("recalled" if is_recalled else "timer", await self._due_ms(message))
+        group = message.properties.get(PRODUCER_GROUP, "")
+        for discarded in await self._copies(CHECK_MAX_TOPIC):
+            return Detour("discarded", message.born_ms, group, None, discarded.offset_message_id)
+        return Detour("uncommitted", message.born_ms, group)
+
+    # --- the groups
+
+    async def _standings(
+        self, group: str, place: tuple[MessageQueue, int] | None, first: int, message: Received | None, shared: list[Received]
+    ) -> list[Standing]:
+        members = await self._json(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group}, ResponseCode.CONSUMER_NOT_ONLINE)
+        if members.get("messageModel") == "BROADCASTING" or self._is_static:
+            return [Standing(group, "unknown", doubt="static" if self._is_static else "broadcasting")]
+        copies = [one for one in shared if one.properties.get(REAL_TOPIC) == RETRY_PREFIX + group or one.queue.topic == self._topic]
+        for topic in (*retry_topics(group, self._topic), DLQ_PREFIX + group):
+            copies += await self._copies(topic)
+        found = [] if place is None else [await self._standing(group, members, *place, first, message)]
+        newest = max(copies, key=lambda one: one.phy_offset, default=None)
+        if newest is not None and (message is None or newest.phy_offset > message.phy_offset):
+            found.append(await self._standing(group, members, newest.queue, newest.offset, 0, newest))
+            found[-1].is_copy = True
+        return found
+
+    async def _standing(
+        self, group: str, members: Json, queue: MessageQueue, offset: int, first: int, message: Received | None
+    ) -> Standing:
+        subscription = (members.get("subscriptionTable") or {}).get(self._topic)
+        one = Standing(group, "unknown", online=bool(members.get("connectionSet")), pops=members.get("consumeType") == "CONSUME_POP")
+        one.filter = None if subscription is None else subscription.get("subString") or "*"
+        if message is not None:
+            one.stored_ms, one.log_offset, one.retries = message.store_ms, message.phy_offset, message.reconsume_times
+            one.resent = DEAD_LETTER_ID in message.properties
+            if queue.topic in WAITING_TOPICS:
+                one.state, one.at_ms = "retry", await self._due_ms(message)
+                return one
+            if queue.topic == DLQ_PREFIX + group != self._topic:
+                one.state, one.at_ms, one.reason = "dead", message.store_ms, message.properties.get(DEAD_LETTER_REASON)
+                return one
+            if queue.topic == self._topic and subscription is not None and _rejects(subscription, message):
+                one.state = "filtered"
+                return one
+        fields = {"consumerGroup": group, "topic": queue.topic}
+        stats = await self._json(RequestCode.GET_CONSUME_STATS, fields, ResponseCode.SYSTEM_ERROR, ResponseCode.TOPIC_NOT_EXIST)
+        own = (stats.get("offsetTable") or {}).get(queue) or {}
+        pulled = int(own.get("pullOffset") or 0) if one.online else 0
+        one.state, one.behind = by_offsets(offset, first, own.get("consumerOffset"), pulled)
+        if one.pops and one.state in ("passed", "in_work"):  # Apache's offset passes a message when it is popped
+            one.state, one.doubt = "unknown", "apache_pop"
+        return one
+
+
+def _number(text: str | None) -> int:
+    return int(text) if text and text.isascii() and text.isdigit() else 0
+
+
+def _rejects(subscription: Json, message: Received) -> bool:
+    expression = subscription.get("subString")
+    if (subscription.get("expressionType") or TAG) == TAG:
+        return (tags := split_tags(expression)) is not None and message.tag not in tags
+    with suppress(BadSelector):
+        return read_selector(expression or "").value(message.properties) is not True
+    return False

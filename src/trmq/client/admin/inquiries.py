@@ -1,0 +1,92 @@
+"""`Inquiries`: asks all broker groups of a topic about a message's fate, and about the messages that wait. `survey` words the answers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Generic, TypeVar
+
+import attrs
+
+from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses
+from trmq.client.core.routes import TopicRoute
+from trmq.client.values.messages import Received
+from trmq.errors import RemoteRefused, TrmqError
+from trmq.message import MessageQueue
+from trmq.wire.bodies import decode_body
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.fate import MessageFate
+from trmq.wire.waiting import Kind, WaitingCounts, WaitingList
+
+from .apache_fate import ApacheFate
+from .key_query import QUERY_TIMEOUT
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class Told(Generic[T]):
+    """By broker group. `apache` are those without trmq's request. `by_slave` are those whose master is away."""
+
+    answers: dict[str, T] = attrs.Factory(dict)
+    failures: dict[str, TrmqError] = attrs.Factory(dict)
+    apache: list[str] = attrs.Factory(list)
+    by_slave: list[str] = attrs.Factory(list)
+    gone: list[str] = attrs.Factory(list)
+
+
+class Inquiries:
+    """`route` and `cluster` are `Admin`'s. A broker group's failure is a part of the result."""
+
+    def __init__(
+        self,
+        groups: BrokerGroups,
+        route: Callable[[str], Awaitable[TopicRoute]],
+        cluster: Callable[[], Awaitable[Mapping[str, GroupAddresses]]],
+    ) -> None:
+        self._groups, self._route, self._cluster = groups, route, cluster
+
+    async def fate(
+        self, topic: str, key: str | None, place: tuple[MessageQueue, int] | None, message: Received | None
+    ) -> Told[MessageFate]:
+        """About the message of `topic` with the UNIQ_KEY `key`. `place` is the queue and offset of its record there or in a system topic,
+        or None if the brokers have to find it. `message` is that record, unless it has expired. Raises `RouteNotFound`."""
+        route, told = await self._route(topic), Told[MessageFate]()
+        told.gone.extend(self._groups.gone(route))
+        fields = {"topic": topic} | ({"key": key} if key else {})
+        others = dict(route.brokers)
+        if place is None:
+            fields["findOriginal"] = "true"
+        elif (home := route.home(place[0])) in others:
+            own = {"storedIn": place[0].topic, "queueId": str(place[0].queue_id), "offset": str(place[1])}
+            await self._ask(told, {home: others.pop(home)}, RequestCode.TRMQ_GET_MESSAGE_FATE, fields | own, MessageFate)
+        else:
+            told.gone.append(home)
+        await self._ask(told, others, RequestCode.TRMQ_GET_MESSAGE_FATE, fields, MessageFate)
+        for name in told.apache:
+            try:
+                told.answers[name] = await ApacheFate(self._groups, name, route, key).run(place, message)
+            except TrmqError as error:
+                told.failures[name] = error
+        return told
+
+    async def waiting(self, topic: str, kind: Kind, limit: int) -> Told[WaitingList]:
+        """Raises `RouteNotFound`."""
+        route, told = await self._route(topic), Told[WaitingList]()
+        told.gone.extend(self._groups.gone(route))
+        await self._ask(told, route.brokers, RequestCode.TRMQ_GET_WAITING, {"topic": topic, "kind": kind, "limit": str(limit)}, WaitingList)
+        return told
+
+    async def waiting_counts(self) -> Told[WaitingCounts]:
+        told = Told[WaitingCounts]()
+        await self._ask(told, await self._cluster(), RequestCode.TRMQ_COUNT_WAITING, {}, WaitingCounts)
+        return told
+
+    async def _ask(self, told: Told[T], groups: Mapping[str, GroupAddresses], code: int, fields: Mapping[str, str], body: type[T]) -> None:
+        result = await self._groups.collect(groups, code, fields, timeout=2 * QUERY_TIMEOUT)
+        told.by_slave.extend(result.by_slave)
+        told.answers.update({name: decode_body(answer.body, body) for name, answer in result.answers.items()})
+        for name, error in result.failures.items():
+            if isinstance(error, RemoteRefused) and error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+                told.apache.append(name)
+            else:
+                told.failures[name] = error

@@ -1,0 +1,47 @@
+"""Decides whether a dead letter's copy must take the way for groups that do not read their retry topic; see `broker/pop/resends.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.routes import TopicRoute
+from trmq.client.values.messages import Received
+from trmq.errors import ConfigError
+from trmq.message import RETRY_PREFIX, WAIT
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.lite import BIND_TOPIC
+
+TO_ORIGIN = "resend to the original topic (to_origin, --to-origin)"
+
+
+async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str, settings: Mapping[str, Any], letter: Received) -> bool:
+    """`route` is that of the dead letter's original topic. Raises `ConfigError` if the group needs that way, and cannot have it."""
+    name, retries = letter.queue.broker_name, RETRY_PREFIX + group
+    if name not in route.brokers:
+        return False
+    broker = {name: route.brokers[name]}
+
+    async def ask(code: int, fields: Mapping[str, str]) -> dict[str, Any]:
+        answers = await groups.ask(broker, code, fields, nothing=(ResponseCode.CONSUMER_NOT_ONLINE,))
+        found: dict[str, Any] = fastjson.loads(answers[name].body) if answers else {}
+        return found
+
+    async def has_read(topic: str) -> bool:
+        return group in ((await ask(RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})).get("groupList") or ())
+
+    members = await ask(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group})
+    if members.get("connectionSet"):
+        only_pops = members.get("consumeType") == "CONSUME_POP" and retries not in (members.get("subscriptionTable") or {})
+    else:  # a consumer that pulls gives a message back, and that sets WAIT=false
+        only_pops = letter.properties.get(WAIT) != "false" and not await has_read(retries) and await has_read(route.topic)
+    if not only_pops:
+        return False
+    if settings.get("consumeMessageOrderly") or BIND_TOPIC in (settings.get("attributes") or {}):
+        raise ConfigError(f"group {group} pops in order, and such pops read no retries: {TO_ORIGIN}")
+    asked = {"topic": route.topic, "key": "", "limit": "0"}  # a request of the release that has this way
+    if not await groups.ask(broker, RequestCode.TRMQ_GET_WAITING, asked, nothing=(ResponseCode.REQUEST_CODE_NOT_SUPPORTED,)):
+        raise ConfigError(f"group {group} pops, and broker group {name} runs Apache RocketMQ or an earlier trmq: {TO_ORIGIN}")
+    return True
