@@ -130,7 +130,7 @@ async def test_write_permission_is_taken_and_given_in_steps() -> None:
     server = NameServer(World(1).host("ns"))
     register(server.registry, topics(1, count=COUNT + 2))
     for left, code, perm in ((COUNT + 1, RequestCode.WIPE_WRITE_PERM_OF_BROKER, 4), (COUNT, RequestCode.ADD_WRITE_PERM_OF_BROKER, 6)):
-        steps: Any = server.handle(Mock(), Command(code, 0, fields={"brokerName": "b"}))
+        steps: Any = server.handle(Mock(peer=("10.0.0.9", 1)), Command(code, 0, fields={"brokerName": "b"}))
         next(steps, None)
         assert perms(server.registry) == {4, 6}
         server.registry.delete_topic(f"T{left}")

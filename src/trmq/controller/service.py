@@ -22,6 +22,7 @@ from trmq.raft.election import Timeouts
 from trmq.raft.group import parse_group
 from trmq.raft.node import CannotVoteYet, Node, NotLeader
 from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job, Limits, serve_remoting, server_budget
+from trmq.remoting.audit import Change, audited, fields_in, settings_in
 from trmq.remoting.meter import RequestMeter
 from trmq.remoting.one_user import OneUser
 from trmq.tls import server_host
@@ -51,6 +52,14 @@ WITHOUT_BODY: dict[int, tuple[type[Header], Callable[[Rules, Any, float], Decisi
     RequestCode.CONTROLLER_GET_REPLICA_INFO: (headers.GetReplicaInfo, Rules.replica_info),
     RequestCode.CLEAN_BROKER_DATA: (headers.CleanBrokerData, Rules.clean),
 }
+
+
+def _change_details(command: Command) -> dict[str, str] | None:
+    """What the audit log says of an operator's change. None for other requests, such as a broker's own call for an election."""
+    is_chosen = command.code == RequestCode.CONTROLLER_ELECT_MASTER and command.ext.get("designateElect", "").lower() == "true"
+    if is_chosen or command.code in (RequestCode.CLEAN_BROKER_DATA, RequestCode.TRMQ_CHANGE_CONTROLLERS):
+        return fields_in(command, ("clusterName", "brokerName", "brokerId", "brokerControllerIdsToClean", "peers"))
+    return settings_in(command, (UPDATABLE,)) if command.code == RequestCode.UPDATE_CONTROLLER_CONFIG else None
 
 
 class Controller:
@@ -131,6 +140,13 @@ class Controller:
             return None
         if code == RequestCode.BROKER_HEARTBEAT:
             return self._heartbeat(conn, command)
+        if (details := _change_details(command)) is None:
+            return self._handle_rare(command)
+        user = self.config.inner_credentials if self.config.controller_authentication_enabled else None
+        return audited(Change(conn, command, user and user.access_key, details), partial(self._handle_rare, command))
+
+    def _handle_rare(self, command: Command) -> Answer:
+        code = command.code
         if code == RequestCode.CONTROLLER_GET_METADATA_INFO:
             return self._metadata(command)
         if code == RequestCode.TRMQ_CHANGE_CONTROLLERS:
@@ -138,7 +154,7 @@ class Controller:
         if code == RequestCode.GET_CONTROLLER_CONFIG:
             return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self.config).encode())
         if code == RequestCode.UPDATE_CONTROLLER_CONFIG:
-            return self._update_config(conn, command)
+            return self._update_config(command)
         if code == RequestCode.CONTROLLER_REGISTER_BROKER:
             return Job(partial(self._answer, command, partial(self._register, command.header(headers.RegisterToController))))
         if code in WITHOUT_BODY:
@@ -183,10 +199,10 @@ class Controller:
         header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata)
         return encode_response(command, ResponseCode.SUCCESS, header)
 
-    def _update_config(self, conn: Connection, command: Command) -> bytes:
+    def _update_config(self, command: Command) -> bytes:
         self.config = updated(self.config, bytes(command.body))
         self._rules.unclean = self.config.enable_elect_unclean_master
-        log.warning("%s:%s has set %s=%s, until this controller restarts", *conn.peer, UPDATABLE, str(self._rules.unclean).lower())
+        log.warning("%s=%s holds only until this controller restarts", UPDATABLE, str(self._rules.unclean).lower())
         self._watch.wake.set()
         return encode_response(command, ResponseCode.SUCCESS)
 

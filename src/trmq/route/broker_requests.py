@@ -96,7 +96,6 @@ class BrokerRequests:
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
         if not member.address and self._registry.down.pop(member.broker_name, None) is not None:
-            log.info("the group %s is forgotten", member.broker_name)
             return encode_response(command, ResponseCode.SUCCESS)
         log.info("broker %s (id %d) at %s unregistered", member.broker_name, member.broker_id, member.address)
         yield from self._remove(member)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from posixpath import basename
 
@@ -19,8 +18,6 @@ from trmq.wire.headers import route as headers
 from .kv import ORDER_TOPICS, KeyValues
 from .registry import Registry
 from .settings import Settings
-
-log = logging.getLogger(__name__)
 
 
 class ConfigRequests:
@@ -69,10 +66,9 @@ class ConfigRequests:
         return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self._registry.config).encode())
 
     def update_config(self, conn: Connection, command: Command) -> Job:
-        done = self._settings.change(command.body)
+        self._settings.change(command.body)
         self._registry.config = self._settings.config
         self._registry.forget_answers()
-        log.info("configuration changed by %s: %s", conn.peer, done)
         return self._after_persisting(command, self._settings_file, self._settings.kept)
 
     def _kv_changed(self, command: Command, namespace: str, key: str) -> Job:

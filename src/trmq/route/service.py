@@ -23,6 +23,7 @@ from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.pacing import step_clock
 from trmq.remoting import Answer, Budget, Connection, Deferred, HandlerSteps, Limits, serve_remoting, server_budget
+from trmq.remoting.audit import Change, audited, fields_in, settings_in
 from trmq.remoting.meter import RequestMeter
 from trmq.tls import server_host
 from trmq.wire import fastjson
@@ -40,6 +41,7 @@ from .lists import encode_list
 from .master_notices import MasterNotices
 from .notifier import Notifier
 from .registry import Registry
+from .settings import UPDATABLE
 from .views import keep_zone
 from .watch import LivenessWatch
 
@@ -48,6 +50,14 @@ log = logging.getLogger(__name__)
 FAQ = "https://rocketmq.apache.org/docs/bestPractice/06FAQ"
 AT_ONCE = frozenset({RequestCode.GET_ROUTEINFO_BY_TOPIC, RequestCode.BROKER_HEARTBEAT})
 """Requests that do not run in steps. They are frequent, and cheap at any table size."""
+CHANGES: dict[int, tuple[str, ...]] = {
+    RequestCode.PUT_KV_CONFIG: ("namespace", "key"),
+    RequestCode.DELETE_KV_CONFIG: ("namespace", "key"),
+    RequestCode.WIPE_WRITE_PERM_OF_BROKER: ("brokerName",),
+    RequestCode.ADD_WRITE_PERM_OF_BROKER: ("brokerName",),
+    RequestCode.DELETE_TOPIC_IN_NAMESRV: ("topic", "clusterName"),
+}
+"""Requests of operators, each with its fields for the audit log. A value of the KV table may be a secret."""
 
 
 class NameServer:
@@ -120,7 +130,11 @@ class NameServer:
         if len(command.body) > size_max and command.code != RequestCode.REGISTER_BROKER:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
-        answer = handler(conn, command)
+        details = _change_details(command)
+        if details is None:
+            answer = handler(conn, command)
+        else:
+            answer = audited(Change(conn, command, None, details), partial(handler, conn, command))
         while isinstance(answer, Generator):
             with self._watch.not_listening(conn):
                 answer = yield from answer
@@ -188,13 +202,11 @@ class NameServer:
     def _wipe_write(self, conn: Connection, command: Command) -> HandlerSteps:
         name = command.header(headers.WipeWritePermOfBroker).broker_name
         count = yield from self.registry.queues.wipe_write_perm(name)
-        log.info("write permission of %s wiped on %d topics by %s", name, count, conn.peer)
         return encode_response(command, ResponseCode.SUCCESS, headers.WipeWritePermOfBrokerResponse(wipe_topic_count=count))
 
     def _add_write(self, conn: Connection, command: Command) -> HandlerSteps:
         name = command.header(headers.AddWritePermOfBroker).broker_name
         count = yield from self.registry.queues.add_write_perm(name)
-        log.info("write permission of %s given to %d topics by %s", name, count, conn.peer)
         return encode_response(command, ResponseCode.SUCCESS, headers.AddWritePermOfBrokerResponse(add_topic_count=count))
 
     def _delete_topic(self, conn: Connection, command: Command) -> bytes:
@@ -239,6 +251,15 @@ class NameServer:
             RequestCode.UPDATE_NAMESRV_CONFIG: self._configuration.update_config,
             RequestCode.GET_NAMESRV_CONFIG: self._configuration.get_config,
         }
+
+
+def _change_details(command: Command) -> dict[str, str] | None:
+    """What the audit log says of an operator's change. None for other requests."""
+    if command.code == RequestCode.UPDATE_NAMESRV_CONFIG:
+        return settings_in(command, UPDATABLE)
+    if command.code == RequestCode.UNREGISTER_BROKER and not command.ext.get("brokerAddr"):  # `trmq ha retire`
+        return fields_in(command, ("clusterName", "brokerName"))
+    return fields_in(command, CHANGES[command.code]) if command.code in CHANGES else None
 
 
 def _ok(command: Command, body: bytes = b"") -> bytes:

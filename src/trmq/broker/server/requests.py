@@ -15,7 +15,9 @@ from trmq.broker.handlers.admin import (
     access,
     consumption,
     failover,
+    fate,
     group,
+    group_state,
     lite_admin,
     query,
     relay,
@@ -23,6 +25,8 @@ from trmq.broker.handlers.admin import (
     runtime_info,
     static_topic,
     topic,
+    topic_numbers,
+    waiting,
 )
 from trmq.broker.handlers.admin import server as admin
 from trmq.broker.handlers.consume import ack, assignment, client, keeping, lite, offset, pop, pull
@@ -33,6 +37,8 @@ from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.fate import GetMessageFate
+from trmq.wire.group_state import GetGroupState, GetGroupStates
 from trmq.wire.headers import Header
 from trmq.wire.headers.access import DeleteAcl, ListAcls, ListUsers, OneAcl, OneUser
 from trmq.wire.headers.admin import (
@@ -80,6 +86,10 @@ from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, TransferMa
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
+from trmq.wire.topic_numbers import GetTopicNumbers
+from trmq.wire.waiting import GetWaiting
+
+from .change_details import with_audit
 
 SMALL_TABLE_MAX = 1_000
 
@@ -174,6 +184,12 @@ TABLE = (
     Request(Code.QUERY_SUBSCRIPTION_BY_CONSUMER, QuerySubscriptionByConsumer, consumption.subscription_of_group, "any", "Get", "both"),
     Request(Code.QUERY_CONSUME_TIME_SPAN, QueryConsumeTimeSpan, consumption.consume_time_span, "any", "Get", "both"),
     Request(Code.QUERY_CORRECTION_OFFSET, QueryCorrectionOffset, consumption.correction_offset, "any", "Get", "both", "table"),
+    Request(Code.TRMQ_GET_GROUP_STATE, GetGroupState, group_state.one_group, "any", "Get", "group", "table"),
+    Request(Code.TRMQ_GET_GROUP_STATES, GetGroupStates, group_state.all_groups, "any", "Get", "cluster", "table"),
+    Request(Code.TRMQ_GET_MESSAGE_FATE, GetMessageFate, fate.message_fate, "any", "Get", "topic", "table"),
+    Request(Code.TRMQ_GET_TOPIC_NUMBERS, GetTopicNumbers, topic_numbers.topic_numbers, "any", "Get", "topic", "table"),
+    Request(Code.TRMQ_GET_WAITING, GetWaiting, waiting.list_waiting, "any", "Get", "topic"),
+    Request(Code.TRMQ_COUNT_WAITING, None, waiting.count_waiting, "any", "Get", "cluster"),
     Request(Code.GET_CONSUMER_CONNECTION_LIST, GetConsumerConnectionList, relay.consumer_connections, "any", "Get", "group"),
     Request(Code.GET_PRODUCER_CONNECTION_LIST, GetProducerConnectionList, relay.producer_connections, "any", "Get", "cluster"),
     Request(Code.GET_ALL_PRODUCER_INFO, None, relay.all_producers, "any", "Get", "cluster", "table"),
@@ -212,11 +228,18 @@ TABLE = (
 REQUESTS = {int(request.code): request for request in TABLE}
 
 
+def is_change(request: Request) -> bool:
+    """Whether an operator changes something with it. Slaves and controllers send the other requests with these actions."""
+    return request.action in ("Create", "Update", "Delete") and request.resource != "anyone" and request.code != Code.TRMQ_JOIN
+
+
 def handlers(refusal: Callable[[Request], Handler] | None = None) -> dict[int, Handler]:
     """The handler of each code. A broker that is not the working master passes the `refusal` for requests that need one."""
     table = {}
     for code, request in REQUESTS.items():
         handler = refusal(request) if refusal is not None and request.role == "master" else request.handler
+        if is_change(request) or code == Code.RESUME_CHECK_HALF_MESSAGE:  # that needs only Pub, but only operators send it
+            handler = with_audit(handler, request.header)
         table[code] = handler if request.pace == "now" else in_steps(handler, copies_table=request.pace == "table")
     return table
 

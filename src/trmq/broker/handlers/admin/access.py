@@ -69,7 +69,7 @@ def delete_user(broker: BrokerState, conn: Connection, command: Command) -> Answ
     _changeable(broker, conn, command, name)
     if NAME.fullmatch(name):
         broker.users.put(name, None)
-    return _when_safe(broker, conn, command, name)
+    return _when_safe(broker, command, name)
 
 
 def update_acl(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
@@ -186,13 +186,10 @@ def _save(
             raise invalid(f"{user.name} was sealed with other innerClientAuthenticationCredentials: give that user a new password")
         password = account.secret
     broker.users.save(user, password)
-    return _when_safe(broker, conn, command, user.name, warning)
+    return _when_safe(broker, command, user.name, warning)
 
 
-def _when_safe(broker: BrokerState, conn: Connection, command: Command, name: str, warning: str | None = None) -> Job:
-    caller = broker.guard.caller(command)
-    logger.info("request %d from %s (%s) changed the user %r", command.code, conn.peer[0], caller and caller.user.name, name[:128])
-
+def _when_safe(broker: BrokerState, command: Command, name: str, warning: str | None = None) -> Job:
     async def answer() -> bytes:
         if (remark := "; ".join(filter(None, (warning, await replicated(broker, PATH)))) or None) is not None:
             logger.warning("user %r: %s", name[:128], remark)

@@ -60,7 +60,6 @@ def update_config(broker: BrokerState, conn: Connection, command: Command) -> An
     if newer := broker.replication.newer:
         remark = f"nothing was changed, because this broker was replaced: ask the master of {broker.config.broker_name} at {newer}"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
-    logger.info("an admin command from %s sets %s", conn.peer[0], as_words(values))
     broker.updates.set_for_group(shared)
     broker.updates.set_own(own)
 

@@ -1,0 +1,114 @@
+"""The audit log: one line for each administrative change at a broker, a name server or a controller, when its result is known.
+
+    request=DELETE_TOPIC_IN_BROKER user="alice" address=127.0.0.1:50312 result=SUCCESS topic="orders"
+
+A server passes only such requests through `audited`, so all others pay nothing. It names the details itself. So no signature and no
+password gets here. Values are quoted as in JSON: a client's text cannot begin a line, or pass for another field.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Container, Generator, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from trmq.config.load import ALIASES, CHANGE_CHARS_MAX
+from trmq.config.properties import parse_properties
+from trmq.errors import ConfigError
+from trmq.host import WouldBlock, address_text
+from trmq.plain_text import inert
+from trmq.remoting.connection import Connection
+from trmq.remoting.meter import code_of
+from trmq.remoting.service import Answer, HandlerSteps, Job, error_code
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+
+log = logging.getLogger("trmq.audit")
+
+VALUE_CHARS_MAX = 1_000
+UNKNOWN = "UNKNOWN"
+"""The result of a request that ended without an answer, for example with its connection. The change may have been made."""
+_RESULTS = {int(code): code.name for code in ResponseCode}
+
+
+class Change(NamedTuple):
+    """`user` has signed the request. It is None where the server checks no signature."""
+
+    conn: Connection
+    command: Command
+    user: str | None
+    details: Mapping[str, str]
+
+    def ended(self, result: str) -> None:
+        request, user = RequestCode(self.command.code).name, "-" if self.user is None else _quoted(self.user)
+        details = "".join(f" {name}={_quoted(value)}" for name, value in self.details.items())
+        log.info("request=%s user=%s address=%s result=%s%s", request, user, address_text(*self.conn.peer), result, details)
+
+    def failed(self, error: BaseException) -> None:
+        if not isinstance(error, WouldBlock):  # the reader repeats that request
+            self.ended(_result(error_code(error)) if isinstance(error, Exception) else UNKNOWN)
+
+
+def audited(change: Change, handle: Callable[[], Answer]) -> Answer:
+    """The answer of `handle`. The line is written when the handler, its steps and its job have ended."""
+    try:
+        answer = handle()
+    except BaseException as error:
+        change.failed(error)
+        raise
+    return _follow(change, answer)
+
+
+def fields_in(command: Command, names: Iterable[str]) -> dict[str, str]:
+    return {name: command.ext[name] for name in names if name in command.ext}
+
+
+def settings_in(command: Command, updatable: Container[str]) -> dict[str, str]:
+    """The `key=value` lines of the body, if the key can change. No such key is a secret, but a refused line may hold one."""
+    with suppress(ConfigError):
+        entries = parse_properties(bytes(command.body[:CHANGE_CHARS_MAX]).decode(errors="replace"))
+        return {key: entry.value for entry in entries if (key := ALIASES.get(entry.key, entry.key)) in updatable}
+    return {}
+
+
+def _follow(change: Change, answer: Answer) -> Answer:
+    if isinstance(answer, Generator):
+        return _steps(change, answer)
+    if isinstance(answer, Job):
+        return Job(partial(_job, change, answer))
+    change.ended(_result(code_of(answer)) if isinstance(answer, bytes) else UNKNOWN)
+    return answer
+
+
+def _steps(change: Change, steps: HandlerSteps) -> HandlerSteps:
+    answer: Answer = steps
+    try:
+        while isinstance(answer, Generator):
+            answer = yield from answer
+    except BaseException as error:
+        change.failed(error)
+        raise
+    answer = _follow(change, answer)
+    assert not isinstance(answer, Generator)
+    return answer
+
+
+async def _job(change: Change, job: Job) -> bytes | None:
+    try:
+        answer = await job.run()
+    except BaseException as error:
+        change.failed(error)
+        raise
+    _follow(change, answer)
+    return answer
+
+
+def _result(code: int) -> str:
+    return _RESULTS.get(code, str(code))
+
+
+def _quoted(text: str) -> str:
+    return inert(json.dumps(text if len(text) <= VALUE_CHARS_MAX else text[:VALUE_CHARS_MAX] + "...", ensure_ascii=False))
