@@ -7,7 +7,7 @@ from trio.testing import MockClock
 
 from broker.harness import running
 from broker.popping import ack, change, pop
-from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing
+from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing, user
 from trmq.message import TRACE_TOPIC
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import NONCE, SIGNATURE, STAMP, Signer, stamp
@@ -97,3 +97,18 @@ async def test_the_rights_for_a_pop_are_enough_to_settle_a_retry_that_apache_lef
         assert await ack(shop, await change(shop, left, 1000)) == 0
         assert (await shop.ask(RequestCode.CONSUMER_SEND_MSG_BACK, back)).code == 0
         assert (await shop.pull("%RETRY%g_T")).code == DENIED
+
+
+@pytest.mark.parametrize("denied", ["Create Update Delete", "Get List"])
+async def test_a_deny_of_other_actions_does_not_stop_a_consumer(denied: str, autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root, client = await signing(lab, ROOT), await member(lab, "shop", "* All")
+        await root.send("T")
+        for resource in ("Topic:T", "Group:g"):
+            await grant(root, "shop", resource, denied, "Deny")
+        assert [(await client.heartbeat()).code, (await client.pull()).code] == [0, 0]
+        fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", "commitOffset": "1"}
+        for name in ("UPDATE_CONSUMER_OFFSET", "QUERY_CONSUMER_OFFSET", "GET_MAX_OFFSET", "GET_CONSUMER_LIST_BY_GROUP"):
+            assert (await client.ask(RequestCode[name], fields)).code == 0, name
+        await grant(root, "shop", "Topic:T", "Sub", "Deny")
+        assert (await (await signing(lab, user("shop"))).ask(RequestCode.UPDATE_CONSUMER_OFFSET, fields)).code == DENIED

@@ -41,6 +41,7 @@ IN_HEADER = """
     POP_MESSAGE PEEK_MESSAGE NOTIFICATION POLLING_INFO ACK_MESSAGE CHANGE_MESSAGE_INVISIBLETIME TRMQ_KEEP_LEASES
     POP_LITE_MESSAGE GET_PARENT_TOPIC_INFO GET_LITE_TOPIC_INFO GET_LITE_CLIENT_INFO GET_LITE_GROUP_INFO TRIGGER_LITE_DISPATCH
     GET_CONSUMER_CONNECTION_LIST GET_CONSUMER_RUNNING_INFO CONSUME_MESSAGE_DIRECTLY INVOKE_BROKER_TO_GET_CONSUMER_STATUS
+    TRMQ_GET_GROUP_STATE TRMQ_GET_MESSAGE_FATE TRMQ_GET_WAITING
 """
 """Requests that name their resources in the `FIELDS` of their header. A handler that takes a log offset also calls `permitted_record`."""
 FIELDS = {
@@ -65,9 +66,13 @@ IMPLIED_BY = {
     "Create": "GET_TOPIC_CONFIG GET_TOPIC_STATS_INFO",
     "Update": "GET_TOPIC_CONFIG GET_TOPIC_STATS_INFO UPDATE_AND_CREATE_TOPIC UPDATE_AND_CREATE_TOPIC_LIST "
     "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST",
-    "Sub": "GET_TOPIC_STATS_INFO",
+    "Sub": "GET_TOPIC_STATS_INFO GET_TOPIC_CONFIG GET_SUBSCRIPTIONGROUP_CONFIG GET_CONSUMER_LIST_BY_GROUP POLLING_INFO "
+    "GET_MAX_OFFSET GET_MIN_OFFSET SEARCH_OFFSET_BY_TIMESTAMP GET_EARLIEST_MSG_STORETIME QUERY_CONSUMER_OFFSET UPDATE_CONSUMER_OFFSET",
+    "Pub": "GET_TOPIC_CONFIG",
 }
-"""The requests that the use of a right takes (`Need.implied_by`). Handlers tell Create from Update, with `Guard.check_change`."""
+"""The requests that the use of a right takes (`Need.implied_by`). Handlers tell Create from Update, with `Guard.check_change`.
+
+So a consumer that may do everything except change its topic still commits, although Update also allows a commit."""
 ABOUT_A_GROUP = ("List", "Create", "Update", "Delete", "Sub")
 """Beside Get, these show whether one group exists, and its settings."""
 
@@ -132,6 +137,8 @@ def rule_of(request: Request, cluster: str) -> Rule:
     rule, name = _own_rule(request, cluster), request.code.name
     if name == "GET_ALL_SUBSCRIPTIONGROUP_CONFIG":
         return Rule(lambda ext: [Need(("Get",), f"Group:{ext[ONLY_GROUP]}", ABOUT_A_GROUP)] if ONLY_GROUP in ext else rule.needs(ext))
+    if name == "TRMQ_GET_TOPIC_NUMBERS":  # without a topic, it asks for all
+        return Rule(lambda ext: [on_topic(("Get",), ext["topic"]) if "topic" in ext else Need(("Get",), f"Cluster:{cluster}")])
     if implied := tuple(action for action, names in IMPLIED_BY.items() if name in names.split()):
         return Rule(lambda asked: (need if need is SUPER else need._replace(implied_by=implied) for need in rule.needs(asked)), rule.body)
     return rule
