@@ -58,11 +58,25 @@ def lines(done: Finished) -> list[Any]:
 # ------------------------------------------------------------------------------------------------------------------------ topics
 
 
+def topics(server: Server, *words: str) -> list[str]:
+    return [row["topic"] for row in rows(server, "topic", "list", *words)]
+
+
+def test_the_largest_topic_comes_first_and_a_read_only_broker_shows(server: Server) -> None:
+    assert cli(server, "produce", "many", stdin=b"x\n" * 50).code == cli(server, "produce", "wide", stdin=b"x" * 50_000).code == 0
+    order = {by: [name for name in topics(server, "--sort", by) if name in ("many", "wide")] for by in ("messages", "bytes")}
+    assert order == {"messages": ["many", "wide"], "bytes": ["wide", "many"]}
+    assert [(row["messages"], row["bytes"] // 1_000) for row in rows(server, "topic", "show", "wide", "--totals")] == [(1, 50)]
+    for permission, read_only in ((4, True), (6, False)):
+        assert cli(server, "config", "set", f"brokerPermission={permission}").code == 0
+        assert ["read-only" in cli(server, *words).out for words in (("ha", "status"), ("cluster", "list"))] == [read_only] * 2
+
+
 def test_the_life_of_a_topic(server: Server) -> None:
     assert cli(server, "topic", "create", "life", "--queues", 3).code == 0
-    assert {"topic": "life"} in rows(server, "topic", "list")
-    assert "TBW102" not in str(rows(server, "topic", "list"))
-    assert {"topic": "TBW102"} in rows(server, "topic", "list", "--all")
+    assert "life" in topics(server)
+    assert "TBW102" not in topics(server)
+    assert "TBW102" in topics(server, "--all")
     shown = rows(server, "topic", "show", "life")
     assert [(row["broker"], row["queue"], row["messages"]) for row in shown] == [("b", 0, 0), ("b", 1, 0), ("b", 2, 0)]
     assert cli(server, "produce", "life", stdin=b"one\ntwo\n").code == 0
@@ -77,7 +91,7 @@ def test_the_life_of_a_topic(server: Server) -> None:
     assert cli(server, "topic", "delete", "no_such_topic").code == 1
     assert len(rows(server, "topic", "show", "life")) == 5
     assert cli(server, "topic", "delete", "life", "--yes").code == 0
-    assert {"topic": "life"} not in rows(server, "topic", "list")
+    assert "life" not in topics(server)
     gone = cli(server, "topic", "show", "life")
     assert gone.code == 1
     assert "life" in gone.sentence
@@ -245,7 +259,7 @@ def test_ctrl_c_ends_every_verb(server: Server, words: list[str]) -> None:
         if words[0] == "produce":
             assert process.stdout.readline()
         else:
-            wait_until(lambda: {"topic": "bench_send"} in rows(server, "topic", "list"), "the bench has begun")
+            wait_until(lambda: "bench_send" in topics(server), "the bench has begun")
         process.send_signal(signal.SIGINT)
         assert (process.wait(10), process.stdout.read(), process.stderr and process.stderr.read()) == (130, b"", b"")
     finally:

@@ -19,6 +19,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from enum import IntEnum, auto
+from itertools import islice
 from typing import NamedTuple
 
 import attrs
@@ -26,6 +27,7 @@ import trio
 
 from trmq.remoting.meter import NO_CODE, QUICK_MS, Histogram, RequestMeter, code_of
 from trmq.signals import paced
+from trmq.wire.names import is_system_topic
 
 from .write.pending_acks import Stored
 
@@ -44,6 +46,8 @@ TOPIC_PUT_NUMS = "TOPIC_PUT_NUMS"
 TOPIC_PUT_SIZE = "TOPIC_PUT_SIZE"
 BROKER_PUT_NUMS = "BROKER_PUT_NUMS"
 BROKER_GET_NUMS = "BROKER_GET_NUMS"
+USER_PUT_NUMS = "BROKER_PUT_NUMS_WITHOUT_SYSTEM_TOPIC"
+USER_GET_NUMS = "BROKER_GET_NUMS_WITHOUT_SYSTEM_TOPIC"
 TIMER_ENQUEUE_NUMS = "TIMER_ENQUEUE_NUMS"
 TIMER_DEQUEUE_NUMS = "TIMER_DEQUEUE_NUMS"
 GROUP_GET_NUMS = "GROUP_GET_NUMS"
@@ -78,6 +82,8 @@ class Sample(NamedTuple):
     found: int
     missed: int
     transferred: int
+    user_puts: int
+    user_gets: int
 
 
 class Series:
@@ -138,12 +144,18 @@ class BrokerStats:
         self.totals: dict[tuple[str, str], Callable[[], int]] = {
             (BROKER_PUT_NUMS, cluster): lambda: self.puts,
             (BROKER_GET_NUMS, cluster): lambda: self.transferred,
+            (USER_PUT_NUMS, cluster): lambda: self.user_puts,
+            (USER_GET_NUMS, cluster): lambda: self.user_gets,
         }
         """Items that are read at each sample: (name, key) -> the total so far. They exist from the start."""
         self.kernel_puts = 0
         """Those of them that the kernel has encoded."""
         self._of_deleted = 0
         """The number of stored messages whose topics were deleted since."""
+        self._system_topics: set[str] = set()
+        self._classified = 0
+        """`_system_topics` has those among the first `_classified` keys of `topic_puts`."""
+        self._system_gets = 0
         self.put_failed = self.dead_letters = 0
         self.found = 0
         self.missed = 0
@@ -222,7 +234,9 @@ class BrokerStats:
         else:
             self._add(GROUP_GET_NUMS, key, count)
             self._add(GROUP_GET_SIZE, key, size)
-            if (GROUP_GET_NUMS, key) in self._series and (GROUP_GET_SIZE, key) in self._series:
+            if is_system_topic(key.rpartition("@")[0]):  # such a pull always comes this way
+                self._system_gets += count
+            elif (GROUP_GET_NUMS, key) in self._series and (GROUP_GET_SIZE, key) in self._series:
                 self._of_pulls[key] = self._series[GROUP_GET_NUMS, key], self._series[GROUP_GET_SIZE, key]
         if self._active is not None:
             self._active.set()
@@ -232,11 +246,12 @@ class BrokerStats:
         self._add(SNDBCK_PUT_NUMS, f"{topic}@{group}", 1)
 
     def _add(self, name: str, key: str, count: int, times: int = 1) -> None:
+        """A new series begins at the last sample. Its first count may hold all that came since, and would else give too high a rate."""
         series = self._series.get((name, key))
         if series is None:
             if len(self._series) >= SERIES_MAX and (name, key) not in self.totals:
                 return
-            series = self._series[name, key] = Series(trio.current_time())
+            series = self._series[name, key] = Series(self._samples[-1].at if self._samples else trio.current_time())
         series.value += count
         series.times += times
 
@@ -245,6 +260,21 @@ class BrokerStats:
     @property
     def puts(self) -> int:
         return self._of_deleted + sum(self.topic_puts.values())
+
+    @property
+    def user_puts(self) -> int:
+        """`puts` as Apache counts them: without dead letters and system topics. So a delayed message counts once, when it is due."""
+        self._classify_topics()
+        return self.puts - self.dead_letters - sum(self.topic_puts.get(topic, 0) for topic in self._system_topics)
+
+    @property
+    def user_gets(self) -> int:
+        return self.transferred - self._system_gets
+
+    def _classify_topics(self) -> None:
+        """Look only at the topics that are new since the last call. They are the last keys."""
+        self._system_topics.update(filter(is_system_topic, islice(reversed(self.topic_puts), len(self.topic_puts) - self._classified)))
+        self._classified = len(self.topic_puts)
 
     def items(self) -> Iterator[tuple[str, str, int]]:
         """Name, key and total of each item. The caller may give way between them."""
@@ -292,13 +322,15 @@ class BrokerStats:
         return Latencies(self._percentile(fine, 0.99), self._percentile(fine, 0.999), self._put_max_ms, classes)
 
     def mornings(self) -> dict[str, tuple[int, int, int]]:
-        """Totals of "put" and "get": at yesterday's midnight, at today's, now. Midnight is local time."""
+        """Totals of "put" and "get" without system topics: at yesterday's midnight, at today's, now. Midnight is local time."""
         self._roll_day()
-        return {"put": (*self._morning["put"], self.puts), "get": (*self._morning["get"], self.transferred)}
+        return {"put": (*self._morning["put"], self.user_puts), "get": (*self._morning["get"], self.user_gets)}
 
     def forget(self, topic_or_group: str) -> None:
         """Drop the counts of a deleted topic or group. The broker's totals do not change."""
+        self._classify_topics()
         self._of_deleted += self.topic_puts.pop(topic_or_group, 0)
+        self._classified = len(self.topic_puts)
         self.topic_bytes.pop(topic_or_group, None)
         self.topic_sizes.pop(topic_or_group, None)
         for event in Event:
@@ -354,7 +386,7 @@ class BrokerStats:
             series.sample(now, as_before=True)
 
     def _sample(self) -> Sample:
-        return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred)
+        return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred, self.user_puts, self.user_gets)
 
     def _count_topic(self, topic: str) -> None:
         if new := self.topic_puts.get(topic, 0) - self._seen.get((TOPIC_PUT_NUMS, topic), 0):
@@ -381,7 +413,7 @@ class BrokerStats:
         """Start a new day if midnight has passed. The last sample gives the totals at midnight."""
         today = self._today()
         if today != self._day:
-            put, get = (self._samples[-1].puts, self._samples[-1].transferred) if self._samples else (0, 0)
+            put, get = (self._samples[-1].user_puts, self._samples[-1].user_gets) if self._samples else (0, 0)
             old = self._morning if today == self._day + 1 else {"put": (put, put), "get": (get, get)}  # a whole day had no sample
             self._morning = {"put": (old["put"][1], put), "get": (old["get"][1], get)}
             self._day = today

@@ -12,7 +12,7 @@ from trmq.wire.bodies.report import HARuntimeInfo
 
 from .disks import describe_deletions, disk_problem
 from .elections import controller_problems, describe_controller, voter_problems
-from .reports import BrokerReport
+from .reports import BrokerReport, is_read_only
 from .settings import setup_warnings
 
 SILENT_MS = 20_000
@@ -49,6 +49,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "id": report.info.broker_id,
         "address": report.info.address,
         "alive": not report.error,
+        "read_only": is_read_only(report.config),
         "role": report.config.get("brokerRole", ""),
         **({"epoch": int(report.runtime["haEpoch"])} if "haEpoch" in report.runtime else {}),
         "max_offset": own,

@@ -13,6 +13,7 @@ from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import ConfigError, RemoteRefused, TrmqError
+from trmq.message import WRITE
 from trmq.wire.bodies.report import HARuntimeInfo
 from trmq.wire.codes import ResponseCode
 
@@ -67,6 +68,12 @@ async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
 def is_denial(error: BaseException) -> bool:
     """Whether access control has refused the request."""
     return isinstance(error, RemoteRefused) and error.code == ResponseCode.NO_PERMISSION
+
+
+def is_read_only(config: Mapping[str, str]) -> bool:
+    """Whether brokerPermission forbids sends."""
+    permission = config.get("brokerPermission", "")
+    return permission.isdecimal() and not int(permission) & WRITE
 
 
 def release(runtime: Mapping[str, str]) -> str:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import TrmqError
-from trmq.survey.reports import traffic
+from trmq.survey.reports import is_read_only, traffic
 
 
 def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -> int:
@@ -17,13 +19,15 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
     async def work(mq: Client) -> None:
         rows = []
         for info in await mq.admin.cluster():
-            row = {"cluster": info.cluster, "broker": info.broker_name, "id": info.broker_id, "address": info.address}
+            row: dict[str, Any] = {"cluster": info.cluster, "broker": info.broker_name, "id": info.broker_id, "address": info.address}
             try:
                 row |= traffic(await mq.admin.broker_runtime(info.address)) | {"state": "up"}
+                row["read_only"] = is_read_only(await mq.admin.broker_config(info.address))
             except TrmqError as error:
-                row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT)}
-            if output is Output.table:  # people would take the protocol's version for the broker's
-                del row["version"]
+                row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT), "read_only": False}
+            if output is Output.table:
+                del row["version"]  # people would take the protocol's version for the broker's
+                row["state"] += ", read-only" * row.pop("read_only")
             rows.append(row)
         show(rows, output, empty="no broker is registered")
 

@@ -262,7 +262,7 @@ def member_row(member: Mapping[str, Any], with_epoch: bool) -> dict[str, Any]:
         "address": member["address"],
         "role": member["role"],
         **({"epoch": member.get("epoch")} if with_epoch else {}),
-        "state": "up" if member["alive"] else "no answer",
+        "state": "no answer" if not member["alive"] else "up, read-only" if member["read_only"] else "up",
         "max offset": member["max_offset"],
         "lag": "" if member["lag_bytes"] is None else amount(member["lag_bytes"]),
         "in sync": "" if member["in_sync_slaves"] is None else member["in_sync_slaves"],

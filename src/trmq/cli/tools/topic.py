@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Literal
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
 
 from trmq.cli.base.common import when
 from trmq.cli.base.exit_codes import fail
@@ -12,17 +14,67 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin.admin import NEW_TOPIC_QUEUES
 from trmq.errors import ConfigError
-from trmq.survey.topics import queue_row, topic_kinds
+from trmq.plain_text import amount, inert
+from trmq.survey.topics import queue_row, topic_row, topic_rows
+
+UNKNOWN = "?"
+SORT_KEYS = {"messages": "messages", "bytes": "bytes", "in": "in_per_s", "bytes-in": "bytes_in_per_s", "out": "out_per_s"}
 
 
-def list_topic(*, all: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """List the topics. `--all` includes system, retry and dead-letter topics. (mqadmin topicList)"""
+def list_topic(
+    *,
+    all: bool = False,
+    sort: Literal["name", "messages", "bytes", "in", "bytes-in", "out"] = "name",
+    namesrv: NameServer = None,
+    output: Format = Output.table,
+) -> int:
+    """List the topics with their messages, bytes, rates, consumer groups, timers and open transactions. (mqadmin topicList, statsAll)
+
+    Rates are those of the last minute. A size with ~ is an estimate.
+
+    Example: trmq topic list --all --sort bytes
+
+    Parameters
+    ----------
+    all
+        Also system, retry and dead-letter topics.
+    sort
+        The column to sort by, the largest number first. `in`, `bytes-in` and `out` are the rates.
+    """
 
     async def work(mq: Client) -> None:
-        names = [name for name, system in (await topic_kinds(mq)).items() if all or not system]
-        show([{"topic": name} for name in names], output, empty="no topics (yet); --all shows system topics")
+        rows = await topic_rows(mq, all)
+        if sort in SORT_KEYS:
+            rows.sort(key=lambda row: -(row[SORT_KEYS[sort]] or 0))
+        if output is not Output.table:
+            show(rows, output)
+            return
+        counted = [_for_people(row) | {"groups": UNKNOWN if row["groups"] is None else len(row["groups"])} for row in rows]
+        show(counted, output, empty="no topics (yet); --all shows system topics")
+        _say_unknown(rows)
 
     return with_client(work, namesrv)
+
+
+def _for_people(row: Mapping[str, Any]) -> dict[str, Any]:
+    shown = {
+        "topic": row["topic"],
+        "queues": row["queues"],
+        "messages": row["messages"],
+        "bytes": None if row["bytes"] is None else "~" * row["bytes_estimated"] + amount(row["bytes"]),
+        "in/s": None if row["in_per_s"] is None else round(row["in_per_s"], 1),
+        "bytes in/s": None if row["bytes_in_per_s"] is None else amount(row["bytes_in_per_s"]),
+        "out/s": None if row["out_per_s"] is None else round(row["out_per_s"], 1),
+        "groups": None if row["groups"] is None else ", ".join(row["groups"]) or "none",
+        "pending timers": row["timers"],
+        "open transactions": row["transactions"],
+    }
+    return {name: UNKNOWN if value is None else value for name, value in shown.items()}
+
+
+def _say_unknown(rows: Sequence[Mapping[str, Any]]) -> None:
+    for sentence in dict.fromkeys(sentence for row in rows for sentence in row["unknown"]):
+        print(inert(sentence), file=sys.stderr)
 
 
 def create_topic(
@@ -88,15 +140,31 @@ def create_topic(
     return with_client(work, namesrv)
 
 
-def show_topic(topic: str, *, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """Brokers, queues, offsets and the newest message's time. (mqadmin topicStatus, topicRoute)"""
+def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
+    """A topic's numbers and consumer groups, and each queue's offsets and newest message. (mqadmin topicStatus, topicRoute)
+
+    Example: trmq topic show orders --totals -o json
+
+    Parameters
+    ----------
+    topic
+        The topic's name.
+    totals
+        Only the numbers of the whole topic. Without it, JSON has only the queues.
+    """
 
     async def work(mq: Client) -> None:
-        stats = await mq.admin.topic_stats(topic)
-        rows = [queue_row(one) | {"newest": when(one.last_update_ms)} for one in stats]
+        queues = [] if totals else [queue_row(one) | {"newest": when(one.last_update_ms)} for one in await mq.admin.topic_stats(topic)]
         if output is Output.table:
-            show_one({"topic": topic, "queues": len(stats), "messages": sum(s.max_offset - s.min_offset for s in stats)}, output)
-        show(rows, output)
+            row = await topic_row(mq, topic)
+            if row["messages"] is None and queues:  # a user who may only consume or change the topic sees its queues
+                row |= {"queues": len(queues), "messages": sum(queue["messages"] for queue in queues)}
+            show_one(_for_people(row), output)
+            _say_unknown([row])
+        elif totals:
+            show_one(await topic_row(mq, topic), output)
+        if not totals:
+            show(queues, output)
 
     return with_client(work, namesrv)
 
