@@ -100,6 +100,13 @@ groups:
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
             Group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}.
           runbook: docs/monitoring.md#alerts
+      - alert: TrmqConsumerStuck
+        expr: max by (namespace, trmq_release, cluster, consumer_group, cause) (trmq_consumer_group_stuck) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Group {{ $labels.consumer_group }} is stuck: {{ $labels.cause }}."
+          runbook: docs/monitoring.md#alerts
       - alert: TrmqDeadLetters
         expr: sum by (namespace, trmq_release, cluster, node_id) (increase(trmq_dead_letters_total[10m])) > 0
         labels: {severity: warning}
@@ -113,4 +120,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The server at {{ $labels.instance }} often stands still for over half a second."
+          runbook: docs/monitoring.md#alerts
+      - alert: TrmqCertificateExpiring
+        expr: (trmq_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The {{ $labels.use }} certificate of {{ $labels.instance }}
+            {{ if gt $value 0.0 }}expires in {{ $value | printf "%.1f" }} days{{ else }}has expired{{ end }}.
           runbook: docs/monitoring.md#alerts

@@ -17,7 +17,7 @@ import yaml
 from interop.cluster import ServerProcess, free_ports
 from interop.elections import elected_master, three_brokers
 from metrics.scraping import get
-from process.server import PULL, SEND, Peer, Server, pull_fields, request, send_fields, trmq
+from process.server import PULL, SEND, Peer, Server, pull_fields, send_fields, trmq
 from process.test_disk_full import DISK, KEEP, MIB, disk  # noqa: F401
 from programs import need
 from source_tree import ROOT
@@ -28,6 +28,8 @@ RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
 DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
+BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring"}
+"""These are tested with given series. Their metrics have tests of their own."""
 
 
 class Prometheus(ServerProcess):
@@ -117,10 +119,46 @@ def test_a_group_whose_targets_vanish_has_no_master_unless_only_its_labels_chang
     series = [{"series": f"trmq_master{{{labels}}}", "values": values} for labels, values in masters.items()]
     alerts = [{"labels": f'{{alertname="TrmqNoMaster",{labels}}}', "value": 1} for labels in without_master]
     check = {"expr": 'sum without (alertstate, severity) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": alerts}
-    tests = [{"interval": "1m", "input_series": series, "promql_expr_test": [check]}]
-    (tmp_path / "test.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
-    done = subprocess.run([need("promtool"), "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True)
+    promtool_agrees(tmp_path, {"input_series": series, "promql_expr_test": [check]})
+
+
+def promtool_agrees(folder, test):
+    (folder / "test.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": [{"interval": "1m", **test}]}))
+    done = subprocess.run([need("promtool"), "test", "rules", folder / "test.yml"], capture_output=True, text=True)
     assert done.returncode == 0, done
+
+
+def expected(name, minute, *alerts):
+    """Each alert is its labels and its summary."""
+    found = [
+        {"exp_labels": {"severity": "warning", **labels}, "exp_annotations": {"summary": summary, "runbook": "docs/monitoring.md#alerts"}}
+        for labels, summary in alerts
+    ]
+    return {"alertname": name, "eval_time": f"{minute}m", "exp_alerts": found}
+
+
+@pytest.mark.slow
+def test_a_stuck_group_has_one_alert_for_all_broker_groups_and_a_short_finding_none(tmp_path):
+    stuck = {("a", "billing"): "1x10 stale", ("b", "billing"): "1x10 stale", ("a", "restarting"): "_x4 1 1 stale"}
+    series = [
+        {"series": f'trmq_consumer_group_stuck{{node_id="{broker}",consumer_group="{group}",cause="no_member"}}', "values": values}
+        for (broker, group), values in stuck.items()
+    ]
+    alert = {"consumer_group": "billing", "cause": "no_member"}, "Group billing is stuck: no_member."
+    checks = [expected("TrmqConsumerStuck", 5, alert), expected("TrmqConsumerStuck", 12)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_a_certificate_alerts_from_two_weeks_before_its_end_until_it_is_renewed(tmp_path):
+    day = 86_400
+    ends = {"soon": f"{13 * day}x10 {90 * day}x10", "later": f"{15 * day}x20", "over": "60x20"}
+    metric = "trmq_certificate_expiry_timestamp_seconds"
+    series = [{"series": f'{metric}{{instance="{name}",use="server"}}', "values": values} for name, values in ends.items()]
+    soon = {"instance": "soon", "use": "server"}, "The server certificate of soon expires in 13.0 days."
+    over = {"instance": "over", "use": "server"}, "The server certificate of over has expired."
+    checks = [expected("TrmqCertificateExpiring", 8, soon, over), expected("TrmqCertificateExpiring", 15, over)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
 
 def test_no_rule_and_no_panel_mixes_two_releases():
@@ -172,7 +210,7 @@ def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
 
         prometheus.fires("FrequentElections", fault=transfer)
         prometheus.clears(*prometheus.fired)
-    assert prometheus.fired == ALERTS - OF_ONE_BROKER
+    assert prometheus.fired == ALERTS - OF_ONE_BROKER - BY_PROMTOOL
 
 
 @pytest.mark.slow
@@ -189,19 +227,14 @@ def test_the_alerts_of_one_broker(tmp_path, disk):  # noqa: F811
         assert not prometheus.firing() & OF_ONE_BROKER
 
         (disk / "ballast").write_bytes(bytes(DISK * 65 // 100))
-        with server.peer() as peer:
 
-            def stall():
-                """Only a stop in the middle of its work is a long round."""
-                peer.send(request(RequestCode.GET_BROKER_RUNTIME_INFO) * 300)
-                peer.read()
-                server.process.send_signal(signal.SIGSTOP)
-                time.sleep(0.6)  # the length of the fault
-                server.process.send_signal(signal.SIGCONT)
-                for _ in range(299):
-                    peer.read()
+        def freeze():
+            """The broker is idle meanwhile."""
+            server.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.8)  # the length of the fault
+            server.process.send_signal(signal.SIGCONT)
 
-            prometheus.fires("EventLoopBlocked", fault=stall)
+        prometheus.fires("EventLoopBlocked", fault=freeze)
         prometheus.fires("DiskFilling")
         assert not prometheus.firing() & {"DiskNearlyFull", "UnreadDeleted"}
         prometheus.fires("DiskNearlyFull", "UnreadDeleted", fault=lambda: server.put(bytes(200_000)))

@@ -29,3 +29,32 @@ async def test_quantiles_name_the_class(mock_clock: MockClock) -> None:
         delay.add(0.01)
     assert delay.quantile_ms(0.5) == 0.512
     assert delay.quantile_ms(0.999) == 10
+
+
+class Freeze(trio.abc.Instrument):
+    """Lets a second pass while the event loop waits for input."""
+
+    def __init__(self, clock: MockClock) -> None:
+        self._clock = clock
+
+    def before_io_wait(self, timeout: float) -> None:
+        self._clock.jump(1)
+        trio.lowlevel.remove_instrument(self)
+
+
+async def test_a_freeze_between_rounds_counts_and_a_long_round_counts_once(mock_clock: MockClock) -> None:
+    delay = loop_delay()
+
+    async def over_half_a_second() -> int:
+        for _ in range(5):
+            await trio.sleep(0)
+        return sum(delay.counts[20:])
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(delay.count_freezes)
+        assert await over_half_a_second() == 0
+        trio.lowlevel.add_instrument(Freeze(mock_clock))
+        assert await over_half_a_second() == 1
+        mock_clock.jump(1)
+        assert await over_half_a_second() == 2
+        nursery.cancel_scope.cancel()

@@ -6,11 +6,13 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 
 import trio
 
 from trmq.config.metrics import MetricsConfig
 from trmq.pacing import Pace
+from trmq.tls.certificates import SERVER
 
 from .family import Family, Member, Point, Points, Source
 from .process import process_points
@@ -19,6 +21,7 @@ logger = logging.getLogger("trmq.metrics")
 
 READY = Family("gauge", "trmq_ready", "1 if the server is caught up and can serve its role")
 DROPPED = Family("gauge", "trmq_dropped_series", "Label sets beyond metricsOtelCardinalityLimit, which are left out")
+CERTIFICATE_END = Family("gauge", "trmq_certificate_expiry_timestamp_seconds", "When the TLS certificate in use ends", "use")
 STARTING = "the server is starting"
 
 
@@ -35,10 +38,10 @@ def pairs(key: str, text: str, name_form: str) -> dict[str, str]:
 
 
 class Collector:
-    """The first source stands for the process."""
+    """The first source stands for the process. `certificate_ends` gives the ends of its TLS certificates, by their use."""
 
-    def __init__(self, config: MetricsConfig, sources: list[Source]) -> None:
-        self.sources = sources
+    def __init__(self, config: MetricsConfig, sources: list[Source], certificate_ends: Callable[[], Mapping[str, datetime]] = dict) -> None:
+        self.sources, self._certificate_ends = sources, certificate_ends
         self.started = False
         self._series_max = max(1, config.metrics_otel_cardinality_limit)
         valid = r"(?!le$)[a-zA-Z][a-zA-Z0-9_.-]*"
@@ -46,7 +49,15 @@ class Collector:
         self._labels = {re.sub("[.-]", "_", name): value for name, value in labels.items()}
 
     def problem(self) -> str:
-        return next(filter(None, (source.problem() for source in self.sources)), "") if self.started else STARTING
+        if not self.started:
+            return STARTING
+        return self._expiry() or next(filter(None, (source.problem() for source in self.sources)), "")
+
+    def _expiry(self) -> str:
+        end = self._certificate_ends().get(SERVER)
+        if end is None or datetime.now(UTC) <= end:  # by the machine's clock, as in OpenSSL
+            return ""
+        return f"the TLS certificate expired on {end:%Y-%m-%d %H:%M} UTC, so new clients refuse this server: renew tls.server.certPath"
 
     def why_not_master(self) -> str:
         if not self.started:
@@ -70,8 +81,9 @@ class Collector:
             write((DROPPED, (), sum(max(0, count - self._series_max) for count in series.values())))
 
     def _points(self, source: Source) -> Points:
-        yield READY, (), int(self.started and not source.problem())
+        yield READY, (), int(self.started and not source.problem() and not self._expiry())
         if source is self.sources[0]:
             yield from process_points()
+            yield from ((CERTIFICATE_END, (use,), end.timestamp()) for use, end in self._certificate_ends().items())
         if self.started:
             yield from source.points()

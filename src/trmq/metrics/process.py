@@ -15,7 +15,7 @@ from .family import WORD, Family, Points
 BUILD = Family("gauge", "trmq_build_info", "The version of trmq, and whether its kernel runs", "version kernel")
 CPU = Family("counter", "process_cpu_seconds_total", "Processor time")
 MEMORY = Family("gauge", "process_resident_memory_bytes", "Resident memory")
-LOOP_DELAY = Family("histogram", "trmq_event_loop_delay_seconds", "Rounds of the event loop, for which new requests wait")
+LOOP_DELAY = Family("histogram", "trmq_event_loop_delay_seconds", "Rounds of the event loop and freezes, for which requests wait")
 RPC_LATENCY = Family(
     "histogram", "rocketmq_rpc_latency_milliseconds", "Time to answer", "protocol_type request_code response_code is_long_polling result"
 )

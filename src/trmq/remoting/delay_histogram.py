@@ -3,6 +3,9 @@
 A *round* of the loop runs every task that is ready. Input that arrives meanwhile (a send, a heartbeat, an acknowledgement) waits for the
 next round, so rounds must be short. The histogram counts their durations in buckets of powers of two. Together with Trio's call of the
 instrument, that costs about two microseconds per round.
+
+A process that is frozen between two rounds (a paused machine, a CPU limit) looks idle. Only a timer that comes late shows that. So a server
+with metrics also runs `count_freezes`.
 """
 
 from __future__ import annotations
@@ -12,6 +15,8 @@ import trio
 BUCKETS = 40
 SHORT, SHORT_S = 10, 1024e-6
 """The bucket for all rounds below `SHORT_S`. Most rounds are that short, so they have a fast path."""
+TICK_S, FROZEN_S = 0.2, 0.05
+"""The interval of that timer, and the delay from which it counts as a freeze."""
 _here: trio.lowlevel.RunVar[LoopDelay] = trio.lowlevel.RunVar("trmq.loop_delay")
 
 
@@ -22,18 +27,29 @@ class LoopDelay(trio.abc.Instrument):
         self.counts = [0] * BUCKETS
         self.longest_s = self.total_s = 0.0
         self._now = trio.lowlevel.current_clock().current_time
-        self._began = self._now()
+        self._began = self._ended = self._now()
 
     def after_io_wait(self, timeout: float) -> None:
         self._began = self._now()
 
     def before_io_wait(self, timeout: float) -> None:
-        spent = self._now() - self._began
+        self._ended = now = self._now()
+        spent = now - self._began
         self.total_s += spent
         if spent < SHORT_S:
             self.counts[SHORT] += 1
         else:
             self.add(spent)
+
+    async def count_freezes(self) -> None:
+        """Count each freeze like a long round, until cancelled. It may count as up to `TICK_S` shorter than it was."""
+        while True:
+            due = self._now() + TICK_S
+            await trio.sleep_until(due)
+            frozen = self._began - max(due, self._ended)  # a long round before this wait is counted already
+            if frozen >= FROZEN_S:
+                self.total_s += frozen
+                self.add(frozen)
 
     def so_far(self) -> float:
         """Seconds that the present round has taken."""

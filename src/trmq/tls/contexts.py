@@ -21,6 +21,7 @@ import trio
 
 from trmq.errors import ConfigError
 
+from .certificates import CLIENT, SERVER, in_use
 from .settings import Tls
 
 log = logging.getLogger("trmq.tls")
@@ -59,8 +60,16 @@ class Contexts:
         self._tls, self._protocols, self._ciphers, self._optional = tls, protocols, ciphers, optional
         self._paths = [os.fspath(path) for path in (tls.trust, tls.certificate, tls.key) if path]
         self._seen = self._look()
+        self._end = datetime.max.replace(tzinfo=UTC)
         self._context = self._load()
         self._problem, self._retry_at = "", 0.0
+        if tls.certificate and names is not ARGUMENTS:
+            in_use[self] = SERVER if names is SERVER_KEYS else CLIENT
+
+    def certificate_end(self) -> datetime:
+        """The end of the certificate that the next handshake gets. So a renewal shows, also if no client has connected since."""
+        self.current()
+        return self._end
 
     def current(self) -> ssl.SSLContext:
         seen = self._look()
@@ -113,7 +122,7 @@ class Contexts:
 
     def _load_own(self, context: ssl.SSLContext, certificate: str | os.PathLike[str], key: str | os.PathLike[str]) -> None:
         names, password = self.names, self._tls.key_password
-        _check_dates(names.certificate, certificate)
+        end = _checked_end(names.certificate, certificate)
         key_text = _read(names.key, key)
         if b"PRIVATE KEY-----" not in key_text:
             raise ConfigError(f"{key} has no private key: set {names.key} to the PEM file with the key of {certificate}")
@@ -133,6 +142,7 @@ class Contexts:
             else:
                 problem = f"OpenSSL refuses {certificate} with the key in {key} ({reason or 'damaged PEM'}): replace them"
             raise ConfigError(problem) from None
+        self._end = end
 
 
 def _has_retired_cipher(key_text: bytes) -> bool:
@@ -168,7 +178,7 @@ def _openssl_name(suite: str) -> str:
     return re.sub(r"^TLS_(RSA_)?|WITH_|CBC_|(?<=AES)_|(?<=POLY1305)_SHA256", "", suite).replace("_", "-")
 
 
-def _check_dates(name: str, path: str | os.PathLike[str]) -> None:
+def _checked_end(name: str, path: str | os.PathLike[str]) -> datetime:
     """OpenSSL loads an expired certificate without an error, and then each peer refuses it."""
     text = _read(name, path)
     try:
@@ -180,6 +190,7 @@ def _check_dates(name: str, path: str | os.PathLike[str]) -> None:
         raise ConfigError(f"the certificate in {path} ({name}) expired on {ends:%Y-%m-%d %H:%M} UTC: renew it")
     if now < begins:
         raise ConfigError(f"the certificate in {path} ({name}) is valid only from {begins:%Y-%m-%d %H:%M} UTC: check this machine's clock")
+    return ends
 
 
 def _validity(der: bytes) -> list[datetime]:

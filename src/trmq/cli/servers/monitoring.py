@@ -11,6 +11,8 @@ from trmq.host import Address, address_text
 from trmq.metrics import missing_extra, obstacle
 from trmq.real_host import RealHost
 from trmq.real_host.systemd import notify_started
+from trmq.remoting import loop_delay
+from trmq.tls.certificates import certificate_ends
 
 if TYPE_CHECKING:
     from trmq.metrics.collector import Collector
@@ -32,7 +34,8 @@ class Monitoring:
         """The server itself listens at `server`. Raises `ConfigError` for a busy port."""
         from trmq.metrics.collector import Collector
 
-        host, self._collector = RealHost("."), Collector(self._config, list(sources))
+        host, self._collector = RealHost("."), Collector(self._config, list(sources), certificate_ends)
+        nursery.start_soon(loop_delay().count_freezes)
         if self._listener is not None:
             from trmq.metrics.endpoint import Endpoint
 

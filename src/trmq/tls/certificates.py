@@ -1,0 +1,26 @@
+"""When the certificates of this process's servers end. Metrics and probes ask here."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Protocol
+from weakref import WeakKeyDictionary
+
+SERVER, CLIENT = "server", "client"
+"""A certificate's use: on the server's ports, or on the connections that it opens."""
+
+
+class HasCertificate(Protocol):
+    def certificate_end(self) -> datetime: ...
+
+
+in_use: WeakKeyDictionary[HasCertificate, str] = WeakKeyDictionary()
+
+
+def certificate_ends() -> dict[str, datetime]:
+    """For each use, the earliest end of a certificate that a new connection would get now."""
+    found: dict[str, datetime] = {}
+    for holder, use in list(in_use.items()):
+        end = holder.certificate_end()
+        found[use] = min(end, found.get(use, end))
+    return found
