@@ -130,7 +130,7 @@ async def test_a_topic_has_lag_unless_all_members_have_left_it(autojump_clock):
 
 
 async def test_groups_that_keep_moving_take_turns_for_their_ages(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trmq.metrics.broker.lag.READS_MAX", 1)
+    monkeypatch.setattr("trmq.broker.operations.group_state.READS_MAX", 1)
     async with running() as lab:
         await fill(await lab.client(), 5)
         ages = []

@@ -125,9 +125,9 @@ def findings(group: Group) -> list[Finding]:
     standing = group.standing()
     found = [*_refused(group, standing)] or [*_no_member(group, standing)]
     if not found:
-        found += _different_subscriptions(group)
-        found += (dead_locks := list(_dead_lock_holders(group)))
-        explained = {place.key for finding in dead_locks for place in finding.places}
+        found += _different_subscriptions(group, standing)
+        found += _dead_lock_holders(group)
+        explained = {place.key for finding in found for place in finding.places}
         found += _standing(group, [place for place in standing if place.key not in explained])
         found += _retry_storm(group)
         found += _too_slow(group, standing)
@@ -162,7 +162,7 @@ def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
     yield Finding(Cause.NO_MEMBER, is_stuck, text, remedy, {"lag": group.lag}, standing)
 
 
-def _different_subscriptions(group: Group) -> Iterator[Finding]:
+def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Finding]:
     members = [member for member in group.members.values() if member.digest]
     if group.broadcasts:
         return
@@ -177,7 +177,10 @@ def _different_subscriptions(group: Group) -> Iterator[Finding]:
         each = "; ".join(f"{client} has {text}" for client, text in shown.items())
         text = f"Its members have different subscriptions, so some messages reach nobody: {each}."
         remedy = "Give all members the same topics and filters, or give each service a group of its own."
-        yield Finding(Cause.DIFFERENT_SUBSCRIPTIONS, True, text, remedy, {"members": shown})
+        topics = {topic for member in differing for topic in member.filters}
+        unread = {topic for topic in topics if not group.pops and any(topic not in member.filters for member in differing)}
+        places = [place for place in standing if place.topic.topic in unread]
+        yield Finding(Cause.DIFFERENT_SUBSCRIPTIONS, True, text, remedy, {"members": shown}, places)
 
 
 def subscriptions_of(member: MemberState) -> str:
@@ -221,9 +224,7 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
         if group.pops:
             remedy = "Check that a member subscribes to that topic and still receives. One whose handlers all hang stops receiving."
         else:
-            remedy = (
-                "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker."
-            )
+            remedy = "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker."
         yield Finding(Cause.QUEUE_WITHOUT_OWNER, True, text, remedy, {"lag": lag} | _values(left_alone), left_alone)
 
 

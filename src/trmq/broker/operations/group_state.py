@@ -6,18 +6,20 @@ It reads the tables that consuming keeps anyway. So it adds no work to a message
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
 import trio
 
+from trmq.broker.base.census import Census
 from trmq.broker.clients.offset_watch import RATE_S, Age, Track
 from trmq.broker.clients.registry import ConsumerGroup
 from trmq.broker.pop.progress import Progress
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS, SNDBCK_PUT_NUMS, TOPIC_PUT_NUMS
-from trmq.errors import CorruptRecord, DiskFull
+from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError
 from trmq.host import address_text
 from trmq.log import Queue
 from trmq.log.base.cold_reads import read_in_steps
@@ -29,12 +31,15 @@ from trmq.wire.group_state import UNKNOWN, GroupState, MemberState, QueueState, 
 from trmq.wire.names import dlq_topic, retry_topic
 
 from .lag import Owed, consumed_topics, owed
+from .waiting import census_of
 
 T = TypeVar("T")
 Reading: TypeAlias = Generator[Any, None, T]
 
 READS_MAX = 2500
 """The ages that one look at all groups reads. Each may open a file. Further groups repeat their last ages."""
+COUNT_S = 0.2
+"""How long a look waits for the census of timers. That goes on in the background, so a later look has all retries."""
 MEMBERS_MAX = 1000
 """The members of one group that are listed."""
 LEASES_MAX = 200
@@ -47,6 +52,8 @@ class StateReader:
     def __init__(self, broker: BrokerState, *, all_queues: bool = False) -> None:
         self._broker, self._all_queues = broker, all_queues
         self._reads, self._pace = 0, Pace()
+        self._timers: Census | None = None
+        self._has_counted = False
 
     @property
     def may_read(self) -> bool:
@@ -59,7 +66,17 @@ class StateReader:
             uncommitted = yield from self._topic(name, retries, broker.topics.table[retries].read_queue_nums)
             if any(queue.lag for queue in uncommitted.queues):
                 state.topics.append(uncommitted)
+        if retries in broker.topics:
+            if not self._has_counted:
+                yield self._count_timers
+            state.waiting_retries = 0 if self._timers is None else self._timers.count(retries)
         return state
+
+    async def _count_timers(self) -> None:
+        """A retry waits for its time as a timer does."""
+        self._has_counted = True
+        with suppress(RemoteProtocolError):
+            self._timers = await census_of(self._broker, "timers", COUNT_S)
 
     def in_topics(self, name: str, topics: Iterable[str]) -> Reading[GroupState]:
         broker, now = self._broker, trio.current_time()

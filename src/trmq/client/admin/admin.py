@@ -267,7 +267,8 @@ class Admin:
                 "topicSysFlag": str(old.topic_sys_flag),
             }
             await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, fields | settings, timeout=5.0)
-        if new_at and (before or broker):
+        may_be_elsewhere = len(new_at) < len(perms) or broker or cluster
+        if new_at and may_be_elsewhere:
             await introduce_groups(self._instance, self._groups, topic, new_at)
         if any(each & 2 for each in perms):
             await self._until_known(topic, queues or old.write_queue_nums)

@@ -11,7 +11,7 @@ from typing import Any
 
 from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses
 from trmq.client.core.parallel import ask_each
-from trmq.errors import RemoteRefused, TrmqError
+from trmq.errors import RemoteProtocolError, RemoteRefused, TrmqError
 from trmq.message import MessageQueue
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body
@@ -115,7 +115,9 @@ class GroupStates:
     async def _add_what_members_tell(self, state: GroupState) -> None:
         async def running_info(client_id: str) -> dict[str, Any]:
             fields = {"consumerGroup": state.group, "clientId": client_id, "jstackEnable": "false"}
-            found: dict[str, Any] = fastjson.loads(await self._ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields))
+            found = fastjson.loads(await self._ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields))
+            if not isinstance(found, dict) or not isinstance(found.get("mqTable") or {}, dict):
+                raise RemoteProtocolError(f"the running info of {client_id} has no table of queues", ResponseCode.SYSTEM_ERROR)
             return found
 
         told, failures = await ask_each([member.client_id for member in state.members], running_info)
@@ -126,5 +128,5 @@ class GroupStates:
             for queue in queues.keys() & (info.get("mqTable") or {}).keys():
                 queues[queue].owner = member.client_id
             with suppress(TrmqError):  # a client's own answer may have any form
-                subscriptions = decode_body(fastjson.dumps(info.get("subscriptionSet") or []), list[SubscriptionData])
+                subscriptions = decode_body(fastjson.dumps(info.get("subscriptionSet") or [], quoted_keys=True), list[SubscriptionData])
                 member.filters, member.digest = wishes_of(subscriptions)

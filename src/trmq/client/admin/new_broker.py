@@ -1,0 +1,44 @@
+"""When a topic comes to a further broker group, that group learns which stopped consumer groups read the topic.
+
+A running group tells it with its next heartbeat. A stopped one would have no lag there, and so raise no alert.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+
+from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.instance import Instance
+from trmq.errors import RemoteRefused, RouteNotFound, TrmqError
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode, ResponseCode
+
+logger = logging.getLogger("trmq.client")
+
+
+async def introduce_groups(instance: Instance, groups: BrokerGroups, topic: str, new_masters: Collection[str]) -> None:
+    """Give each such group the offset 0 in the first queue of the `new_masters`, where it would begin anyway. A failure is only logged."""
+    try:
+        brokers = (await instance.route(topic)).brokers
+        former = {name: members for name, members in brokers.items() if not set(members.values()) & set(new_masters)}
+        answers = await groups.ask(former, RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
+        for group in sorted({name for answer in answers.values() for name in fastjson.loads(answer.body).get("groupList") or ()}):
+            fields = {"consumerGroup": group}
+            if not await groups.ask(former, RequestCode.GET_CONSUMER_CONNECTION_LIST, fields, nothing=(ResponseCode.CONSUMER_NOT_ONLINE,)):
+                for address in new_masters:
+                    await _introduce(instance, address, group, topic)
+    except RouteNotFound:
+        pass  # it is new everywhere
+    except TrmqError as error:
+        logger.warning("the metrics of %s lack the lag of stopped groups in %s until they run: %s", ", ".join(new_masters), topic, error)
+
+
+async def _introduce(instance: Instance, address: str, group: str, topic: str) -> None:
+    fields = {"consumerGroup": group, "topic": topic, "queueId": "0", "commitOffset": "0"}
+    try:
+        await instance.ask(address, RequestCode.UPDATE_CONSUMER_OFFSET, fields)
+    except RemoteRefused as error:
+        if error.code != ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST:
+            raise
+        logger.warning("the stopped group %s reads %s, but %s does not know it: run `trmq group create %s`", group, topic, address, group)
