@@ -41,6 +41,7 @@ from trmq.wire.names import is_system_group
 from trmq.wire.waiting import WAITING_TOPICS
 
 from .key_query import QUERY_TIMEOUT, KeyQuery
+from .pop_resend import is_of_grpc
 
 Json = dict[str, Any]
 COPIES_MAX = 64
@@ -164,7 +165,8 @@ class ApacheFate:
         self, group: str, members: Json, queue: MessageQueue, offset: int, first: int, message: Received | None
     ) -> Standing:
         subscription = (members.get("subscriptionTable") or {}).get(self._topic)
-        one = Standing(group, "unknown", online=bool(members.get("connectionSet")), pops=members.get("consumeType") == "CONSUME_POP")
+        one = Standing(group, "unknown", online=bool(members.get("connectionSet")))
+        one.pops = members.get("consumeType") == "CONSUME_POP" or is_of_grpc(group, members)
         one.filter = None if subscription is None else subscription.get("subString") or "*"
         if message is not None:
             one.stored_ms, one.log_offset, one.retries = message.store_ms, message.phy_offset, message.reconsume_times

@@ -17,6 +17,13 @@ from trmq.wire.lite import BIND_TOPIC
 TO_ORIGIN = "resend to the original topic (to_origin, --to-origin)"
 
 
+def is_of_grpc(group: str, members: Mapping[str, Any]) -> bool:
+    """`members` answers GET_CONSUMER_CONNECTION_LIST. Brokers give gRPC's push consumers the type of those that pull. But only the
+    latter subscribe to their retry topic."""
+    topics, is_shared = members.get("subscriptionTable") or {}, members.get("messageModel") != "BROADCASTING"
+    return bool(topics) and RETRY_PREFIX + group not in topics and is_shared and members.get("consumeType") != "CONSUME_ACTIVELY"
+
+
 async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str, settings: Mapping[str, Any], letter: Received) -> bool:
     """`route` is that of the dead letter's original topic. Raises `ConfigError` if the group needs that way, and cannot have it."""
     name, retries = letter.queue.broker_name, RETRY_PREFIX + group
@@ -25,7 +32,9 @@ async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str
     broker = {name: route.brokers[name]}
 
     async def ask(code: int, fields: Mapping[str, str]) -> dict[str, Any]:
-        answers = await groups.ask(broker, code, fields, nothing=(ResponseCode.CONSUMER_NOT_ONLINE,))
+        answers = await groups.ask(
+            broker, code, fields, nothing=(ResponseCode.CONSUMER_NOT_ONLINE, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
+        )
         found: dict[str, Any] = fastjson.loads(answers[name].body) if answers else {}
         return found
 
@@ -33,15 +42,14 @@ async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str
         return group in ((await ask(RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})).get("groupList") or ())
 
     members = await ask(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group})
-    if members.get("connectionSet"):
-        only_pops = members.get("consumeType") == "CONSUME_POP" and retries not in (members.get("subscriptionTable") or {})
+    if members.get("subscriptionTable"):
+        only_pops = is_of_grpc(group, members)
     else:  # a consumer that pulls gives a message back, and that sets WAIT=false
         only_pops = letter.properties.get(WAIT) != "false" and not await has_read(retries) and await has_read(route.topic)
     if not only_pops:
         return False
+    if not await ask(RequestCode.TRMQ_GET_MESSAGE_FATE, {"topic": route.topic}):  # it came in the same release
+        raise ConfigError(f"group {group} pops, and broker group {name} runs Apache RocketMQ or an earlier trmq: {TO_ORIGIN}")
     if settings.get("consumeMessageOrderly") or BIND_TOPIC in (settings.get("attributes") or {}):
         raise ConfigError(f"group {group} pops in order, and such pops read no retries: {TO_ORIGIN}")
-    asked = {"topic": route.topic, "key": "", "limit": "0"}  # a request of the release that has this way
-    if not await groups.ask(broker, RequestCode.TRMQ_GET_WAITING, asked, nothing=(ResponseCode.REQUEST_CODE_NOT_SUPPORTED,)):
-        raise ConfigError(f"group {group} pops, and broker group {name} runs Apache RocketMQ or an earlier trmq: {TO_ORIGIN}")
     return True

@@ -1,0 +1,83 @@
+"""`trmq dlq resend` for groups that only pop their topics."""
+
+import pytest
+import trio
+
+from trmq.client.admin.dead_letters import Outcome
+from trmq.survey.fate import fate_of
+
+from .rig import bodies, running
+
+
+async def bury(rig, client, body):
+    """Group G gives a new message up."""
+    await client.send("T", body)
+    (message,) = await client.receive("T", "G", invisible=None)
+    await client.change("G", message, 0.01)
+    await trio.sleep(30)
+
+
+async def resend(rig, **options):
+    letters = rig.admin.dead_letters_of("G")
+    return [await letters.resend(letter, **options) async for letter in letters]
+
+
+async def outcomes(rig, **options):
+    return [one.outcome for one in await resend(rig, **options)]
+
+
+async def test_a_waiting_receive_gets_the_copy_at_once_and_no_other_group_does(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0)
+        await bury(rig, client := rig.client(), b"mended")
+        await client.ack("G_T", *await client.receive("T", "G_T"))
+        assert await outcomes(rig, dry_run=True) == [Outcome.WOULD_RESEND]
+
+        async def resend_soon():
+            await trio.sleep(1)
+            assert await outcomes(rig) + await outcomes(rig) == [Outcome.RESENT, Outcome.ALREADY_RESENT]
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(resend_soon)
+            with trio.fail_after(5):
+                (copy,) = await client.receive("T", "G", invisible=None, wait=20)
+        assert (copy.body, copy.topic.name, copy.system_properties.delivery_attempt) == (b"mended", "T", 1)
+        assert await client.receive("T", "G_T") == []
+        await client.ack("G", copy)
+        fate = await fate_of(rig.mq, await anext(rig.admin.dead_letters_of("G")))
+        assert [(one["state"], one["values"]["resent"]) for one in fate["groups"]] == [("passed", True), ("passed", False)]
+
+
+@pytest.mark.parametrize("options", [{"mode": "raft"}, {}], ids=["failover", "restart"])
+async def test_a_copy_outlives_its_master_and_can_die_again(autojump_clock, seed, options):
+    async with running(seed, **options) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0)
+        await bury(rig, client := rig.client(), b"poison")
+        assert await outcomes(rig) == [Outcome.RESENT]
+        await trio.sleep(1)
+        name = await rig.cluster.master()
+        await (rig.cluster.kill(name) if options else rig.restart(name))
+        await trio.sleep(40)
+        (copy,) = await client.receive("T", "G", invisible=None)
+        await client.change("G", copy, 0.01)
+        await trio.sleep(30)
+        assert await outcomes(rig) == [Outcome.ALREADY_RESENT, Outcome.RESENT]
+        assert bodies(await client.receive("T", "G")) == [b"poison"]
+
+
+async def test_an_orderly_group_is_refused_because_it_would_never_get_the_copy(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0, consumeMessageOrderly=True)
+        await bury(rig, rig.client(), b"x")
+        (done,) = await resend(rig, dry_run=True)
+        assert done.outcome == Outcome.FAILED
+        assert "pops in order" in done.detail
+
+
+async def test_a_group_without_members_gets_the_copy_when_it_returns(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0)
+        await bury(rig, rig.client(alive=False), b"mended")
+        await trio.sleep(300)
+        assert (await rig.admin.members("G"), await outcomes(rig)) == ([], [Outcome.RESENT])
+        assert bodies(await rig.client("later").receive("T", "G")) == [b"mended"]
