@@ -4,7 +4,8 @@ import pytest
 
 import trmq.sync
 import trmq.testing
-from console.rig import ACCESS, AS_ROOT, ROOT, add_shop, console_of
+from console.rig import ACCESS, AS_ROOT, PATIENCE_S, ROOT, add_shop, chromium, console_of
+from programs import need
 
 
 @pytest.fixture(scope="module")
@@ -28,6 +29,13 @@ def console(broker):
 
 
 @pytest.fixture(scope="module")
+def acting(broker):
+    with console_of(broker.namesrv, "--allow-changes") as running:
+        running.brokers_up(1)
+        yield running
+
+
+@pytest.fixture(scope="module")
 def guarded_broker():
     with trmq.testing.broker(**ACCESS) as running:
         with trmq.sync.connect(running.namesrv, credentials=ROOT) as client:
@@ -41,3 +49,24 @@ def guarded(guarded_broker):
     with console_of(guarded_broker.namesrv, **AS_ROOT) as running:
         running.brokers_up(1)
         yield running
+
+
+@pytest.fixture(scope="module")
+def browser():
+    from playwright.sync_api import expect
+
+    expect.set_options(timeout=PATIENCE_S * 1000)
+    with chromium(need("chromium", "chromium-browser")) as running:
+        yield running
+
+
+@pytest.fixture
+def page(browser):
+    """A script error or a breach of the content security policy fails the test."""
+    problems = []
+    with browser.new_page(locale="en-US") as page:
+        page.set_default_timeout(PATIENCE_S * 1000)
+        page.on("pageerror", lambda error: problems.append(error))
+        page.on("console", lambda said: "Content Security Policy" in said.text and problems.append(said.text))
+        yield page
+    assert problems == []

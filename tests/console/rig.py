@@ -18,6 +18,8 @@ ACCESS = {
     "innerClientAuthenticationCredentials": '{"accessKey":"root","secretKey":"root-secret"}',
 }
 OFFLINE = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
+IMPATIENT = ("-c", "import runpy, trmq.survey.causes as c; c.STUCK_MS = c.SETTLED_MS = 1; runpy.run_module('trmq', run_name='__main__')")
+"""A `program` that calls a queue stuck without waiting for a minute."""
 
 
 class Console:
@@ -50,9 +52,9 @@ class Console:
 
 
 @contextmanager
-def command(*words, **variables):
+def command(*words, program=("-m", "trmq"), **variables):
     """Run a command that starts a console."""
-    line = [sys.executable, "-m", "trmq", *map(str, words), "--console-port", "0"]
+    line = [sys.executable, *program, *map(str, words), "--console-port", "0"]
     with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=SMALL_STORE_ENV | variables) as process:
         try:
             yield Console(process)
@@ -73,6 +75,10 @@ def chromium(path):
         yield browser
 
 
+def click(within, name, role="button"):
+    within.get_by_role(role, name=name, exact=True).first.click()
+
+
 def make_dead_letters(mq, name, bodies, reason="no stock"):
     """`name` is the topic and the group."""
     for topic in (name, f"%RETRY%{name}"):
@@ -85,6 +91,22 @@ def make_dead_letters(mq, name, bodies, reason="no stock"):
         letters = mq.admin.dead_letters_of(name)
         first = next(letters)
         wait_until(lambda: letters.resend(first, dry_run=True).outcome == "would resend", "the group reads its retry topic", PATIENCE_S)
+
+
+def with_backlog(mq, name, consumed, stored):
+    """`name` is the topic and the group. Each of `consumed` and `stored` has a number for each queue."""
+    mq.admin.create_topic(name, queues=len(stored))
+    mq.admin.create_group(name)
+    queues = mq.admin.route(name).publish
+    with mq.producer() as producer, mq.reader(name, group=name) as reader:
+        for queue, count in zip(queues, stored, strict=True):
+            for number in range(count):
+                producer.send(name, b"%d" % number, queue=queue)
+        reader.commit(dict(zip(queues, consumed, strict=True)))
+
+
+def offsets_of(mq, name):
+    return [one.consumer_offset for one in mq.admin.progress(name, name)]
 
 
 def add_shop(mq):

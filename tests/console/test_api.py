@@ -11,7 +11,7 @@ import trmq.sync
 import trmq.testing
 from console.rig import ACCESS, AS_ROOT, PATIENCE_S, ROOT, console_of, make_dead_letters
 from process.server import wait_until
-from trmq.console.messages import BODY_CHARACTERS_MAX, PAGE
+from trmq.console.fields import BODY_CHARACTERS_MAX, PAGE
 from trmq.remoting import parse_address
 
 pytestmark = pytest.mark.slow
@@ -102,7 +102,8 @@ def test_the_pages_of_dead_letters_have_each_one_once(console, mq):
 def test_without_a_login_no_message_is_read_or_sent(guarded):
     letter = {"offset_message_id": "1", "broker_name": "a", "queue_id": 0, "queue_offset": 0}
     fields = {"by": "time", "topic": "orders", "body": "x", "key": "k", "group": "g", "letters": [letter]}
-    for path in ("search", "trace", "dead-letters", "resend", "send"):
+    fields |= letter | {"kind": "timers"}
+    for path in ("search", "browse", "fate", "waiting", "trace", "dead-letters", "resend-preview", "resend", "send"):
         assert [guarded.ask(path, token, **fields)[0] for token in ("", "guessed")] == [401, 401]
     assert guarded.ask("login", user="root", password="wrong")[0] == 401
     assert "root-secret" not in str(guarded.ok("overview"))

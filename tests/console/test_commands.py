@@ -55,6 +55,22 @@ def test_a_port_in_use_gets_a_sentence_before_anything_starts(line, tmp_path):
     assert "is in use on 127.0.0.1: give another one with --console-port" in done.sentence
 
 
+@pytest.mark.parametrize(
+    ("verb", "flag", "rights"), [("serve", "--console-read-only", (True, False)), ("dev", "--console-allow-changes", (False, True))]
+)
+def test_its_flags_reach_the_console(verb, flag, rights, tmp_path):
+    words = (*SERVE, "--store") if verb == "serve" else ("dev", "--slaves", 0, "--base-port", base_port(2), "--folder")
+    with command(*words, tmp_path, flag) as console:
+        session = console.ok("session")
+    assert (session["read_only"], session["may_change"]) == rights
+
+
+@pytest.mark.parametrize("line", ["console --read-only --allow-changes", "serve --console-read-only --console-allow-changes --store {}"])
+def test_both_flags_together_get_a_sentence(line, tmp_path):
+    done = trmq(*line.format(tmp_path).split())
+    assert (done.code, "only one of the two" in done.sentence, list(tmp_path.iterdir())) == (2, True, [])
+
+
 def test_a_broker_imports_neither_the_console_nor_a_web_server():
     program = "import sys, trmq.cli.servers.serve; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()

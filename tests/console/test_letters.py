@@ -9,7 +9,8 @@ import trio
 import trmq.testing
 from trmq.client.admin import dead_letters as reading
 from trmq.client.fetch.pull_source import read_at
-from trmq.console.messages import PAGE, Letters, Resend, dead_letters, resend
+from trmq.console.fields import PAGE
+from trmq.console.messages import Letters, Resend, dead_letters, resend
 from trmq.errors import ConnectionLost
 
 TOPIC, COUNT = "%DLQ%billing", 100

@@ -83,7 +83,7 @@ async def test_the_lag_is_partial_for_a_while_without_a_broker_group(autojump_cl
         await admin.topic_stats("orders")
         await admin.topic_stats("orders")
         assert caplog.text.count("lacks some queues") == 1
-        monkeypatch.setattr(Admin, "groups", AsyncMock(return_value={}))
+        monkeypatch.setattr("trmq.console.watcher.group_rows", AsyncMock(return_value=[]))
         await trio.sleep(SETTLED_S)
         assert "partial" in watcher.sampled["groups"].error
         assert (watcher.totals["lag"].points(), list(watcher.lags)) == (points, ["billing"])
@@ -92,7 +92,7 @@ async def test_the_lag_is_partial_for_a_while_without_a_broker_group(autojump_cl
         assert watcher.totals["lag"].points() != points
 
 
-async def test_a_group_costs_two_requests(autojump_clock):
+async def test_all_groups_cost_one_request(autojump_clock):
     async with trmq.testing.cluster(seed=1, slaves=0, role="async_master") as cluster, trmq.connect(cluster.namesrv) as mq:
         for number in range(10):
             await mq.admin.create_group(f"group-{number}")
@@ -101,7 +101,7 @@ async def test_a_group_costs_two_requests(autojump_clock):
             patch.object(Admin, "cluster", autospec=True, side_effect=Admin.cluster) as lists,
         ):
             await group_rows(mq, nullcontext)
-        assert (asks.call_count, lists.call_count) == (1 + 2 * 10, 2)
+        assert (asks.call_count, lists.call_count) == (1, 1)
 
 
 async def test_a_slow_sample_is_followed_by_a_rest_also_if_it_fails(autojump_clock):

@@ -1,7 +1,7 @@
 """The web console, for trmq's clusters and Apache's.
 
 browser (static/) ─ guard ─ api ─┬─ watcher: samples the cluster as the console's own user, however many browsers are open
-                                 └─ messages: reads and sends as the visitor, so the brokers decide what is allowed
+                                 └─ messages, browse, whereabouts, actions: run as the visitor, so the brokers decide what is allowed
 """
 
 from importlib.util import find_spec

@@ -21,8 +21,11 @@ from trmq.credentials import Credentials
 from trmq.errors import ConfigError, MessageIllegal, RouteNotFound, TrmqError
 from trmq.survey.reports import is_denial
 
-from . import messages, views
+from . import actions, messages, views, whereabouts
+from .browse import Browse, browse
+from .fields import Text
 from .logins import Connect, Logins, is_accepted
+from .switches import Switches
 from .watcher import Watcher
 
 logger = logging.getLogger("trmq.console")
@@ -31,19 +34,20 @@ REQUEST_BYTES_MAX = 1 << 20
 REQUEST_S = 30.0
 CLIENTS_MAX = 8
 T = TypeVar("T")
+A = TypeVar("A", bound=actions.Action)
 Handler = Callable[[Request], Awaitable[object]]
 
 
 class Login(msgspec.Struct):
-    user: messages.Text
-    password: messages.Text
+    user: Text
+    password: Text
 
 
 class Api:
     """`connect(credentials=...)` opens a client."""
 
-    def __init__(self, watcher: Watcher, connect: Connect) -> None:
-        self._watcher, self._connect = watcher, connect
+    def __init__(self, watcher: Watcher, connect: Connect, switches: Switches) -> None:
+        self._watcher, self._connect, self._switches = watcher, connect, switches
         self._logins = Logins()
         self._clients = trio.CapacityLimiter(CLIENTS_MAX)
         self._resending = trio.Lock()
@@ -55,6 +59,7 @@ class Api:
             "overview": partial(self._sampled, views.overview),
             "timeline": partial(self._sampled, views.timeline),
             "topics": partial(self._sampled, views.topics),
+            "topic-names": partial(self._sampled, views.topic_names),
             "groups": partial(self._sampled, views.groups),
             "topic": lambda request: views.topic(self._watcher, _name(request)),
             "group": lambda request: views.group(self._watcher, _name(request)),
@@ -65,8 +70,16 @@ class Api:
             "search": partial(self._as_visitor, messages.search, messages.Search),
             "trace": partial(self._as_visitor, messages.trace, messages.Trace),
             "dead-letters": partial(self._as_visitor, messages.dead_letters, messages.Letters),
-            "resend": partial(self._as_visitor, messages.resend, messages.Resend, lock=self._resending),
-            "send": partial(self._as_visitor, messages.send, messages.Send),
+            "browse": partial(self._as_visitor, browse, Browse),
+            "fate": partial(self._as_visitor, whereabouts.fate, whereabouts.Fate),
+            "waiting": partial(self._as_visitor, whereabouts.waiting, whereabouts.Waiting),
+            "resend-preview": partial(self._as_visitor, partial(messages.resend, dry_run=True), messages.Resend),
+            "resend": partial(self._sending, messages.resend, messages.Resend, lock=self._resending),
+            "send": partial(self._sending, messages.send, messages.Send),
+            "reset": partial(self._changing, partial(actions.reset, self._watcher.picture), actions.Reset),
+            "set-topic": partial(self._changing, actions.set_topic, actions.SetTopic),
+            "set-group": partial(self._changing, actions.set_group, actions.SetGroup),
+            "transfer": partial(self._changing, actions.transfer, actions.Transfer),
         }
         tables = {"GET": gets, "POST": posts}.items()
         return [Route(f"/api/{name}", partial(_answer, one), methods=[method]) for method, table in tables for name, one in table.items()]
@@ -83,6 +96,26 @@ class Api:
         async with lock or nullcontext(), self._clients, self._connect(credentials=user) as mq:
             return await work(mq, asked)
 
+    async def _sending(
+        self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None
+    ) -> object:
+        if refusal := self._switches.refusal_to_send():
+            raise HTTPException(403, refusal)
+        return await self._as_visitor(work, kind, request, lock)
+
+    async def _changing(self, work: Callable[[Client, A], Awaitable[object]], kind: type[A], request: Request) -> object:
+        async def logged(mq: Client, asked: A) -> object:
+            """The brokers log the change too, but they see only the console's address."""
+            if asked.confirm:
+                user, browser = self._logins.user(_token(request)), request.client and request.client.host
+                logger.info("user %r at %s confirms %.500r", user and user.access_key, browser, asked)
+            return await work(mq, asked)
+
+        self._guarded()
+        if refusal := self._switches.refusal_to_change(self._watcher.picture.all_guarded):
+            raise HTTPException(403, refusal)
+        return await self._as_visitor(logged, kind, request)
+
     def _guarded(self) -> list[str]:
         if self._watcher.picture.is_blank:
             raise HTTPException(503, "no broker has told the console whether a login is needed: try again when the overview shows one")
@@ -90,7 +123,9 @@ class Api:
 
     async def _session(self, request: Request) -> object:
         user = self._logins.user(_token(request))
-        return {"guarded": bool(self._watcher.picture.guarded), "user": user and user.access_key}
+        picture, switches = self._watcher.picture, self._switches
+        rights = {"read_only": switches.read_only, "may_change": switches.refusal_to_change(picture.all_guarded) is None}
+        return {"guarded": bool(picture.guarded), "user": user and user.access_key, **rights}
 
     async def _login(self, request: Request) -> object:
         asked = await _read(request, Login)
@@ -137,7 +172,7 @@ async def _answer(handler: Handler, request: Request) -> Response:
     try:
         with trio.move_on_after(REQUEST_S):
             return _json(await handler(request))
-        raise HTTPException(504, f"the request did not finish within {REQUEST_S:g} s; a send or resend may have happened")
+        raise HTTPException(504, f"the request did not finish within {REQUEST_S:g} s; a send or a change may have happened")
     except HTTPException as error:
         return _json({"error": error.detail}, error.status_code)
     except TrmqError as error:

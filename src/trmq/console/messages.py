@@ -11,23 +11,23 @@ from trmq.client import Client
 from trmq.client.values.messages import Received
 from trmq.errors import ConfigError, CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import DLQ_PREFIX, TRACE_TOPIC, MessageQueue
-from trmq.plain_text import printable
 from trmq.survey.reports import is_denial
 
-PAGE = 64
-BODY_CHARACTERS_MAX = 32_768
-END_MS = (1 << 63) - 1
+from .browse import Browse, browse
+from .fields import END_MS, PAGE, Moment, Offset, QueueId, Text, message_row
+from .whereabouts import queue_named
+
 ANSWER_S = 3.0
 """A resend stops this long before its request would, to tell what it has done."""
-Offset = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
-Text = Annotated[str, Meta(max_length=1024)]
 
 
 class Search(Struct):
-    by: Literal["time", "key", "id"]
+    by: Literal["time", "key", "id", "offset"]
     topic: Text = ""
     text: Text = ""
-    until_ms: Annotated[int, Meta(ge=0, le=END_MS)] = END_MS
+    until_ms: Moment = END_MS
+    place: tuple[Text, QueueId, Offset] | None = None
+    """For "offset": broker group, queue id and offset. A topic on one broker group needs no name."""
 
 
 class Trace(Struct):
@@ -63,14 +63,26 @@ class Send(Struct):
 
 async def search(mq: Client, asked: Search) -> object:
     if asked.by == "id":
-        rows = [_row(message) for message in await _by_id(mq, asked.topic, asked.text)]
+        rows = [message_row(message) for message in await _by_id(mq, asked.topic, asked.text)]
     elif not asked.topic:
         raise ConfigError("this search needs a topic")
     elif asked.by == "key":
-        rows = [_row(message) for message in await mq.admin.messages_by_key(asked.topic, asked.text, max_count=PAGE, end_ms=asked.until_ms)]
+        rows = [
+            message_row(message)
+            for message in await mq.admin.messages_by_key(asked.topic, asked.text, max_count=PAGE, end_ms=asked.until_ms)
+        ]
+    elif asked.by == "offset":
+        rows = [message_row(await _by_offset(mq, asked))]
     else:
-        rows = await _last_of_each_queue(mq, asked.topic, asked.until_ms)
+        rows = (await browse(mq, Browse(asked.topic, until_ms=asked.until_ms)))["messages"]
     return _newest_first(rows)
+
+
+async def _by_offset(mq: Client, asked: Search) -> Received:
+    if asked.place is None:
+        raise ConfigError("this search needs a broker group, a queue and an offset")
+    broker, queue_id, offset = asked.place
+    return await mq.admin.message_at(await queue_named(mq, asked.topic, broker, queue_id), offset)
 
 
 def _newest_first(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -97,21 +109,6 @@ async def _by_unique_key(mq: Client, topic: str, key: str) -> list[Received]:
         return await mq.admin.message_by_unique_key(topic, key, delayed=False)  # needs a right only on the topic
 
 
-async def _last_of_each_queue(mq: Client, topic: str, until_ms: int) -> list[dict[str, Any]]:
-    """The most recently written queues share a page."""
-    rows: list[dict[str, Any]] = []
-    async with mq.reader(topic) as reader:
-        readable = set(reader.queues())
-        filled = [one for one in await mq.admin.topic_stats(topic) if one.max_offset > one.min_offset and one.queue in readable]
-        filled = sorted(filled, key=lambda one: -one.last_update_ms)[:PAGE]
-        for one in filled:
-            end = one.max_offset if one.last_update_ms <= until_ms else await reader.offset_at(one.queue, until_ms + 1)
-            reader.seek(one.queue, max(one.min_offset, end - PAGE // len(filled)))
-            while (left := end - reader.position(one.queue)) > 0 and (found := await reader.getmany(left, timeout=3, queues=[one.queue])):
-                rows += [_row(message) for message in found if message.store_ms <= until_ms]
-    return rows
-
-
 async def trace(mq: Client, asked: Trace) -> object:
     try:
         return await mq.admin.message_trace(asked.key, trace_topic=asked.topic)
@@ -127,7 +124,7 @@ async def dead_letters(mq: Client, asked: Letters) -> object:
     rows, problem = [], None
     try:
         async for letter in mq.admin.dead_letters_of(asked.group, offsets=page):
-            rows.append(_row(letter) | {"origin_topic": letter.origin_topic, "reason": letter.reason})
+            rows.append(message_row(letter) | {"origin_topic": letter.origin_topic, "reason": letter.reason})
     except CorruptRecord as error:
         problem = str(error)
     older = [(queue.broker_name, queue.queue_id, part.stop) for queue, part in left.items() if part]
@@ -147,7 +144,7 @@ async def _unlisted(mq: Client, asked: Letters) -> dict[MessageQueue, range]:
     return {queue: part for queue, part in stored.items() if part}
 
 
-async def resend(mq: Client, asked: Resend) -> object:
+async def resend(mq: Client, asked: Resend, dry_run: bool = False) -> object:
     """The outcome for each dead-letter id, also after an error."""
     ids, offsets = [one.offset_message_id for one in asked.letters], dict[MessageQueue, range]()
     for one in sorted(asked.letters, key=lambda one: one.queue_offset):
@@ -158,7 +155,7 @@ async def resend(mq: Client, asked: Resend) -> object:
     with trio.move_on_at(trio.current_effective_deadline() - ANSWER_S):
         try:
             async for letter in letters:
-                done[letter.offset_message_id] = await letters.resend(letter, to_origin=asked.to_origin)
+                done[letter.offset_message_id] = await letters.resend(letter, to_origin=asked.to_origin, dry_run=dry_run)
             others = {"outcome": "failed", "detail": f"group {asked.group} has no such dead letter"}
         except TrmqError as error:
             if not done:
@@ -173,11 +170,3 @@ async def send(mq: Client, asked: Send) -> object:
         sent = await producer.send(asked.topic, asked.body.encode(), tag=asked.tag or None, keys=asked.keys.split())
     where = {"broker_name": sent.queue.broker_name, "queue_id": sent.queue.queue_id, "queue_offset": sent.offset}
     return {"status": sent.status.name, "message_id": sent.message_id, **where}
-
-
-def _row(message: Received) -> dict[str, Any]:
-    try:
-        text = printable(message.body)
-    except MessageIllegal as error:
-        return message.without_body() | {"body": "", "error": str(error)}
-    return message.without_body() | {"body": text[:BODY_CHARACTERS_MAX], "size": len(message.body), "cut": len(text) > BODY_CHARACTERS_MAX}

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from trmq.survey.replication import describe_member
-from trmq.survey.reports import BrokerReport, traffic
+from trmq.survey.reports import BrokerReport, release, traffic
 
 LOST_MS = 3_600_000
 """Name servers forget a dead broker at once. The picture shows it as down for this long."""
@@ -31,6 +31,19 @@ class Picture:
             if report.denied or "true" in (report.config.get("authenticationEnabled"), report.config.get("aclEnable"))
         ]
 
+    @property
+    def all_guarded(self) -> bool:
+        return len(self.guarded) == len(self._seen) > 0
+
+    @property
+    def resetting_by_time(self) -> set[str]:
+        """The broker groups that ignore the queue and the offset of a reset, and would move all queues of an online group."""
+        return {
+            report.info.broker_name
+            for report, _ in self._seen.values()
+            if release(report.runtime).startswith("Apache") and report.config.get("useServerSideResetOffset") != "true"
+        }
+
     def take(self, now: int, surveyed: Sequence[Mapping[str, Any]], reports: Sequence[BrokerReport]) -> None:
         present = {report.info.address: report for report in reports}
         self._seen = {address: seen for address, seen in self._seen.items() if seen[1] > now - LOST_MS}
@@ -51,7 +64,9 @@ class Picture:
 
 def _extras(report: BrokerReport) -> dict[str, Any]:
     disk = float(report.runtime.get("commitLogDiskRatio") or -1)
-    return traffic(report.runtime) | {"disk": disk if disk >= 0 else None, "denied": report.denied}
+    is_elected = "true" in (report.config.get("enableDLegerCommitLog"), report.config.get("enableControllerMode"))
+    hands_over = is_elected and release(report.runtime).startswith("trmq")
+    return traffic(report.runtime) | {"disk": disk if disk >= 0 else None, "denied": report.denied, "hands_over": hands_over}
 
 
 def _with_master(group: dict[str, Any]) -> dict[str, Any]:

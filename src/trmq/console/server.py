@@ -18,6 +18,7 @@ from trmq.host import Host
 from .api import Api
 from .connections import serve_http
 from .guard import Guard
+from .switches import Switches
 from .watcher import Watcher
 
 STATIC = Path(__file__).with_name("static")
@@ -30,6 +31,7 @@ async def serve_console(
     namesrv: str,
     credentials: Credentials | None,
     host_names: Collection[str],
+    switches: Switches,
     *,
     task_status: trio.TaskStatus[None],
 ) -> None:
@@ -37,7 +39,7 @@ async def serve_console(
     async with connect(namesrv, host=host, credentials=credentials) as mq, trio.open_nursery() as nursery:
         watcher = Watcher(mq, host.wall_ms)
         nursery.start_soon(watcher.run)
-        api = Api(watcher, partial(connect, namesrv, host=host))
+        api = Api(watcher, partial(connect, namesrv, host=host), switches)
         task_status.started()
         await serve_http(Guard(Starlette(routes=[*api.routes(), *_files()]), host_names), listener)
 

@@ -2,28 +2,35 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from contextlib import suppress
+from heapq import nlargest
 from typing import Any
 
-from trmq.errors import ConfigError, TrmqError
-from trmq.survey.groups import consumer_row, progress_row
-from trmq.survey.topics import queue_row
+from trmq.errors import TrmqError
+from trmq.survey.changes import group_settings, topic_settings
+from trmq.survey.groups import group_view
+from trmq.survey.topics import queue_row, topic_row
 
 from .watcher import Watcher
 
 View = dict[str, Any]
-TREND_POINTS, LATEST_EVENTS, TOP_GROUPS = 30, 7, 5
+TREND_POINTS, LATEST_EVENTS, TOP_GROUPS, STUCK_SHOWN = 30, 7, 5, 3
 
 
 def overview(watcher: Watcher) -> View:
+    stuck = [row for row in watcher.groups if row["stuck"]]
     return {
         "sampled": watcher.sampled["brokers"],
         "brokers": watcher.picture.groups,
         "name_servers": watcher.name_servers,
-        "topics": sum(not system for system in watcher.topics.values()),
+        "topics": len(topic_names(watcher)),
         "groups": len(watcher.groups),
         "groups_sampled": watcher.sampled["groups"],
         "dead_letters": sum(row["dead_letters"] or 0 for row in watcher.groups),
-        "lagging": [_with_trend(watcher, row) for row in watcher.groups[:TOP_GROUPS]],
+        "stuck": stuck[:STUCK_SHOWN],
+        "stuck_groups": len(stuck),
+        "lagging": [_with_trend(watcher, row) for row in nlargest(TOP_GROUPS, watcher.groups, key=lambda row: row["lag"] or 0)],
         "totals": {name: series.points() for name, series in watcher.totals.items()},
         "events": list(watcher.timeline.events)[:LATEST_EVENTS],
     }
@@ -33,10 +40,21 @@ def timeline(watcher: Watcher) -> View:
     return {"sampled": watcher.sampled["brokers"], "events": list(watcher.timeline.events)}
 
 
+def topic_names(watcher: Watcher) -> list[str]:
+    return [name for name, row in watcher.topics.items() if not row["system"]]
+
+
 def topics(watcher: Watcher) -> View:
+    """`unknown` has what holds for several topics. The page of a topic has the rest."""
     readers = _readers(watcher)
-    rows = [{"topic": name, "system": system, "groups": readers.get(name, [])} for name, system in watcher.topics.items()]
-    return {"sampled": watcher.sampled["topics"], "topics": rows}
+    rows = [row | {"groups": _groups_of(row, readers)} for row in watcher.topics.values()]
+    told = Counter(text for row in rows for text in set(row["unknown"]))
+    return {"sampled": watcher.sampled["topics"], "topics": rows, "unknown": [text for text, count in told.most_common(3) if count > 1]}
+
+
+def _groups_of(topic: View, readers: dict[str, list[str]]) -> list[str]:
+    """Where the brokers do not list a topic's groups, the groups' offsets tell."""
+    return sorted({*(topic["groups"] or ()), *readers.get(topic["topic"], ())})
 
 
 def groups(watcher: Watcher) -> View:
@@ -45,20 +63,23 @@ def groups(watcher: Watcher) -> View:
 
 async def topic(watcher: Watcher, name: str) -> View:
     queues = [queue_row(one) | {"last_ms": one.last_update_ms} for one in await watcher.mq.admin.topic_stats(name)]
-    return {"queues": queues, "groups": _readers(watcher).get(name, [])}
+    numbers, settings = await topic_row(watcher.mq, name), None
+    with suppress(TrmqError):
+        settings = await topic_settings(watcher.mq, name)
+    return {"queues": queues, "groups": _groups_of(numbers, _readers(watcher)), "numbers": numbers, "settings": settings}
 
 
 async def group(watcher: Watcher, name: str) -> View:
     """The history is shown also while the brokers are down."""
-    admin, history = watcher.mq.admin, watcher.lags.get(name)
+    history = watcher.lags.get(name)
     found: View = {"history": history.points() if history else [], "queues": [], "members": []}
     try:
-        if history is None and await admin.group(name) is None:
-            raise ConfigError(f"group {name} does not exist")
-        found["queues"] = [progress_row(one) | {"last_ms": one.last_ms} for one in await admin.progress(name)]
-        found["members"] = [consumer_row(member) for member in await admin.members(name)]
+        found |= await group_view(watcher.mq, name)
     except TrmqError as error:
-        found["error"] = str(error)
+        return found | {"error": str(error)}
+    with suppress(TrmqError):  # Apache's brokers show settings only to a user who may list all groups
+        stored = await watcher.mq.admin.group(name)
+        found["settings"] = stored and group_settings(stored)
     return found
 
 

@@ -18,7 +18,7 @@ from trmq.survey.elections import ask_controllers
 from trmq.survey.groups import group_rows
 from trmq.survey.replication import describe
 from trmq.survey.reports import BrokerReport, ask_all
-from trmq.survey.topics import topic_kinds
+from trmq.survey.topics import topic_rows
 
 from .picture import Picture
 from .series import Series
@@ -30,7 +30,7 @@ BROKERS_S, TABLES_S, PAUSE_MAX_S = 2.0, 5.0, 60.0
 REST = 10
 """After reading a table, the watcher rests this many times as long. So a large cluster is asked less often."""
 HISTORIES_MAX = 2000
-"""The groups with the highest lag have a history."""
+"""The stuck groups and those with the highest lag have a history."""
 GONE_MS = 600_000
 """After this time, the lag counts as complete without a broker group that is down."""
 
@@ -49,7 +49,7 @@ class Watcher:
         self.picture, self.timeline = Picture(), Timeline()
         self.name_servers: dict[str, str] = {}
         """Address -> its error, empty if it answers."""
-        self.topics: dict[str, bool] = {}
+        self.topics: dict[str, dict[str, Any]] = {}
         self.groups: list[dict[str, Any]] = []
         self.lags: dict[str, Series] = {}
         self.totals = {name: Series() for name in ("in_per_s", "out_per_s", "lag")}
@@ -110,13 +110,13 @@ class Watcher:
         return reports, [report.info for report in unlisted]
 
     async def _sample_topics(self) -> None:
-        self.topics = await topic_kinds(self.mq)
+        self.topics = {row["topic"]: row for row in await topic_rows(self.mq, system=True)}
 
     async def _sample_groups(self) -> str | None:
         """Returns what the sample lacks. A partial one leaves the histories as they are."""
         brokers = await self.mq.admin.cluster()
         rows = await group_rows(self.mq, lambda _: suppress(RemoteRefused), brokers=brokers)
-        self.groups = sorted(rows, key=lambda row: -(row["lag"] or 0))
+        self.groups = sorted(rows, key=lambda row: (not row["stuck"], -(row["lag"] or 0)))
         if absent := self._absent({info.broker_name for info in brokers}):
             return f"the numbers are partial: no broker of {', '.join(absent)} is registered"
         self._record_lags()

@@ -35,6 +35,12 @@ spec:
             - console
             - --bind=0.0.0.0
             - {{ concat $hosts (.Values.console.hosts | default list) | join "," | printf "--allow-host=%s" | quote }}
+            {{- if .Values.console.allowChanges }}
+            - --allow-changes
+            {{- end }}
+            {{- if .Values.console.readOnly }}
+            - --read-only
+            {{- end }}
           env:
             {{- include "trmq.env" $pod | nindent 12 }}
           ports:

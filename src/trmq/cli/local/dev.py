@@ -17,7 +17,7 @@ from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
 from trmq.cli.base.options import Settings, Switch
 from trmq.cli.servers.console_process import console_node
 from trmq.cli.servers.nodes import RELAY, plan
-from trmq.cli.servers.own_console import checked_port
+from trmq.cli.servers.own_console import checked_console
 from trmq.cli.servers.server_options import parse_options
 from trmq.cli.servers.supervisor import NodeProcess, Supervisor, choose_ports, take_folder
 from trmq.client import connect
@@ -43,6 +43,8 @@ def dev(
     remoting_port: int | None = None,
     console: bool = False,
     console_port: int | None = None,
+    console_allow_changes: bool = False,
+    console_read_only: bool = False,
     folder: Path | None = None,
     flush: Literal["sync", "async"] = "async",
     restart: Switch = True,
@@ -76,6 +78,10 @@ def dev(
         Also run the web console, at http://127.0.0.1:8080.
     console_port
         Like --console, on another port.
+    console_allow_changes
+        Like --console; visitors may change topics, groups, offsets and masters without users.
+    console_read_only
+        Like --console; it refuses every change, also sending.
     folder
         Stores and logs of all nodes. Default: ./trmq-dev, or ./trmq-dev-MODE if the master is elected.
     flush
@@ -91,7 +97,7 @@ def dev(
     for option, port in (("--grpc-port", grpc_port), ("--remoting-port", remoting_port)):
         if port is not None and not 0 < port <= 65535:
             raise ConfigError(f"{option} {port}: give a port from 1 to 65535, which the proxy keeps when it is restarted")
-    web_port = checked_port(console, console_port)
+    web = checked_console(console, console_port, console_read_only, console_allow_changes)
     here = folder_of(folder or default_folder(mode))
     received: list[int] = []
 
@@ -99,9 +105,9 @@ def dev(
         ports = await choose_ports(shape, base_port)
         screen = Screen(here, sys.stdout.isatty())
         nodes = plan(shape, here, ports, grpc_port, remoting_port)
-        if web_port is not None:
+        if web is not None:
             flags = parse_options("serve", next(node for node in nodes if node.is_broker).arguments[1:]).flags
-            nodes.append(console_node(web_port, load_broker(environment=os.environ, flags=flags).config, nodes[0].address))
+            nodes.append(console_node(web.port, load_broker(environment=os.environ, flags=flags).config, nodes[0].address, *web.arguments))
         supervisor = Supervisor(nodes, here, restart, screen.tell)
         screen.supervisor = supervisor
         async with trio.open_nursery() as outer:

@@ -9,6 +9,7 @@ import trio
 from trmq.cli.base.session import addresses, client_machine
 from trmq.console import check_installed
 from trmq.console.port import LOOPBACK, listen
+from trmq.console.switches import Switches
 from trmq.host import address_text
 from trmq.real_host import environment_credentials
 from trmq.remoting import parse_address
@@ -21,6 +22,7 @@ def console(options: Namespace) -> int:
     check_installed()
     from trmq.console.server import serve_console
 
+    switches = Switches(options.read_only, options.allow_changes)
     host, namesrv, credentials = client_machine(), addresses(options.namesrv), environment_credentials()
     if options.namesrv_certificate_name:
         expect_name(host, parse_address(namesrv), options.namesrv_certificate_name)
@@ -29,7 +31,7 @@ def console(options: Namespace) -> int:
     async def run(stop: trio.Event) -> None:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(port))
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve_console, listener, host, namesrv, credentials, names)
+            await nursery.start(serve_console, listener, host, namesrv, credentials, names, switches)
             print(f"The console boot success. address http://{address_text(*port.getsockname()[:2])}", flush=True)
             await stop.wait()
             nursery.cancel_scope.cancel()

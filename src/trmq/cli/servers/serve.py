@@ -29,7 +29,7 @@ from trmq.tls import expect_name
 from .broker_settings import broker_settings, with_linked_log
 from .garbage import collect_old, expect_objects, settle_memory
 from .monitoring import Monitoring
-from .own_console import own_console, run_console
+from .own_console import OwnConsole, own_console, run_console
 from .own_namesrv import own_name_server, start_name_server
 from .own_relay import own_relay, relay_line
 from .running import grpc_line, report_keys, run_until_signal
@@ -74,7 +74,7 @@ async def _serve(
     stop: trio.Event,
     *,
     drains: bool = False,
-    console: int | None = None,
+    console: OwnConsole | None = None,
 ) -> None:
     """Run the servers, and the task `beside`. The name server stops last, so that the broker can unregister."""
     raise_file_limit()

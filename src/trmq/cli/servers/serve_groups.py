@@ -26,7 +26,7 @@ from trmq.remoting import server_budget
 from .broker_settings import broker_settings
 from .garbage import settle_memory
 from .nodes import PORT_STEP, NodePlan
-from .own_console import own_console, run_console
+from .own_console import OwnConsole, own_console, run_console
 from .own_namesrv import own_name_server, start_name_server
 from .own_relay import own_relay, relay_line
 from .running import report_keys, run_until_signal
@@ -123,7 +123,7 @@ class Groups:
         self._sentences: dict[str, str] = {}
         self._supervisor: Supervisor
 
-    async def run(self, namesrv_port: int | None, console: int | None, stop: trio.Event) -> None:
+    async def run(self, namesrv_port: int | None, console: OwnConsole | None, stop: trio.Event) -> None:
         """The name server stops last, so that the brokers can unregister."""
         raise_file_limit()
         config, folder, own_namesrv = self._config, store_of(self._config), None
@@ -139,7 +139,7 @@ class Groups:
                 await first_of(stop.wait, self._failed.wait, partial(self._start, own_namesrv or config.namesrv_addr, console))
             nursery.cancel_scope.cancel()
 
-    async def _start(self, namesrv: str, console: int | None) -> None:
+    async def _start(self, namesrv: str, console: OwnConsole | None) -> None:
         """Print the boot lines only when all groups are up. A script may create its topics after the first one."""
         supervisor = self._supervisor
         for rank in sorted({member.node.rank for member in supervisor.members.values()}):

@@ -93,6 +93,10 @@ SERVERS = {
         Option("--voter ID", "This broker's id among the voters, such as n0.", "dLegerSelfId", enables="enableDLegerCommitLog"),
         Option("--console", "Also serve the web console, on loopback, in a process of its own.", type=bool),
         Option("--console-port PORT", "Like --console, on another port than 8080; 0 takes a free one.", type=int),
+        Option(
+            "--console-allow-changes", "Like --console; visitors may change topics, groups, offsets and masters without users.", type=bool
+        ),
+        Option("--console-read-only", "Like --console; it refuses every change, also sending.", type=bool),
         Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
         BIND,
         METRICS,
@@ -134,6 +138,10 @@ SERVERS = {
         Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: NAMESRV_ADDR, or 127.0.0.1:9876."),
         Option("--console-port --port -p PORT", "Port for browsers. Default: 8080; 0 takes a free one.", type=int),
         Option("--allow-host NAMES", "Host names by which browsers reach it, separated by commas. localhost and IP addresses always work."),
+        Option(
+            "--allow-changes", "Let visitors change topics, groups, offsets and masters, although the brokers have no users.", type=bool
+        ),
+        Option("--read-only", "Refuse every change, also sending and resending.", type=bool),
         BIND._replace(key=""),
         *COMMON,
     ),

@@ -9,6 +9,7 @@ import { overview } from "./pages/overview.js";
 import { send } from "./pages/send.js";
 import { timeline } from "./pages/timeline.js";
 import { topic, topics } from "./pages/topics.js";
+import { forgetOrders } from "./table.js";
 import { language, switchLanguage, t } from "./words.js";
 
 const MENU = [
@@ -24,7 +25,7 @@ let visit;
 
 function menuLink({ title, pages, icon }, current) {
   const picture = svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d: icon }));
-  return h("a", { href: `#${Object.keys(pages)[0]}`, "aria-current": current && "page" }, picture, title);
+  return h(pages.send ? "a.changes" : "a", { href: `#${Object.keys(pages)[0]}`, "aria-current": current && "page" }, picture, title);
 }
 
 function show() {
@@ -33,6 +34,7 @@ function show() {
   if (!entry) return location.replace("#overview");
   visit?.abort();
   visit = new AbortController();
+  forgetOrders();
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   document.title = `${entry.title} · trmq`;
   fill(document.querySelector("nav"), MENU.map((one) => menuLink(one, one === entry)));

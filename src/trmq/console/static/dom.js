@@ -1,10 +1,21 @@
 // Builds and updates elements. A string always becomes a text node, so no data is ever parsed as HTML.
 
-const nodes = (children) => children.flat(Infinity).filter((child) => child || child === 0);
+// Control characters but tab and line ends, and the marks that reverse text. They show as escapes, as in the commands.
+const ACTIVE = /[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]/g;
+const inert = (child) => (typeof child === "string" ? child.replace(ACTIVE, (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`) : child);
+const nodes = (children) => children.flat(Infinity).filter((child) => child || child === 0).map(inert);
+
+const handlers = new WeakMap();
+const dispatch = (event) => handlers.get(event.currentTarget)[event.type]?.(event);
+
+function listen(element, byEvent = {}) {
+  handlers.set(element, byEvent);
+  for (const name of Object.keys(byEvent)) element.addEventListener(name, dispatch);
+}
 
 function build(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
-    if (typeof value === "function") element.addEventListener(name, value);
+    if (typeof value === "function") listen(element, { ...handlers.get(element), [name]: value });
     else if (value != null && value !== false) element.setAttribute(name, value === true ? "" : value);
   }
   return fill(element, children);
@@ -24,7 +35,7 @@ export function fill(parent, ...children) {
   return parent;
 }
 
-/** Like `fill`, but it keeps equal nodes, and with them the focus and selected text. Event handlers are not updated. */
+/** Like `fill`, but it keeps equal nodes, and with them the focus and selected text. A kept node gets the new event handlers. */
 export const patch = (parent, ...children) => patchChildren(parent, h("div", children));
 
 function patchChildren(parent, model) {
@@ -33,8 +44,11 @@ function patchChildren(parent, model) {
   wanted.forEach((node, index) => {
     const old = before[index];
     if (!old) parent.append(node);
-    else if (old.cloneNode().isEqualNode(node.cloneNode())) patchChildren(old, node);
-    else old.replaceWith(node);
+    else if (!old.cloneNode().isEqualNode(node.cloneNode())) old.replaceWith(node);
+    else {
+      if (handlers.has(old) || handlers.has(node)) listen(old, handlers.get(node));
+      patchChildren(old, node);
+    }
   });
   for (const old of before.slice(wanted.length)) old.remove();
 }

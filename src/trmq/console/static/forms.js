@@ -7,11 +7,24 @@ import { t } from "./words.js";
 
 export const field = (label, attributes, tag = "input") => h("label.field", h("span", label), h(tag, { autocomplete: "off", ...attributes }));
 
+/** `options` are [value, text]. */
+export function choice(label, name, options, chosen, more = {}) {
+  const option = ([value, text]) => h("option", { value, selected: String(value) === String(chosen) }, text);
+  return h("label.field", h("span", label), h("select", { name, "aria-label": label, ...more }, options.map(option)));
+}
+
+export const timeField = (label, name, value) => field(label, { name, type: "datetime-local", step: 1, value });
+export const countField = (label, name, value, more = {}) => field(label, { name, type: "number", min: 0, step: 1, value, ...more });
+
+/** The values of such fields. An empty one is left out of the request. */
+export const moment = (text, add = 0) => (text ? Math.max(0, new Date(text).getTime() + add) : undefined);
+export const count = (text) => (text ? Number(text) : undefined);
+
 /** A field that suggests the names of the topics. */
 export function topicField(value, required) {
   const names = h("datalist", { id: "topics" });
-  const suggest = ({ topics }) => fill(names, topics.filter((row) => !row.system).map((row) => h("option", { value: row.topic })));
-  get("topics").then(suggest, () => names.remove());
+  const suggest = (topics) => fill(names, topics.map((value) => h("option", { value })));
+  get("topic-names").then(suggest, () => names.remove());
   return [field(t("Topic"), { name: "topic", list: "topics", value, required }), names];
 }
 

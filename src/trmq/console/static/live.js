@@ -2,12 +2,11 @@
 
 import { get } from "./api.js";
 import { h, patch } from "./dom.js";
-import { empty, notice } from "./widgets.js";
-import { clock, number, t } from "./words.js";
+import { empty, notice, unknowns } from "./widgets.js";
+import { clock, t } from "./words.js";
 
 const REFRESH_MS = 2000;
 const FIRST_SAMPLE_MS = 250;
-const ROWS = 100;
 
 export const staleness = (sampled) =>
   sampled?.error && notice([sampled.ms > 0 && t("This is the state at {time}: ", { time: clock(sampled.ms) }), sampled.error], "warn");
@@ -38,20 +37,10 @@ export function live(path, signal, draw) {
   return element;
 }
 
-/** A live list with a filter. It draws the first rows of `select(data, matches)`, and more on request. */
+/** A live list of `select(data, matches)`, with a filter. */
 export function liveList(path, signal, select, draw, ...controls) {
-  let limit = ROWS;
   const filter = h("input", { type: "search", placeholder: t("Filter"), "aria-label": t("Filter") });
   const matches = (text) => text.toLowerCase().includes(filter.value.trim().toLowerCase());
-  const show = (count) => {
-    limit = count;
-    list.dispatchEvent(new Event("redraw"));
-  };
-  const list = live(path, signal, (data) => {
-    const rows = select(data, matches);
-    const count = t("{shown} of {all}", { shown: number(Math.min(limit, rows.length)), all: number(rows.length) });
-    const more = rows.length > limit && h("button", { click: () => show(limit * 3) }, t("Show more"));
-    return [h("section.card", draw(rows.slice(0, limit))), h("div.row.muted", h("span", count), more)];
-  });
-  return [h("div.row", { input: () => show(ROWS) }, filter, controls), list];
+  const list = live(path, signal, (data) => [unknowns(data.unknown), h("section.card", draw(select(data, matches)))]);
+  return [h("div.row", { input: () => list.dispatchEvent(new Event("redraw")) }, filter, controls), list];
 }

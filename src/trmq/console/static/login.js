@@ -9,9 +9,11 @@ import { t } from "./words.js";
 export const account = h("div.account");
 
 export async function showAccount() {
-  const { guarded, user } = await get("session").catch(() => ({}));
-  if (user) fill(account, h("span", user), h("button", { click: logOut }, t("Log out")));
-  else fill(account, guarded && h("button", { click: logIn }, t("Log in")));
+  const { guarded, user, read_only } = await get("session").catch(() => ({}));
+  document.body.classList.toggle("read-only", Boolean(read_only));
+  const mode = read_only && h("span.mode", t("Read-only console"));
+  if (user) fill(account, mode, h("span", user), h("button", { click: logOut }, t("Log out")));
+  else fill(account, mode, guarded && h("button", { click: logIn }, t("Log in")));
 }
 
 /** A request with the visitor's rights. If it needs a login, this asks for one and repeats the request. */
@@ -20,14 +22,14 @@ export async function asVisitor(path, body) {
     return await post(path, body);
   } catch (error) {
     if (!error.needsLogin) throw error;
-    if (!(await logIn())) throw new Error(t("Log in as a user of the brokers to read and send messages."));
+    if (!(await logIn())) throw Object.assign(error, { message: t("Log in as a user of the brokers to read messages and make changes.") });
     return post(path, body);
   }
 }
 
 function logIn() {
   const fields = [
-    h("p.muted", t("Log in as a user of the brokers to read and send messages.")),
+    h("p.muted", t("Log in as a user of the brokers to read messages and make changes.")),
     field(t("User"), { name: "user", required: true, autofocus: true, autocomplete: "username" }),
     field(t("Password"), { name: "password", type: "password", required: true, autocomplete: "current-password" }),
   ];

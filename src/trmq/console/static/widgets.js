@@ -1,7 +1,7 @@
 // The building blocks of the pages.
 
 import { fill, h } from "./dom.js";
-import { number, t } from "./words.js";
+import { t } from "./words.js";
 
 export const href = (page, query = {}) => `#${page}?${new URLSearchParams(query)}`;
 export const link = (page, name) => h("a", { href: href(page, { name }) }, name);
@@ -13,15 +13,13 @@ export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);
 export const notice = (text, tone = "bad") => h(`p.notice.${tone}`, { role: tone === "bad" ? "alert" : "status" }, text);
 export const empty = (text) => h("p.empty", text);
 export const facts = (pairs) => h("dl", pairs.map(([name, value]) => [h("dt", name), h("dd", value)]));
-export const numeric = (title, key) => [title, (row) => number(row[key]), "number"];
+/** A sentence of the server, with its `commands` set apart. */
+export const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+export const button = (text, click, kind = "") => h(`button${kind}`, { type: "button", click }, text);
+export const figures = (pairs) => h("section.card.figures", pairs.map(([name, value]) => h("div", h("span.muted", name), h("strong", value))));
 
-/** A column is [title, row => content, class]. */
-export function table(rows, columns, whenEmpty = t("Nothing found.")) {
-  if (!rows.length) return empty(whenEmpty);
-  const head = h("tr", columns.map(([title, , kind]) => h("th", { class: kind }, title)));
-  const body = rows.map((row) => h("tr", columns.map(([, cell, kind]) => h("td", { class: kind }, cell(row)))));
-  return h("div.scroll", h("table", h("thead", head), h("tbody", body)));
-}
+/** What the brokers cannot tell, as the server's sentences. */
+export const unknowns = (sentences = []) => sentences.map((text) => h("p.notice.plain.unknown", h("b", t("Not known: ")), text));
 
 export function dialog(title, ...content) {
   const close = h("button", { click: () => element.close() }, t("Close"));

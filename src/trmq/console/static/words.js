@@ -20,6 +20,16 @@ export function bytes(count) {
   return `${numbers.format(count / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
+/** An age, in its largest unit. */
+export function duration(ms) {
+  if (ms == null) return "–";
+  const seconds = Math.max(0, ms / 1000);
+  if (seconds < 120) return t("{count} s", { count: Math.floor(seconds) });
+  if (seconds < 7200) return t("{count} min", { count: Math.floor(seconds / 60) });
+  if (seconds < 172_800) return t("{count} h", { count: Math.floor(seconds / 3600) });
+  return t("{count} d", { count: Math.floor(seconds / 86_400) });
+}
+
 export function time(ms) {
   const local = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toJSON();
   return ms > 0 && local ? local.slice(0, 19).replace("T", " ") : "–";

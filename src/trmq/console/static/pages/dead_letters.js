@@ -1,11 +1,13 @@
 // The groups with dead letters, and the dead letters of one, to read and to resend.
 
+import { confirmation } from "../confirm.js";
 import { fill, h } from "../dom.js";
 import { field, form } from "../forms.js";
 import { live } from "../live.js";
 import { asVisitor } from "../login.js";
-import { action, badge, heading, href, link, load, notice, numeric, table } from "../widgets.js";
-import { t, time } from "../words.js";
+import { column, dated, linked, numeric, table } from "../table.js";
+import { action, badge, heading, href, load, notice } from "../widgets.js";
+import { number, t } from "../words.js";
 import { opener } from "./message.js";
 
 const OUTCOMES = {
@@ -25,7 +27,7 @@ export function deadLetters({ name, before = "null" }, signal) {
 }
 
 function choice(signal) {
-  const columns = [[t("Consumer group"), (row) => link("dead-letters", row.group)], numeric(t("Dead letters"), "dead_letters")];
+  const columns = [linked(t("Consumer group"), "group", "dead-letters"), numeric(t("Dead letters"), "dead_letters")];
   const open = (values) => location.assign(href("dead-letters", values));
   return [
     form("form.card.row", field(t("Consumer group"), { name: "name", required: true }), t("Search"), open),
@@ -34,33 +36,54 @@ function choice(signal) {
 }
 
 function list(group, { letters, next, error }) {
-  const rows = letters.map((letter) => ({ ...letter, box: h("input", { type: "checkbox", "aria-label": t("Select") }), outcome: h("div") }));
+  const rows = letters.map((letter) => ({ ...letter, box: h("input.changes", { type: "checkbox", "aria-label": t("Select") }), outcome: h("div") }));
   const change = (event) => rows.forEach((row) => (row.box.checked = event.target.checked));
   const columns = [
-    [h("input", { type: "checkbox", "aria-label": t("Select all"), change }), (row) => row.box],
-    [t("Message id"), (row) => [opener(row), row.outcome]],
-    [t("Stored"), (row) => time(row.store_ms), "whole"],
-    [t("Topic"), (row) => row.origin_topic, "clip"],
-    [t("Reason"), (row) => row.reason, "clip"],
-    [t("Body"), (row) => row.body.slice(0, 200), "clip wide"],
+    [h("input.changes", { type: "checkbox", "aria-label": t("Select all"), change }), (row) => row.box],
+    column(t("Message id"), "message_id", "name", (_, row) => [opener(row), row.outcome]),
+    dated(t("Stored"), "store_ms"),
+    column(t("Topic"), "origin_topic", "clip"),
+    column(t("Reason"), "reason", "text"),
+    [t("Body"), (row) => row.body.slice(0, 200), "clip body"],
   ];
+  const ask = (path, chosen, to_origin) => asVisitor(path, { group, letters: chosen.map(place), to_origin });
+  const mark = (row, { outcome, detail }) => fill(row.outcome, badge(...OUTCOMES[outcome]), " ", detail);
 
-  async function resend({ origin }) {
-    const chosen = rows.filter((row) => row.box.checked);
-    if (!chosen.length) return notice(t("Select the dead letters first."), "warn");
-    const done = await asVisitor("resend", { group, letters: chosen.map(place), to_origin: Boolean(origin) });
-    for (const row of chosen) {
-      const { outcome, detail } = done[row.offset_message_id];
-      fill(row.outcome, badge(...OUTCOMES[outcome]), " ", detail);
+  /** The brokers' key index knows the copies, whoever made them. Without the right to ask it, no row is marked. */
+  async function markResent() {
+    const found = await ask("resend-preview", rows, true).catch(() => ({}));
+    for (const row of rows) {
+      if (found[row.offset_message_id]?.outcome === "already resent" && !row.outcome.hasChildNodes()) mark(row, { outcome: "resent" });
     }
+  }
+
+  async function resend(chosen, toOrigin) {
+    const done = await ask("resend", chosen, toOrigin);
+    for (const row of chosen) mark(row, done[row.offset_message_id]);
     return h("p.muted", t("A resent dead letter stays in this list until it expires."));
   }
 
+  async function preview({ origin }) {
+    const [chosen, toOrigin] = [rows.filter((row) => row.box.checked), Boolean(origin)];
+    if (!chosen.length) return notice(t("Select the dead letters first."), "warn");
+    const found = await ask("resend-preview", chosen, toOrigin);
+    const ready = chosen.filter((row) => found[row.offset_message_id].outcome === "would resend");
+    for (const row of chosen) if (!ready.includes(row)) mark(row, found[row.offset_message_id]);
+    if (!ready.length) return notice(t("None of them can be resent. Each row says why."), "warn");
+    const values = { count: number(ready.length), group };
+    const text = toOrigin ? t("Dead letters that every group of their topic will get: {count}.", values) : t("Dead letters that {group} will get again: {count}.", values);
+    return confirmation(notice(text, "warn"), t("Resend"), () => resend(ready, toOrigin));
+  }
+
+  if (rows.length) markResent();
   const origin = h("label.grow", h("input", { type: "checkbox", name: "origin" }), t("To the original topic, where every group gets them"));
+  const [request, result] = form("form.card.row", origin, t("Resend selected"), preview);
+  const withdraw = () => result.querySelector(".danger") && fill(result);
+  const resending = h("div.stack.changes", { change: withdraw }, request, result);
   return [
     error && notice(error),
-    rows.length > 0 && form("form.card.row", origin, t("Resend selected"), resend),
-    h("section.card", table(rows, columns, t("No dead letters."))),
+    rows.length > 0 && resending,
+    h("section.card", { change: withdraw }, table(rows, columns, t("No dead letters."))),
     next && h("div.row", action(t("Next page"), "dead-letters", { name: group, before: JSON.stringify(next) })),
   ];
 }

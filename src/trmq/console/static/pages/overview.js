@@ -6,6 +6,7 @@ import { live, staleness } from "../live.js";
 import { badge, card, heading, notice } from "../widgets.js";
 import { clock, number, t } from "../words.js";
 import { brokerGroup, isDenied, isHealthy } from "./broker_group.js";
+import { stuckGroup } from "./findings.js";
 import { groupTable } from "./groups.js";
 import { eventList } from "./timeline.js";
 
@@ -15,7 +16,7 @@ function draw(data) {
   const servers = Object.entries(data.name_servers);
   const silent = servers.filter(([, error]) => error);
   const denied = data.brokers.some(isDenied);
-  const healthy = data.brokers.length > 0 && data.brokers.every(isHealthy) && !silent.length;
+  const healthy = data.brokers.length > 0 && data.brokers.every(isHealthy) && !silent.length && !data.stuck_groups;
   const members = data.brokers.flatMap((group) => group.members);
   const counts = [
     [t("Brokers"), `${denied ? "–" : members.filter((member) => member.alive).length} / ${members.length}`],
@@ -26,7 +27,7 @@ function draw(data) {
   const answering = members.some((member) => member.alive);
   return [
     heading(
-      [t("Overview"), healthy ? badge(t("Healthy"), "good") : badge(t("Needs attention"), "warn")],
+      [t("Overview"), healthy ? health(data.groups_sampled) : badge(t("Needs attention"), "warn")],
       h("span.muted", t("Name servers")),
       servers.map(([address, error]) => badge(address, error ? "bad" : "good")),
       h("span.muted", t("Updated {time}", { time: clock(data.sampled.ms) })),
@@ -34,6 +35,8 @@ function draw(data) {
     silent.map(([address, error]) => notice([t("Name server {address} does not answer", { address }), ": ", error])),
     denied && notice(t("The brokers refuse the console. Start it with a user in TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY."), "warn"),
     !data.brokers.length && !silent.length && notice(t("No broker is registered."), "warn"),
+    data.stuck.map(stuckGroup),
+    data.stuck_groups > data.stuck.length && notice(h("a", { href: "#groups" }, t("Stuck groups in all: {count}", { count: number(data.stuck_groups) }))),
     h(
       "div.tiles",
       tile(t("Messages in per second"), data.totals.in_per_s, "in", answering),
@@ -49,6 +52,9 @@ function draw(data) {
     ),
   ];
 }
+
+/** Without a whole sample of the groups, one of them may be stuck. */
+const health = ({ ms, error }) => (ms > 0 && !error ? badge(t("Healthy"), "good") : badge(t("Consumers not checked")));
 
 const tile = (title, points, kind, fresh) =>
   h(`section.card.tile.${kind}`, h("span.muted", title), h("strong", number(fresh ? points.at(-1)?.[1] : null)), sparkline(points));

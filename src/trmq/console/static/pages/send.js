@@ -14,7 +14,7 @@ export function send({ topic }) {
     field(t("Body"), { name: "body", rows: 10, required: true, spellcheck: "false" }, "textarea"),
     h("p.muted", t("The consumers of the topic get this message like any other.")),
   ];
-  return [heading(t("Send a message")), form("form.card.stack", fields, t("Send"), submit)];
+  return [heading(t("Send a message")), h("div.stack.changes", form("form.card.stack", fields, t("Send"), submit))];
 }
 
 async function submit(values) {

@@ -1,35 +1,68 @@
-// The list of topics, and the queues of one.
+// The topics with their numbers, and the settings, queues and waiting messages of one.
 
+import { topicButton, topicSettings } from "../actions/settings.js";
 import { h } from "../dom.js";
 import { live, liveList } from "../live.js";
-import { action, card, heading, href, link, links, numeric, table } from "../widgets.js";
-import { t, time } from "../words.js";
+import { column, dated, linked, numeric, table } from "../table.js";
+import { action, card, figures, heading, href, links, unknowns } from "../widgets.js";
+import { bytes, number, t } from "../words.js";
+import { waitingButton } from "./waiting.js";
+
+const GROUPS_SHOWN = 3;
+const size = (row) => (row.bytes_estimated ? "≈ " : "") + bytes(row.bytes);
+
+function someGroups(names, { topic }) {
+  if (!names) return "–";
+  const more = names.length - GROUPS_SHOWN;
+  return names.length > 0 && [links("group", names.slice(0, GROUPS_SHOWN)), more > 0 && h("a", { href: href("topic", { name: topic }) }, `+${number(more)}`)];
+}
 
 export function topics(_, signal) {
   const system = h("input", { type: "checkbox" });
   const select = (data, matches) => data.topics.filter((row) => (system.checked || !row.system) && matches(row.topic));
   const columns = [
-    [t("Topic"), (row) => link("topic", row.topic)],
-    [t("Consumer groups"), (row) => links("group", row.groups)],
-    ["", ({ topic }) => h("a", { href: href("messages", { topic }) }, t("Messages")), "number"],
+    linked(t("Topic"), "topic", "topic"),
+    numeric(t("Messages"), "messages"),
+    column(t("Size"), "bytes", "number", (_, row) => size(row)),
+    numeric(t("In / s"), "in_per_s"),
+    numeric(t("Bytes in / s"), "bytes_in_per_s", bytes),
+    numeric(t("Out / s"), "out_per_s"),
+    numeric(t("Timers"), "timers"),
+    numeric(t("Transactions"), "transactions"),
+    [t("Consumer groups"), (row) => someGroups(row.groups, row), "text", (row) => row.groups?.length],
   ];
   const list = liveList("topics", signal, select, (rows) => table(rows, columns), h("label", system, t("System topics")));
-  return [heading(t("Topics")), list];
+  return [heading(t("Topics"), topicButton()), list];
 }
 
 export function topic({ name = "" }, signal) {
   const columns = [
-    [t("Broker group"), (row) => row.broker],
+    column(t("Broker group"), "broker", "name"),
     numeric(t("Queue"), "queue"),
     numeric(t("First offset"), "min"),
     numeric(t("End offset"), "max"),
     numeric(t("Messages"), "messages"),
-    [t("Newest message"), (row) => time(row.last_ms), "number"],
+    dated(t("Newest message"), "last_ms"),
   ];
+  const send = h("a.button.changes", { href: href("send", { topic: name }) }, t("Send a message"));
   return [
-    heading(name, action(t("Messages"), "messages", { topic: name }), action(t("Send a message"), "send", { topic: name })),
-    live(`topic?name=${encodeURIComponent(name)}`, signal, ({ queues, groups }) => [
-      groups.length > 0 && card(t("Consumer groups"), links("group", groups)),
+    heading(name, action(t("Messages"), "messages", { topic: name }), send, topicButton(name)),
+    live(`topic?name=${encodeURIComponent(name)}`, signal, ({ queues, groups, numbers, settings }) => [
+      figures([
+        [t("Messages"), number(numbers.messages)],
+        [t("Size"), size(numbers)],
+        [t("In / s"), number(numbers.in_per_s)],
+        [t("Bytes in / s"), bytes(numbers.bytes_in_per_s)],
+        [t("Out / s"), number(numbers.out_per_s)],
+        [t("Pending timers"), waitingButton(name, "timers", numbers.timers)],
+        [t("Open transactions"), waitingButton(name, "transactions", numbers.transactions)],
+      ]),
+      unknowns(numbers.unknown),
+      h(
+        "div.halves",
+        card(t("Consumer groups"), groups.length ? links("group", groups) : h("p.muted", t("No consumer groups."))),
+        settings && card(t("Settings"), topicSettings(settings)),
+      ),
       card(t("Queues"), table(queues, columns)),
     ]),
   ];

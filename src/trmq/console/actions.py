@@ -1,0 +1,135 @@
+"""The requests that change offsets, topics, groups and masters. Each runs with a client of the visitor.
+
+Without `confirm`, a request changes nothing and answers with what it would do.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta, Struct
+
+from trmq.client import Client
+from trmq.errors import ConfigError
+from trmq.message import MessageQueue
+from trmq.survey import changes
+
+from .browse import offset_since
+from .fields import Moment, Offset, QueueId, Text
+from .picture import Picture
+
+QUEUES_MAX = 1024
+View = dict[str, Any]
+
+
+class Action(Struct, kw_only=True, forbid_unknown_fields=True):
+    confirm: bool = False
+
+
+class Move(Struct):
+    """A row of a preview."""
+
+    broker: Text
+    queue: QueueId
+    current: Offset
+    target: Offset
+
+
+class Reset(Action):
+    """A preview needs `to`. Its confirmation brings the rows back as `moves`, so it skips no message that arrived in between."""
+
+    group: Text
+    topic: Text
+    to: Literal["earliest", "latest", "time", "offset"] | None = None
+    time_ms: Moment | None = None
+    place: tuple[Text, QueueId, Offset] | None = None
+    """For "offset": broker group, queue id and offset."""
+    moves: list[Move] = []
+
+
+class SetTopic(Action):
+    """A setting that is None keeps its value."""
+
+    topic: Text
+    queues: Annotated[int, Meta(ge=1, le=QUEUES_MAX)] | None = None
+    perm: Literal[2, 4, 6] | None = None
+    type: Literal["NORMAL", "FIFO", "DELAY", "TRANSACTION", "LITE", "PRIORITY", "MIXED"] | None = None
+
+
+class SetGroup(Action):
+    """A setting that is None keeps its value."""
+
+    group: Text
+    retries: Annotated[int, Meta(ge=0, lt=1 << 31)] | None = None
+    retry_delays: Annotated[list[Annotated[float, Meta(ge=0, le=365 * 86_400)]], Meta(max_length=64)] | None = None
+    enabled: bool | None = None
+    orderly: bool | None = None
+    broadcast: bool | None = None
+
+
+class Transfer(Action):
+    address: Text
+
+
+async def reset(picture: Picture, mq: Client, asked: Reset) -> View:
+    if await mq.admin.group(asked.group) is None:
+        raise ConfigError(f"group {asked.group} does not exist")
+    if unable := sorted(picture.resetting_by_time & (await mq.admin.route(asked.topic)).brokers.keys()):
+        raise ConfigError(f"broker {unable[0]} cannot move single queues: set useServerSideResetOffset=true, or use `trmq group reset`")
+    if not asked.confirm:
+        return _totals(await changes.preview_moves(mq, asked.group, asked.topic, await _targets(mq, asked)))
+    if not asked.moves:
+        raise ConfigError("a reset is confirmed with the rows of its preview: give them as `moves`")
+    planned = {MessageQueue(asked.topic, move.broker, move.queue): (move.current, move.target) for move in asked.moves}
+    return _totals(await changes.move_offsets(mq, asked.group, asked.topic, planned))
+
+
+def _totals(moves: list[View]) -> View:
+    return {"moves": moves, "skipped": sum(move["skipped"] for move in moves), "repeated": sum(move["repeated"] for move in moves)}
+
+
+async def _targets(mq: Client, asked: Reset) -> dict[MessageQueue, int]:
+    if asked.to == "offset" and asked.place is not None:
+        broker, queue_id, offset = asked.place
+        return {MessageQueue(asked.topic, broker, queue_id): offset}
+    stats = await changes.readable_queues(mq, asked.topic)
+    if asked.to in ("earliest", "latest"):
+        return {one.queue: one.min_offset if asked.to == "earliest" else one.max_offset for one in stats}
+    if asked.to == "time" and asked.time_ms is not None:
+        async with mq.reader(asked.topic) as reader:
+            return {one.queue: await offset_since(reader, one, asked.time_ms) for one in stats}
+    raise ConfigError("a reset needs `to`: earliest, latest, time with `time_ms`, or offset with `place`")
+
+
+async def set_topic(mq: Client, asked: SetTopic) -> View:
+    """Queues that are taken away stay readable while they hold messages."""
+    preview = await changes.preview_topic(mq, asked.topic, {"queues": asked.queues, "perm": asked.perm, "type": asked.type})
+    if asked.confirm:
+        attributes = {changes.MESSAGE_TYPE: asked.type} if asked.type else None
+        await mq.admin.create_topic(asked.topic, queues=asked.queues, perm=asked.perm, attributes=attributes)
+    return preview
+
+
+async def set_group(mq: Client, asked: SetGroup) -> View:
+    given = {name: value for name in changes.GROUP_SETTINGS if (value := getattr(asked, name)) is not None}
+    preview = await changes.preview_group(mq, asked.group, given | {"retry_delays": asked.retry_delays})
+    if asked.confirm:
+        settings = {changes.GROUP_SETTINGS[name]: value for name, value in given.items()}
+        await mq.admin.create_group(asked.group, retry_delays=asked.retry_delays, **settings)
+    return preview
+
+
+async def transfer(mq: Client, asked: Transfer) -> View:
+    """Only an address that the name servers list is dialled."""
+    brokers = await mq.admin.cluster()
+    slave = next((info for info in brokers if info.address == asked.address), None)
+    if slave is None:
+        raise ConfigError(f"no broker is registered at {asked.address}: choose a slave on the overview")
+    master = next((info.address for info in brokers if info.broker_name == slave.broker_name and info.broker_id == 0), None)
+    if master is None:
+        raise ConfigError(f"no master of {slave.broker_name} is registered, so none can hand over: the overview says why")
+    if master == slave.address:
+        raise ConfigError(f"the broker at {master} is the master of {slave.broker_name} already")
+    if asked.confirm:
+        await mq.admin.elections.transfer(master, slave.address)
+    return {"broker": slave.broker_name, "master": master, "slave": slave.address}

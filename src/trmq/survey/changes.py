@@ -1,0 +1,123 @@
+"""What a change of a topic, a group or its offsets would do, and moves of offsets that do no more than their preview said."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from trmq.client import Client
+from trmq.client.admin import QueueStats
+from trmq.client.admin.admin import NEW_GROUP, NEW_TOPIC_QUEUES
+from trmq.client.admin.offset_reset import OffsetReset
+from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.routes import TopicRoute
+from trmq.errors import ConfigError, RouteNotFound
+from trmq.message import READ, WRITE, MessageQueue
+from trmq.wire.names import check_group, check_topic
+from trmq.wire.retry_policy import UNUSED
+
+Row = dict[str, Any]
+MESSAGE_TYPE = "message.type"
+GROUP_SETTINGS = {
+    "retries": "retryMaxTimes",
+    "enabled": "consumeEnable",
+    "orderly": "consumeMessageOrderly",
+    "broadcast": "consumeBroadcastEnable",
+}
+
+# --- offsets
+
+
+async def readable_queues(mq: Client, topic: str) -> list[QueueStats]:
+    readable = set((await _movable(mq, topic)).subscribe)
+    return [one for one in await mq.admin.topic_stats(topic) if one.queue in readable]
+
+
+async def _movable(mq: Client, topic: str) -> TopicRoute:
+    """Raises `ConnectionLost` while a master of the topic is down, because it would undo its part of a move."""
+    route, groups = await mq.admin.route(topic), BrokerGroups(mq._instance)
+    if route.leaders:
+        raise ConfigError(f"{topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
+    if not route.subscribe:
+        raise ConfigError(f"topic {topic} has no readable queue: allow reading first")
+    groups.every_master(route.brokers, groups.gone(route))
+    return route
+
+
+async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[MessageQueue, int]) -> list[Row]:
+    """For each queue, how many stored messages the group would skip or get again. The group's filter may leave some of them out."""
+    stats = {one.queue: one for one in await readable_queues(mq, topic)}
+    offsets = {one.queue: one.consumer_offset for one in await mq.admin.progress(group, topic)}
+    rows = []
+    for queue, target in sorted(targets.items()):
+        name = f"queue {queue.queue_id} of topic {topic} on broker {queue.broker_name}"
+        if queue not in stats:
+            raise ConfigError(f"there is no readable {name}: the topic's page lists its queues")
+        first, end = stats[queue].min_offset, stats[queue].max_offset
+        if not first <= target <= end:
+            raise ConfigError(f"{name} has no offset {target}: choose one from {first} to {end}")
+        current = min(max(offsets.get(queue, 0), first), end)
+        counts = {"skipped": max(0, target - current), "repeated": max(0, current - target)}
+        rows.append({"broker": queue.broker_name, "queue": queue.queue_id, "current": current, "target": target, **counts})
+    return rows
+
+
+async def move_offsets(mq: Client, group: str, topic: str, planned: Mapping[MessageQueue, tuple[int, int]]) -> list[Row]:
+    """`planned` has the current offset and the target of a preview. Returns the moves that were made.
+
+    A queue that was to skip stays, if the group has passed its target since the preview.
+    """
+    made = {}
+    for row in await preview_moves(mq, group, topic, {queue: target for queue, (_, target) in planned.items()}):
+        queue = MessageQueue(topic, row["broker"], row["queue"])
+        previewed, target = planned[queue]
+        if target < previewed or not row["repeated"]:
+            made[queue] = row
+    reset = OffsetReset(mq._instance, group, await _movable(mq, topic), -1, True)
+    await reset.move({queue: row["target"] for queue, row in made.items()})
+    return list(made.values())
+
+
+# --- settings
+
+
+async def topic_settings(mq: Client, topic: str) -> Row | None:
+    """As the first of its broker groups has them. None if the topic does not exist."""
+    try:
+        route = await mq.admin.route(topic)
+    except RouteNotFound:
+        return None
+    addresses = [members[min(members)] for _, members in sorted(route.brokers.items()) if members]
+    if not addresses or (config := await mq.admin._topic_config(addresses[0], topic)) is None:
+        return None
+    return {"queues": config.write_queue_nums, "perm": config.perm & (READ | WRITE), "type": config.attributes.get(MESSAGE_TYPE)}
+
+
+def group_settings(stored: Mapping[str, Any]) -> Row:
+    """`retry_delays` are seconds. They are empty for the delay levels, and None for an exponential policy."""
+    policy = stored.get("groupRetryPolicy") or {}
+    listed = (policy.get("customizedRetryPolicy") or {}).get("next") or []
+    delays = None if policy.get("type") == "EXPONENTIAL" else [ms / 1000 for ms in listed[UNUSED:] or listed[-1:]]
+    return {name: stored.get(key) for name, key in GROUP_SETTINGS.items()} | {"retry_delays": delays}
+
+
+async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
+    """`kept`: the messages in the queues that are taken away."""
+    if problem := check_topic(topic):
+        raise ConfigError(problem)
+    before = await topic_settings(mq, topic)
+    kept = (await mq.admin.hidden(topic, wanted["queues"]))[1] if before else 0
+    return await _preview(mq, before, {"queues": NEW_TOPIC_QUEUES, "perm": READ | WRITE, "type": None}, wanted) | {"kept": kept}
+
+
+async def preview_group(mq: Client, group: str, wanted: Row) -> Row:
+    if problem := check_group(group):
+        raise ConfigError(problem)
+    stored = await mq.admin.group(group)
+    return await _preview(mq, None if stored is None else group_settings(stored), group_settings(NEW_GROUP), wanted)
+
+
+async def _preview(mq: Client, before: Row | None, defaults: Row, wanted: Row) -> Row:
+    """`before` is None for something new. `brokers` are the broker groups that get the change."""
+    after = (before or defaults) | {name: value for name, value in wanted.items() if value is not None}
+    return {"before": before, "after": after, "brokers": [info.broker_name for info in await mq.admin.masters()]}
