@@ -63,10 +63,11 @@ def topics(server: Server, *words: str) -> list[str]:
 
 
 def test_the_largest_topic_comes_first_and_a_read_only_broker_shows(server: Server) -> None:
-    assert cli(server, "produce", "many", stdin=b"x\n" * 50).code == cli(server, "produce", "wide", stdin=b"x" * 50_000).code == 0
+    assert cli(server, "produce", "many", stdin=b"x\n" * 5).code == cli(server, "produce", "wide", stdin=b"x" * 4_000).code == 0
     order = {by: [name for name in topics(server, "--sort", by) if name in ("many", "wide")] for by in ("messages", "bytes")}
     assert order == {"messages": ["many", "wide"], "bytes": ["wide", "many"]}
-    assert [(row["messages"], row["bytes"] // 1_000) for row in rows(server, "topic", "show", "wide", "--totals")] == [(1, 50)]
+    totals = json.loads(cli(server, "topic", "show", "wide", "--totals", "-o", "json").out)
+    assert (totals["messages"], totals["bytes"] // 1_000) == (1, 4)
     for permission, read_only in ((4, True), (6, False)):
         assert cli(server, "config", "set", f"brokerPermission={permission}").code == 0
         assert ["read-only" in cli(server, *words).out for words in (("ha", "status"), ("cluster", "list"))] == [read_only] * 2

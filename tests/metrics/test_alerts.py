@@ -231,7 +231,7 @@ def test_the_alerts_of_one_broker(tmp_path, disk):  # noqa: F811
         def freeze():
             """The broker is idle meanwhile."""
             server.process.send_signal(signal.SIGSTOP)
-            time.sleep(0.8)  # the length of the fault
+            time.sleep(1)  # the length of the fault
             server.process.send_signal(signal.SIGCONT)
 
         prometheus.fires("EventLoopBlocked", fault=freeze)

@@ -94,7 +94,7 @@ async def test_a_client_verifies_the_chain_and_the_name_unless_told_otherwise(au
 
 
 async def test_both_sides_name_a_certificate_that_has_expired_meanwhile(autojump_clock, ca, monkeypatch, caplog):
-    monkeypatch.setattr(contexts, "_check_dates", lambda name, path: None)
+    monkeypatch.setattr(contexts, "_checked_end", lambda name, path: PAST["not_after"])
     certificate, key = ca.issue(IP, **PAST)
     async with serving(**ca.server(IP, tls_cert_path=certificate, tls_key_path=key)) as port:
         assert "its certificate has expired: renew it" in await port.ask(Tls(trust=ca.path))

@@ -143,7 +143,7 @@ class Controller:
         if (details := _change_details(command)) is None:
             return self._handle_rare(command)
         user = self.config.inner_credentials if self.config.controller_authentication_enabled else None
-        return audited(Change(conn, command, user and user.access_key, details), partial(self._handle_rare, command))
+        return audited(Change(conn, command, None if user is None else user.access_key, details), partial(self._handle_rare, command))
 
     def _handle_rare(self, command: Command) -> Answer:
         code = command.code

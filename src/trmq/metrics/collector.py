@@ -12,7 +12,6 @@ import trio
 
 from trmq.config.metrics import MetricsConfig
 from trmq.pacing import Pace
-from trmq.tls.certificates import SERVER
 
 from .family import Family, Member, Point, Points, Source
 from .process import process_points
@@ -38,7 +37,7 @@ def pairs(key: str, text: str, name_form: str) -> dict[str, str]:
 
 
 class Collector:
-    """The first source stands for the process. `certificate_ends` gives the ends of its TLS certificates, by their use."""
+    """The first source stands for the process. `certificate_ends` gives the ends of its TLS certificates, by use: "server" or "client"."""
 
     def __init__(self, config: MetricsConfig, sources: list[Source], certificate_ends: Callable[[], Mapping[str, datetime]] = dict) -> None:
         self.sources, self._certificate_ends = sources, certificate_ends
@@ -54,7 +53,7 @@ class Collector:
         return self._expiry() or next(filter(None, (source.problem() for source in self.sources)), "")
 
     def _expiry(self) -> str:
-        end = self._certificate_ends().get(SERVER)
+        end = self._certificate_ends().get("server")
         if end is None or datetime.now(UTC) <= end:  # by the machine's clock, as in OpenSSL
             return ""
         return f"the TLS certificate expired on {end:%Y-%m-%d %H:%M} UTC, so new clients refuse this server: renew tls.server.certPath"

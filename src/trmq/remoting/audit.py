@@ -3,7 +3,7 @@
     request=DELETE_TOPIC_IN_BROKER user="alice" address=127.0.0.1:50312 result=SUCCESS topic="orders"
 
 A server passes only such requests through `audited`, so all others pay nothing. It names the details itself. So no signature and no
-password gets here. Values are quoted as in JSON: a client's text cannot begin a line, or pass for another field.
+password gets here. Values are JSON strings in ASCII: a client's text cannot begin a line, or pass for another field.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from trmq.config.load import ALIASES, CHANGE_CHARS_MAX
 from trmq.config.properties import parse_properties
 from trmq.errors import ConfigError
 from trmq.host import WouldBlock, address_text
-from trmq.plain_text import inert
 from trmq.remoting.connection import Connection
 from trmq.remoting.meter import code_of
 from trmq.remoting.service import Answer, HandlerSteps, Job, error_code
@@ -111,4 +110,4 @@ def _result(code: int) -> str:
 
 
 def _quoted(text: str) -> str:
-    return inert(json.dumps(text if len(text) <= VALUE_CHARS_MAX else text[:VALUE_CHARS_MAX] + "...", ensure_ascii=False))
+    return json.dumps(text if len(text) <= VALUE_CHARS_MAX else text[:VALUE_CHARS_MAX] + "...")

@@ -71,7 +71,7 @@ async def _of_group(ask: Ask, group: str, topics: Sequence[str], fields: Mapping
 
 
 async def _in_pages(ask: Ask, group: str, fields: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-    found = {}
+    found: dict[str, dict[str, Any]] = {}
     while True:
         page = decode_body(await ask(RequestCode.TRMQ_GET_TOPIC_NUMBERS, fields), TopicNumbersPage)
         found |= {topic: _share(group, topic, numbers) for topic, numbers in page.topics.items()}

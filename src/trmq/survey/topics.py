@@ -2,30 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from trmq.client import Client
 from trmq.client.admin import QueueStats
-from trmq.errors import TrmqError
+from trmq.errors import RemoteRefused
 from trmq.message import DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
 from trmq.wire.names import is_system_topic
 
 from .topic_shares import Shares, shares_of
-
-
-async def waiting_counts(mq: Client) -> Any:
-    return None
-
+from .waiting import open_transactions, pending_timers, waiting_counts
 
 SUMMED = ("queues", "messages", "bytes", "in_per_s", "bytes_in_per_s", "out_per_s")
-NO_WAITING = "Pending timers and open transactions are not counted by topic"
+WAITING = {"timers": pending_timers, "transactions": open_transactions}
+NO_WAITING = (
+    "Timers and transactions are not counted: a broker group does not answer, is still counting, or runs Apache RocketMQ or an older trmq."
+)
 
 
 async def topic_kinds(mq: Client) -> dict[str, bool]:
     """Each topic's name -> whether it is a system, retry or dead-letter topic."""
-    named_after = {name for info in await mq.admin.cluster() for name in (info.broker_name, info.cluster)}
+    named_after = await _named_after(mq)
     return {name: name in named_after or _is_system(name) for name in await mq.admin.topics()}
+
+
+async def _named_after(mq: Client) -> set[str]:
+    """Each broker has a topic with its own name, and one with its cluster's."""
+    return {name for info in await mq.admin.cluster() for name in (info.broker_name, info.cluster)}
 
 
 def _is_system(name: str) -> bool:
@@ -45,33 +49,43 @@ async def topic_rows(mq: Client, system: bool = False) -> list[dict[str, Any]]:
     groups: dict[str, dict[int, str]] = {}
     for info in await mq.admin.cluster():
         groups.setdefault(info.broker_name, {})[info.broker_id] = info.address
-    return await _rows(mq, kinds, await shares_of(mq, groups, list(kinds), in_pages=True)) if kinds else []
+    if not kinds:
+        return []
+    by_group = await shares_of(mq, groups, list(kinds), in_pages=True)
+    waiting = None if any(group.is_missing for group in by_group) else await waiting_counts(mq)  # a silent group costs only one wait
+    rows = [_row(name, is_system, by_group) for name, is_system in kinds.items()]
+    for row in rows:
+        if waiting is None:
+            row["unknown"].append(NO_WAITING)
+        else:
+            row |= {kind: waiting.get(row["topic"], {}).get(kind, 0) for kind in WAITING}
+    return rows
 
 
 async def topic_row(mq: Client, name: str) -> dict[str, Any]:
-    """One row of `topic_rows`. Raises `RouteNotFound` for an unknown topic."""
+    """One row of `topic_rows`. It needs only Get on the topic. Raises `RouteNotFound` for an unknown topic."""
     route = await mq.admin.route(name)
-    named_after = {one for info in await mq.admin.cluster() for one in (info.broker_name, info.cluster)}
-    return (await _rows(mq, {name: name in named_after or _is_system(name)}, await shares_of(mq, route.brokers, [name], in_pages=False)))[0]
+    by_group = await shares_of(mq, route.brokers, [name], in_pages=False)
+    row = _row(name, name in await _named_after(mq) or _is_system(name), by_group)
+    if not any(group.is_missing for group in by_group):
+        for kind, listed in WAITING.items():
+            try:
+                found = await listed(mq, name, limit=0)
+            except RemoteRefused as error:  # Apache's brokers may refuse a request that they do not know
+                found = {"unknown": [f"The {kind} are not counted: {error}"]}
+            row[kind] = None if found["unknown"] else found["total"]
+            row["unknown"] += found["unknown"]
+    return row
 
 
-async def _rows(mq: Client, kinds: Mapping[str, bool], by_group: Sequence[Shares]) -> list[dict[str, Any]]:
-    try:
-        waiting, why = await waiting_counts(mq), "only a master of trmq 0.2.0 or newer counts them, for a user with Get on the cluster"
-    except TrmqError as error:
-        waiting, why = None, str(error)
-    rows = []
-    for name, is_system in kinds.items():
-        shares = [group.topics[name] for group in by_group if name in group.topics]
-        unknown = [group.unknown for group in by_group if group.unknown and (name in group.topics or group.is_missing)]
-        unknown += [share["unknown"] for share in shares if share["unknown"]] + ([f"{NO_WAITING}: {why}."] if waiting is None else [])
-        row: dict[str, Any] = {"topic": name, "system": is_system} | {key: _sum([share[key] for share in shares]) for key in SUMMED}
-        row["bytes_estimated"] = row["bytes"] is not None and any(share["bytes_estimated"] for share in shares)
-        names = [share["groups"] for share in shares]
-        row["groups"] = sorted(set[str]().union(*names)) if names and None not in names else None
-        row |= {key: None if waiting is None else waiting.get(name, {}).get(key, 0) for key in ("timers", "transactions")}
-        rows.append(row | {"unknown": unknown})
-    return rows
+def _row(name: str, is_system: bool, by_group: Sequence[Shares]) -> dict[str, Any]:
+    shares = [group.topics[name] for group in by_group if name in group.topics]
+    row: dict[str, Any] = {"topic": name, "system": is_system} | {key: _sum([share[key] for share in shares]) for key in SUMMED}
+    row["bytes_estimated"] = row["bytes"] is not None and any(share["bytes_estimated"] for share in shares)
+    names = [share["groups"] for share in shares]
+    row["groups"] = sorted(set[str]().union(*names)) if names and None not in names else None
+    unknown = [group.unknown for group in by_group if name in group.topics or group.is_missing] + [share["unknown"] for share in shares]
+    return row | dict.fromkeys(WAITING) | {"unknown": list(filter(None, unknown))}
 
 
 def _sum(values: Sequence[Any]) -> float | None:

@@ -129,12 +129,14 @@ async def test_a_user_sees_the_numbers_of_its_topic_and_the_names_of_others(auto
         await lab.start_broker("a", **SECURED)
         shop, watcher = await member(lab, "shop", "Topic:T All"), await member(lab, "watcher", "Cluster:C Get")
         await shop.send("T")
+        await shop.send("T", properties={"TIMER_DELAY_SEC": "3600"})
         await trio.sleep(5)
         asked: list[dict[str, Any]] = [{"topic": "T"}, {"topic": "TBW102"}, {}]
         assert [(await shop.ask(NUMBERS, fields)).code for fields in asked] == [0, DENIED, DENIED]
         assert (await watcher.ask(NUMBERS)).code == 0
         async with lab.connect(credentials=user("shop")) as mq:
-            assert (await topic_row(mq, "T"))["messages"] == 1
+            own = await topic_row(mq, "T")
+            assert (own["messages"], own["timers"], own["unknown"]) == (1, 1, [])
             (row,) = await topic_rows(mq)
             assert (row["topic"], row["messages"], "no permission" in row["unknown"][0]) == ("T", None, True)
 

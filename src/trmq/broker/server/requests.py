@@ -184,7 +184,7 @@ TABLE = (
     Request(Code.QUERY_SUBSCRIPTION_BY_CONSUMER, QuerySubscriptionByConsumer, consumption.subscription_of_group, "any", "Get", "both"),
     Request(Code.QUERY_CONSUME_TIME_SPAN, QueryConsumeTimeSpan, consumption.consume_time_span, "any", "Get", "both"),
     Request(Code.QUERY_CORRECTION_OFFSET, QueryCorrectionOffset, consumption.correction_offset, "any", "Get", "both", "table"),
-    Request(Code.TRMQ_GET_GROUP_STATE, GetGroupState, group_state.one_group, "any", "Get", "group", "table"),
+    Request(Code.TRMQ_GET_GROUP_STATE, GetGroupState, group_state.one_group, "any", "Get", "both", "table"),
     Request(Code.TRMQ_GET_GROUP_STATES, GetGroupStates, group_state.all_groups, "any", "Get", "cluster", "table"),
     Request(Code.TRMQ_GET_MESSAGE_FATE, GetMessageFate, fate.message_fate, "any", "Get", "topic", "table"),
     Request(Code.TRMQ_GET_TOPIC_NUMBERS, GetTopicNumbers, topic_numbers.topic_numbers, "any", "Get", "topic", "table"),

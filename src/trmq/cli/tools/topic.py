@@ -154,17 +154,17 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
     """
 
     async def work(mq: Client) -> None:
-        queues = [] if totals else [queue_row(one) | {"newest": when(one.last_update_ms)} for one in await mq.admin.topic_stats(topic)]
+        stats = [] if totals else await mq.admin.topic_stats(topic)
         if output is Output.table:
             row = await topic_row(mq, topic)
-            if row["messages"] is None and queues:  # a user who may only consume or change the topic sees its queues
-                row |= {"queues": len(queues), "messages": sum(queue["messages"] for queue in queues)}
+            if row["messages"] is None and stats:  # a user who may only consume or change the topic sees its queues
+                row |= {"queues": len(stats), "messages": sum(one.max_offset - one.min_offset for one in stats)}
             show_one(_for_people(row), output)
             _say_unknown([row])
         elif totals:
             show_one(await topic_row(mq, topic), output)
         if not totals:
-            show(queues, output)
+            show([queue_row(one) | {"newest": when(one.last_update_ms)} for one in stats], output)
 
     return with_client(work, namesrv)
 
