@@ -3,7 +3,8 @@
 import pytest
 
 import trmq.sync
-from console.rig import AS_ROOT, ROOT, console_of, make_dead_letters, offsets_of, with_backlog
+from console.rig import AS_ROOT, PATIENCE_S, ROOT, console_of, make_dead_letters, offsets_of, with_backlog
+from process.server import wait_until
 from trmq.client.admin import BrokerInfo
 from trmq.console.picture import Picture
 from trmq.survey.reports import BrokerReport
@@ -102,6 +103,24 @@ def test_a_skip_does_not_move_a_group_back_that_has_gone_on(acting, mq):
     mq.admin.reset_offset("passed", "passed", to_ms=-1)
     assert acting.ok("reset", moves=preview["moves"], confirm=True, **names)["moves"] == []
     assert offsets_of(mq, "passed") == [5, 2]
+
+
+@pytest.mark.parametrize("kind", ["consumer", "simple_consumer"])
+def test_a_skip_frees_a_running_member_and_tells_of_the_later_messages_that_come_again(kind, acting, mq):
+    with_backlog(mq, kind, consumed=(0,), stored=(3,))
+    names, broker = {"group": kind, "topic": kind}, mq.admin.masters()[0].broker_name
+    with getattr(mq, kind)(kind, group=kind) as consumer:
+        assert next(consumer).body == b"0"
+        for _ in range(2):
+            next(consumer).ack()
+        preview = acting.ok("reset", to="offset", place=[broker, 0, 1], **names)
+        assert (preview["skipped"], preview["repeated"], preview["fetched"]) == (1, 0, 2)
+        acting.ok("reset", moves=preview["moves"], confirm=True, **names)
+        for body in b"1", b"2":
+            message = next(consumer)
+            assert message.body == body
+            message.ack()
+        wait_until(lambda: offsets_of(mq, kind) == [3], "the group has no lag", PATIENCE_S)
 
 
 def test_a_topic_changes_only_when_confirmed_and_hides_no_message(acting, mq):

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 import trmq.sync
-from console.rig import AS_ROOT, PATIENCE_S, ROOT, add_shop, console_of, make_dead_letters
+from console.rig import AS_ROOT, PATIENCE_S, ROOT, add_shop, console_of, make_dead_letters, with_backlog
 from interop import jvm
 from interop.access import SETTINGS
 from interop.cluster import Cluster
@@ -20,11 +20,15 @@ def test_the_main_tasks(tmp_path, request):
     with trmq.sync.connect(cluster.name_server, credentials=ROOT) as mq:
         add_shop(mq)
         make_dead_letters(mq, "billing", [b"poison"])
+        with_backlog(mq, "moved", consumed=(2, 1), stored=(5, 3))
     with console_of(cluster.name_server, **AS_ROOT) as console:
         console.brokers_up(1)
         assert console.ok("overview")["brokers"][0]["master"].endswith(f":{cluster.port}")
         console.until("overview", lambda seen: seen["dead_letters"] == 1 and seen["topics"] >= 3)
-        assert console.ok("group?name=billing")["queues"]
+        group = console.ok("group?name=billing")
+        assert (bool(group["queues"]), "cannot tell" in group["unknown"][0]) == (True, True)
+        numbers = console.ok("topic?name=moved")["numbers"]
+        assert (numbers["messages"], numbers["timers"], bool(numbers["unknown"])) == (8, None, True)
 
         assert console.ask("send", topic="orders", body="x")[0] == 401
         assert [console.ask("login", user=user, password="wrong")[0] for user in ("shop", "nobody")] == [401, 401]
@@ -39,3 +43,13 @@ def test_the_main_tasks(tmp_path, request):
         (letter,) = console.ok("dead-letters", root, group="billing")["letters"]
         (done,) = console.ok("resend", root, group="billing", letters=[letter]).values()
         assert done["outcome"] == "resent", done
+
+        names = {"group": "moved", "topic": "moved"}
+        newest, *others = console.ok("browse", root, topic="moved")["messages"]
+        assert (len(others), [row["state"] for row in console.ok("fate", root, **newest)["groups"]]) == (7, ["waiting"])
+        moves = console.ok("reset", root, to="latest", **names)["moves"]
+        assert console.ok("reset", root, moves=moves, confirm=True, **names)["skipped"] == 5
+        assert console.ok("group?name=moved")["lag"] == 0
+        console.ok("set-topic", root, topic="moved", queues=3, confirm=True)
+        console.ok("set-group", root, group="moved", retries=3, confirm=True)
+        assert [console.ok(f"{page}?name=moved")["settings"][key] for page, key in (("topic", "queues"), ("group", "retries"))] == [3, 3]

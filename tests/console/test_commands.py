@@ -59,7 +59,7 @@ def test_a_port_in_use_gets_a_sentence_before_anything_starts(line, tmp_path):
     ("verb", "flag", "rights"), [("serve", "--console-read-only", (True, False)), ("dev", "--console-allow-changes", (False, True))]
 )
 def test_its_flags_reach_the_console(verb, flag, rights, tmp_path):
-    words = (*SERVE, "--store") if verb == "serve" else ("dev", "--slaves", 0, "--base-port", base_port(2), "--folder")
+    words = (*SERVE, "--store") if verb == "serve" else ("dev", "--base-port", base_port(3), "--folder")
     with command(*words, tmp_path, flag) as console:
         session = console.ok("session")
     assert (session["read_only"], session["may_change"]) == rights

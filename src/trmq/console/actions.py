@@ -85,7 +85,7 @@ async def reset(picture: Picture, mq: Client, asked: Reset) -> View:
 
 
 def _totals(moves: list[View]) -> View:
-    return {"moves": moves, "skipped": sum(move["skipped"] for move in moves), "repeated": sum(move["repeated"] for move in moves)}
+    return {"moves": moves} | {key: sum(move[key] for move in moves) for key in ("skipped", "repeated", "fetched")}
 
 
 async def _targets(mq: Client, asked: Reset) -> dict[MessageQueue, int]:

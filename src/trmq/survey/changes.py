@@ -45,9 +45,13 @@ async def _movable(mq: Client, topic: str) -> TopicRoute:
 
 
 async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[MessageQueue, int]) -> list[Row]:
-    """For each queue, how many stored messages the group would skip or get again. The group's filter may leave some of them out."""
+    """For each queue, how many stored messages the group would skip or get again. The group's filter may leave some of them out.
+
+    `fetched` come again too: members have them or have finished them, but an earlier message holds the offset back.
+    """
     stats = {one.queue: one for one in await readable_queues(mq, topic)}
-    offsets = {one.queue: one.consumer_offset for one in await mq.admin.progress(group, topic)}
+    progress = await mq.admin.progress(group, topic)
+    offsets, pulled = {one.queue: one.consumer_offset for one in progress}, {one.queue: one.pull_offset for one in progress}
     rows = []
     for queue, target in sorted(targets.items()):
         name = f"queue {queue.queue_id} of topic {topic} on broker {queue.broker_name}"
@@ -58,6 +62,7 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
             raise ConfigError(f"{name} has no offset {target}: choose one from {first} to {end}")
         current = min(max(offsets.get(queue, 0), first), end)
         counts = {"skipped": max(0, target - current), "repeated": max(0, current - target)}
+        counts["fetched"] = max(0, min(pulled.get(queue, 0), end) - max(current, target))
         rows.append({"broker": queue.broker_name, "queue": queue.queue_id, "current": current, "target": target, **counts})
     return rows
 

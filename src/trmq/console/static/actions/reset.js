@@ -31,6 +31,7 @@ async function preview(asked) {
   }
   const shown = [
     notice(t("Messages that the group will skip: {skipped}. Messages that it will get again: {repeated}.", totals(planned)), "warn"),
+    planned.fetched > 0 && notice(t("Later messages that consumers have fetched, and may have finished, come again too: {count}.", { count: number(planned.fetched) }), "warn"),
     table(planned.moves, COLUMNS),
     h("p.muted", t("The counts include messages that the group's filter leaves out. Retries that are already scheduled still come.")),
   ];

@@ -42,7 +42,7 @@ async function preview(page, kinds, asked) {
     [t("New"), (row) => h(row.old === row.new ? "span.muted" : "b", row.new)],
   ];
   const shown = [
-    notice(before ? t("{name} exists. This changes it on: {brokers}", values) : t("This creates {name} on: {brokers}", values), before ? "warn" : "plain"),
+    notice(before ? t("{name} exists, and will be changed. Broker groups: {brokers}", values) : t("{name} will be created. Broker groups: {brokers}", values), before ? "warn" : "plain"),
     table(rows, columns),
     kept > 0 && notice(t("The queues that are taken away get no new messages. They stay readable, because they still hold {count}.", { count: number(kept) }), "warn"),
   ];

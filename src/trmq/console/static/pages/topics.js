@@ -9,7 +9,7 @@ import { bytes, number, t } from "../words.js";
 import { waitingButton } from "./waiting.js";
 
 const GROUPS_SHOWN = 3;
-const size = (row) => (row.bytes_estimated ? "≈ " : "") + bytes(row.bytes);
+const size = (row) => (row.bytes_estimated ? "≈" : "") + bytes(row.bytes);
 
 function someGroups(names, { topic }) {
   if (!names) return "–";
