@@ -89,6 +89,7 @@ async def test_each_record_is_read_once_and_a_slow_count_is_not_passed_off_as_wh
         return read()
 
     monkeypatch.setattr(census, "loaded", slowly)
+    monkeypatch.setattr(census, "READ_AT_ONCE", 1)
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await mq.admin.create_topic("T", queues=1)
         for delay in range(1000, 1030):
@@ -146,3 +147,18 @@ async def test_a_right_on_the_topic_shows_its_timers_but_no_content_of_a_transac
             assert await waiting_counts(mq) is None
             with pytest.raises(RemoteRefused, match="Get on Topic:U"):
                 await pending_timers(mq, "U")
+
+
+@pytest.mark.slow
+async def test_timers_in_several_blocks_are_counted_while_they_leave(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        for topic in "TU":
+            await mq.admin.create_topic(topic, queues=1)
+        count = census.BLOCK + 104
+        for number in range(count):
+            sending = await producer.enqueue("TU"[number % 2], "x", keys=str(number), delay=100 if number % 3 else 9000 - number)
+        await sending.result()
+        assert await timers(mq) == {"T": count // 2, "U": count // 2}
+        await trio.sleep(110)
+        assert await timers(mq) == {"T": count // 6, "U": count // 6}
+        assert await keys(mq, 2) == [str(count - 6), str(count - 12)]

@@ -9,7 +9,6 @@ from __future__ import annotations
 from array import array
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 from heapq import nsmallest
 from itertools import compress, repeat
@@ -23,8 +22,8 @@ from trmq.broker.tables.deletion import DeletedTopics
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.timer_code import KIND_BITS, timer_code
+from trmq.log.base.index_files import UNIT, UNIT_SIZE, UNUSABLE
+from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, KIND_BITS, timer_code
 from trmq.message import (
     REAL_TOPIC,
     SCHEDULE_TOPIC,
@@ -39,10 +38,13 @@ from trmq.record import properties_of, store_time
 from trmq.signals import paced
 
 BLOCK = 4096
+"""As in the heap of timers."""
+READ_AT_ONCE = 16
 RECALLS_AT_ONCE = 32_768
 """A larger dict would take too long to grow."""
 NO_TOPIC = 0
 """The number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
+NOTHING = NO_TOPIC, 0, 0, False
 
 
 class Part(NamedTuple):
@@ -146,16 +148,17 @@ class Census:
         await trio.lowlevel.checkpoint()
         old, block, special = self._blocks.get(part.name), _empty(part), _empty(part)
         known = {} if old is None else dict(zip(old.places, range(len(old.places)), strict=True))
+        new = []
         async for offset in paced(sorted(part.offsets())):
             if old is not None and (at := known.get(offset - part.start)) is not None:
                 _append(block, offset, old.topics[at], old.orders[at], old.marks[at])
-                continue
-            topic, order, mark, is_rolled = NO_TOPIC, 0, 0, False
-            with suppress(CorruptRecord, DiskFull, *UNUSABLE):
-                topic, order, mark, is_rolled = await loaded(self._store.disk, partial(self._read, part, offset))
-            _append(block, offset, topic, order, mark)
-            if mark and (part.recalls or is_rolled):
-                _append(special, offset, topic, order, mark)
+            else:
+                new.append(offset)
+        async for first in paced(range(0, len(new), READ_AT_ONCE)):
+            for offset, topic, order, mark, is_rolled in await self._read_some(part, new[first : first + READ_AT_ONCE]):
+                _append(block, offset, topic, order, mark)
+                if mark and (part.recalls or is_rolled):
+                    _append(special, offset, topic, order, mark)
         block.counts = Counter(block.topics)
         if old is not None:
             self._totals.subtract(old.counts)
@@ -163,24 +166,41 @@ class Census:
         self._blocks[part.name] = block
         return special
 
-    def _read(self, part: Part, offset: int) -> tuple[int, int, int, bool]:
-        index = self._store.queue(part.topic, part.queue_id)
-        unit = None if index is None else index.unit(offset)
-        if unit is None or (record := self._store.stored(unit[0], unit[1])) is None:
-            return NO_TOPIC, 0, 0, False
-        phy, _, code = unit
+    async def _read_some(self, part: Part, offsets: list[int]) -> list[tuple[int, int, int, int, bool]]:
+        """Each offset with the result of `_judge`. A record that cannot be read has no topic."""
+        try:
+            return await loaded(self._store.disk, partial(self._read, part, offsets))
+        except (CorruptRecord, DiskFull, *UNUSABLE):
+            if len(offsets) == 1:
+                return [(offsets[0], *NOTHING)]
+            return [one for offset in offsets for one in await self._read_some(part, [offset])]
+
+    def _read(self, part: Part, offsets: list[int]) -> list[tuple[int, int, int, int, bool]]:
+        index, read, first = self._store.queue(part.topic, part.queue_id), self._store.log.read, offsets[0]
+        count = offsets[-1] + 1 - first
+        if index is None or len(units := bytes(index.units(first, count))) < count * UNIT_SIZE:
+            raise CorruptRecord("a waiting record has expired")
+        found = []
+        for offset in offsets:
+            phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
+            record = read(phy, size) if size > 0 else None
+            found.append((offset, *(NOTHING if record is None else self._judge(part, record, phy, code))))
+        return found
+
+    def _judge(self, part: Part, record: memoryview, phy: int, code: int) -> tuple[int, int, int, bool]:
+        """The record's topic, order and mark, and whether it is a rolled copy."""
         properties = decode_properties(properties_of([record])[0])
-        topic, is_timer = properties.get(REAL_TOPIC), part.topic == TIMER_TOPIC
         if part.recalls:  # the others in such a part are rolled copies
             return NO_TOPIC, 0, recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0, False
-        if topic is None or self._deleted.covers(topic, phy):
-            return NO_TOPIC, 0, 0, False
+        if (topic := properties.get(REAL_TOPIC)) is None or self._deleted.covers(topic, phy):
+            return NOTHING
         if topic not in self._numbers:
             self._numbers[topic], self._deleted_at[topic] = len(self._numbers) + 1, self._deleted.table.get(topic)
-        if not is_timer:
+        if part.topic != TIMER_TOPIC:
             return self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, False
-        due_ms = (timer_code(properties, store_time(record)) or 0) >> KIND_BITS
-        return self._numbers[topic], due_ms, recall_mark(properties), TIMER_ROLL_TIMES in properties
+        if not CODE_MIN <= code <= CODE_MAX:  # Apache's broker has written the unit
+            code = timer_code(properties, store_time(record) or 0) or 0
+        return self._numbers[topic], code >> KIND_BITS, recall_mark(properties), TIMER_ROLL_TIMES in properties
 
     async def _cancel(self, recalls: list[_Block], rolled: list[_Block]) -> None:
         """A recalled timer stays in its queue until it is due. A new recall cancels earlier timers. A rolled copy lies behind its recall,

@@ -63,7 +63,10 @@ def get_message(
                 found = [await mq.admin.message_at(place, offset)]
             except MessageExpired as error:
                 fate = await fate_at(mq, place, offset)
-                _show_fate(fate) if output is Output.table else show_one({"fate": fate}, output)
+                if output is Output.table:
+                    _show_fate(fate)
+                else:
+                    show_one({"fate": fate}, output)
                 return fail(str(error), EXIT_FAILED)
         for message in found:
             await _show_with_fate(mq, message, bodies, output)
@@ -75,8 +78,8 @@ def get_message(
 async def _by_id(mq: Client, id: str, topic: str | None) -> list[Received]:
     if topic is not None:
         found = await mq.admin.message_by_unique_key(topic, id)
-        # Each check of a transaction and each roll of a timer makes a copy.
-        return list({(one.born_ms, one.phy_offset * (one.queue.topic == topic)): one for one in found}.values())
+        waiting = {one.born_ms: one for one in found if one.queue.topic != topic}  # each check and each roll has made a copy
+        return list(waiting.values()) or found
     try:
         return [await mq.admin.message_by_id(id, listed_only=True)]
     except MessageIllegal as error:

@@ -11,7 +11,7 @@ from trmq.client.core.broker_groups import BrokerGroups, GroupAnswers, without_m
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Received, decode_received
 from trmq.errors import ConnectionLost, RemoteRefused
-from trmq.message import HALF_TOPIC, KEYS, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_TOPIC
+from trmq.message import HALF_TOPIC, KEYS, REAL_TOPIC, SCHEDULE_TOPIC, TIMER_DEL_UNIQKEY, TIMER_TOPIC
 from trmq.wire.bodies import decode_body
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.waiting import WaitingList
@@ -46,6 +46,8 @@ class KeyQuery:
         for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC) if self.delayed else (self.topic or route.topic,):
             result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self.fields(topic), timeout=QUERY_TIMEOUT)
             found = self._matches(result)
+            if topic == HALF_TOPIC:  # it also has the committed messages of all other topics
+                found = [message for message in found if message.properties.get(REAL_TOPIC) == route.topic]
             if self.waiting and topic == route.topic and not (self.unique and found):
                 found += await self._waiting(groups, route, result)
             if found:
