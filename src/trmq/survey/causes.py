@@ -235,7 +235,7 @@ def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
     more = f" {_count(len(places) - 1, 'more queue of it stands', 'more queues of it stand')} still." if len(places) > 1 else ""
     attempt = f", in attempt {queue.attempts}" if queue.attempts > 1 else ""
     text = f"{who} holds {first} and has not advanced for {duration(still_ms)}: it is stuck at offset {queue.offset}{attempt}.{more}"
-    look = f"trmq message get --topic {first.topic.topic} --broker {first.broker} --queue {queue.queue_id} --offset {queue.offset}"
+    look = f"trmq message get --topic {first.topic.topic} --queue {first.broker}/{queue.queue_id} --offset {queue.offset}"
     remedy = f"Its handler hangs, fails or does not commit. Look at that member's log and threads, and at the message: `{look}`."
     values = {"client": owner, "still_ms": still_ms, "offset": queue.offset, "attempts": queue.attempts} | _values(places)
     return Finding(Cause.MEMBER_STUCK, True, text, remedy, values, places)

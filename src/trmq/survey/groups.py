@@ -46,10 +46,10 @@ async def group_rows(
             continue
         its = states.get(name, [])
         retries = its[0].retries_max if its else settings[name].get("retryMaxTimes")
-        row = {"group": name, "members": None, "lag": None, "topics": None, "retries": retries, "dead_letters": None}
+        row: dict[str, Any] = {"group": name, "members": None, "lag": None, "topics": None, "retries": retries, "dead_letters": None}
         row |= {"age_ms": None, "stuck": False, "findings": []}
         with optional(f"the progress of group {name}"):
-            its += [state for source in one_by_one if (state := await source.of_group(name, asks_members=False))]
+            its += [one for source in one_by_one if (one := await source.of_group(name, asks_members=False))]
             if its:
                 row |= _summary(Group(await _completed(name, its, sources, routes)))
         rows.append(row)

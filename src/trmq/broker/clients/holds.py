@@ -143,6 +143,14 @@ class SuspendedPulls(Generic[C]):
         self.marks += 1
         return True
 
+    def mark_all(self, topic: str, queue_id: int) -> bool:
+        """`mark`, also for the kernel's holds and for the pops of any queue."""
+        is_awaited = self.in_kernel is not None and self.in_kernel.mark(topic, queue_id)
+        for key in (topic, queue_id), (topic, ANY_QUEUE):
+            if key in self._by_queue:
+                is_awaited |= self.mark(*key)
+        return is_awaited
+
     def of_queue(self, key: QueueKey) -> Iterable[Hold[C]]:
         return self._by_queue.get(key, ())
 
@@ -247,9 +255,7 @@ class HoldDriver(Generic[C]):
 
     def arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """For the store's `on_arrival`: cheap, and safe to call from the middle of a commit."""
-        holds = self.holds
-        is_awaited = holds.in_kernel is not None and holds.in_kernel.mark(topic, queue_id)
-        if holds.mark(topic, queue_id) | holds.mark(topic, ANY_QUEUE) | is_awaited and not self.quiet:
+        if self.holds.mark_all(topic, queue_id) and not self.quiet:
             self._work.set()
 
     def look_again(self, key: QueueKey) -> None:

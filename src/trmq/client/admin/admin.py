@@ -254,9 +254,9 @@ class Admin:
             fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
         perms, new_at = [], []
         for address in [broker] if broker else await self._available_masters(cluster, f"topic {topic}"):
-            if (old := await self._topic_config(address, topic)) is None:
-                old = TopicConfig(topic, before or NEW_TOPIC_QUEUES, before or NEW_TOPIC_QUEUES)
+            if (known := await self._topic_config(address, topic)) is None:
                 new_at.append(address)
+            old = known or TopicConfig(topic, before or NEW_TOPIC_QUEUES, before or NEW_TOPIC_QUEUES)
             perms.append(old.perm if perm is None else perm)
             settings = {
                 "readQueueNums": str(read_queues or old.read_queue_nums),
@@ -274,7 +274,7 @@ class Admin:
             await self._until_known(topic, queues or old.write_queue_nums)
 
     async def _topic_config(self, address: str, topic: str) -> TopicConfig | None:
-        """The topic's configuration on this broker. None if the topic is new there."""
+        """The topic's configuration on this broker. None if the topic is new there, or if the broker is too old to tell."""
         try:
             answer = await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
         except RemoteRefused as error:

@@ -35,9 +35,15 @@ async def introduce_groups(instance: Instance, groups: BrokerGroups, topic: str,
 
 
 async def _introduce(instance: Instance, address: str, group: str, topic: str) -> None:
-    fields = {"consumerGroup": group, "topic": topic, "queueId": "0", "commitOffset": "0"}
+    place = {"consumerGroup": group, "topic": topic, "queueId": "0"}
+    try:  # Apache 4.9 does not tell whether a topic is new, so the group may have consumed it there
+        await instance.ask(address, RequestCode.QUERY_CONSUMER_OFFSET, place | {"setZeroIfNotFound": "false"})
+        return
+    except RemoteRefused as error:
+        if error.code != ResponseCode.QUERY_NOT_FOUND:
+            raise
     try:
-        await instance.ask(address, RequestCode.UPDATE_CONSUMER_OFFSET, fields)
+        await instance.ask(address, RequestCode.UPDATE_CONSUMER_OFFSET, place | {"commitOffset": "0"})
     except RemoteRefused as error:
         if error.code != ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST:
             raise
