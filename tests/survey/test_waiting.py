@@ -12,8 +12,8 @@ import trmq
 from broker.secured import ROOT, SECURED, user
 from client.lab import running
 from survey.test_fate import like_apache, undecided
+from trmq.broker.base import census
 from trmq.broker.handlers.admin import waiting
-from trmq.broker.timers import census
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.survey.waiting import open_transactions, pending_timers, waiting_counts
 

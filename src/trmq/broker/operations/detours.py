@@ -10,8 +10,8 @@ from typing import Any, TypeAlias, TypeVar
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.base.census import recall_mark
 from trmq.broker.state import BrokerState
-from trmq.broker.timers.census import recall_mark
 from trmq.broker.timers.pending import first_offset
 from trmq.broker.transactions import half
 from trmq.broker.transactions.ledger import State

@@ -10,11 +10,11 @@ from collections.abc import Hashable, Iterator, Sequence
 from functools import partial
 from math import inf
 
+from trmq.broker.base.census import Part
 from trmq.log.base.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_TOPIC, UNIQ_KEY, StoredMessage
 
 from .admission import QUEUE
-from .census import Part
 from .clock import ClockSegment, ClockSegments
 from .heap import BLOCK, Entry, TimerHeap
 from .progress import Done, Progress

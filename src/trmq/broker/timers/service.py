@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from trmq import kernel
+from trmq.broker.base.census import Census
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, Event
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
@@ -27,7 +28,6 @@ from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 
 from .admission import QUEUE, slot_ms, timer_draft
-from .census import Census
 from .clock import ClockSegments
 from .pending import FIRST_OFFSET, Pending
 from .queue import PROGRESS_QUEUE, TimerQueue

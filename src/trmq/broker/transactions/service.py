@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.base.census import BLOCK, Census, Part
 from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import Event
-from trmq.broker.timers.census import BLOCK, Census, Part
 from trmq.broker.write.put_hooks import Encoded, PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import WouldBlock

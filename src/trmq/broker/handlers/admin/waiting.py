@@ -10,12 +10,12 @@ from functools import partial
 
 import trio
 
+from trmq.broker.base.census import Found
 from trmq.broker.base.turns import finished
 from trmq.broker.operations.detours import Work, due_ms, is_recalled, is_unfinished, with_key
 from trmq.broker.operations.waiting import census_of
 from trmq.broker.pop.journal import record_at
 from trmq.broker.state import BrokerState
-from trmq.broker.timers.census import Found
 from trmq.broker.transactions import half
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log.base.cold_reads import loaded, read_in_steps

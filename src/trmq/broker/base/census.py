@@ -13,12 +13,11 @@ from functools import partial
 from heapq import nsmallest
 from itertools import compress, repeat
 from operator import eq
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import attrs
 import trio
 
-from trmq.broker.tables.deletion import DeletedTopics
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
@@ -45,6 +44,14 @@ RECALLS_AT_ONCE = 32_768
 NO_TOPIC = 0
 """The number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
 NOTHING = NO_TOPIC, 0, 0, False
+
+
+class Deletions(Protocol):
+    """The part of `DeletedTopics` that the census uses."""
+
+    table: dict[str, int]
+
+    def covers(self, topic: str, phy: int, /) -> bool: ...
 
 
 class Part(NamedTuple):
@@ -84,7 +91,7 @@ class _Block:
 class Census:
     """It is true for one term of a master, in which a queue offset names one record."""
 
-    def __init__(self, store: Store, deleted: DeletedTopics) -> None:
+    def __init__(self, store: Store, deleted: Deletions) -> None:
         self._store, self._deleted = store, deleted
         self._blocks: dict[Hashable, _Block] = {}
         self._totals = Counter[int]()
