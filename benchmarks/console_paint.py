@@ -25,8 +25,8 @@ from sides import Kind, prepared
 from console.rig import chromium, console_of
 
 QUEUES, CREATE_GROUP, COMMIT = 4, 200, 15
-SAMPLES_S = 12.0
-"""The console samples topics and groups at least twice in this time, unless a sample takes more than half a second."""
+SAMPLES_S = 8.0
+"""The console samples topics and groups in this time, unless a sample takes more than half a second."""
 PAGES = {
     "overview": ".halves tbody tr",
     "topics": "tbody tr",
@@ -102,6 +102,10 @@ def repeat(console, requests, runs):
         assert console.request(f"/api/{path}", body, {"X-Trmq-Console": "1"})[0] == 200
 
 
+def idle(during, runs):
+    return ", ".join(f"{during(partial(time.sleep, SAMPLES_S))[1]:.1f}" for _ in range(runs)) + " ms"
+
+
 def measure(console, during, path, runs):
     requests = {name: set() for name in PAGES}
     print(f"| Page | Median | Slowest of {runs} | Slowest send, with the browser on this machine |\n| --- | --- | --- | --- |")
@@ -111,7 +115,8 @@ def measure(console, during, path, runs):
             times, sends = zip(*(during(paint) for _ in range(runs)), strict=True)
             print(f"| {name} | {median(times):.0f} ms | {max(times):.0f} ms | {max(sends):.1f} ms |", flush=True)
     print("\n| Without a browser | Slowest send |\n| --- | --- |")
-    print(f"| the console's own samples | {during(partial(time.sleep, SAMPLES_S))[1]:.1f} ms |")
+    time.sleep(3)  # the browser's processes end
+    print(f"| the console's own samples | {idle(during, runs)} |")
     for name in PAGES:
         print(f"| the requests of {name} | {during(partial(repeat, console, requests[name], runs))[1]:.1f} ms |", flush=True)
 
@@ -135,7 +140,7 @@ def main():
         with console_of(cluster.name_server) as console:
             console.until("overview", lambda seen: seen["topics"] >= options.topics and seen["groups"] >= options.groups)
             measure(console, during, path, options.runs)
-        print(f"| no console | {during(partial(time.sleep, SAMPLES_S))[1]:.1f} ms |")
+        print(f"| no console | {idle(during, options.runs)} |")
     return None
 
 

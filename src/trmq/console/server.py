@@ -46,8 +46,11 @@ async def serve_console(
 
 def _files() -> list[Route]:
     """The files are read once, so no request names a path on the disk."""
-    files = {file.relative_to(STATIC).as_posix(): file for file in STATIC.rglob("*") if file.suffix in MEDIA_TYPES}
-    files[""] = files.pop("index.html")
+    files = {file.relative_to(STATIC).as_posix(): file.read_bytes() for file in STATIC.rglob("*") if file.suffix in MEDIA_TYPES}
+    # Otherwise a browser finds the scripts level by level, each after a round trip.
+    preloads = "".join(f'<link rel="modulepreload" href="{name}">' for name in sorted(files) if name.endswith(".js"))
+    index = files.pop("index.html").replace(b"</head>", f"{preloads}</head>".encode())
+    answers = {name: Response(data, media_type=MEDIA_TYPES[Path(name).suffix]) for name, data in files.items()}
     return [
-        Route(f"/{name}", Response(file.read_bytes(), media_type=MEDIA_TYPES[file.suffix]), methods=["GET"]) for name, file in files.items()
+        Route(f"/{name}", answer, methods=["GET"]) for name, answer in (answers | {"": Response(index, media_type="text/html")}).items()
     ]
