@@ -23,6 +23,7 @@ from trmq.host import Host
 from trmq.message import MessageQueue
 from trmq.tls import Tls
 from trmq.wire.bodies.report import HARuntimeInfo
+from trmq.wire.group_state import GroupState
 from trmq.wire.trace import TraceRecord
 
 def connect(
@@ -300,6 +301,9 @@ class Admin:
         `brokers`: a result of `cluster`, to save requests when you ask about many groups. Only these are asked, and no name is checked.
         """
 
+    def group_states(self, *, brokers: Collection[BrokerInfo] = ...) -> dict[str, GroupStates]:
+        """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together."""
+
     def dead_letters(self, group: str, *, brokers: Collection[BrokerInfo] = ...) -> int:
         """The number of messages in the group's dead-letter topic. `brokers`: see `progress`."""
 
@@ -319,6 +323,10 @@ class Admin:
     def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
         """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
         deleted. `listed_only`: ask only the brokers of the cluster, and never another address that the id names."""
+
+    def message_at(self, queue: MessageQueue, offset: int) -> Received:
+        """The message at an offset of a queue. Raises `RouteNotFound`, `ConfigError` if the topic has no such queue, and `MessageIllegal`
+        if the message has expired or is not there yet."""
 
     def resume_transaction(self, offset_message_id: str) -> None:
         """Let the broker ask again about a transaction that had too many checks. The id names its message in TRANS_CHECK_MAX_TIME_TOPIC.
@@ -340,16 +348,19 @@ class Admin:
         `ids`: only those with such a `message_id` or `offset_message_id`. `topic`: only those that came from this topic. `since_ms` and
         `until_ms`: only those that became dead letters in this time, both inclusive. `offsets`: read only these parts of these queues."""
 
-    def messages_by_key(self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ...) -> list[Received]:
+    def messages_by_key(
+        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ..., waiting: bool = True
+    ) -> list[Received]:
         """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
+        `waiting`: trmq's brokers add the pending timers and, for a Super user, the open transactions. Their `queue` is a system topic's.
         Raises `ConnectionLost` if no message was found while a master of the topic is down.
         """
 
     def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True) -> list[Received]:
         """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-        `delayed`: also find a message that is not due yet. With access control, that needs a Super user.
+        `delayed`: also find a message that is not due or not committed. With access control, only a pending timer needs no Super user.
         The key of a batch finds its first message; a batch is stored whole or not at all.
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """
@@ -808,6 +819,15 @@ class Reader:
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
+
+class GroupStates:
+    """Of one broker group."""
+
+    def of_all(self) -> list[GroupState] | None:
+        """They list only the queues with a lag. None if the broker, or the user's rights, allow only one group at a time."""
+
+    def of_group(self, group: str, topic: str | None = None, *, asks_members: bool = True) -> GroupState | None:
+        """None if the broker does not know the group."""
 
 class DeadLetters:
     """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`.
