@@ -61,6 +61,7 @@ nav:
   - Internals:
       - internals/client.md
       - internals/features.md
+      - internals/fate.md
       - internals/grpc.md
       - internals/proxy.md
       - internals/replication.md

@@ -11,7 +11,7 @@ use crate::waiting::add_pair;
 /// The tags code of its units. No hash is this large.
 pub const TAGS_CODE: i64 = 0x40 << 56;
 const INNER_NUM: &[u8] = b"INNER_NUM";
-const INNER_BASE: &[u8] = b"INNER_BASE";
+pub const INNER_BASE: &[u8] = b"INNER_BASE";
 
 /// The properties that end those of the record.
 pub fn add_numbers(properties: &mut Vec<u8>, messages: usize, queue_offset: i64) {

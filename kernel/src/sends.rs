@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use crate::bytes::{Reader, need};
 use crate::header::{Envelope, Frame, FrameLimits};
+use crate::inner_batch::INNER_BASE;
 use crate::properties::{NAME_END, Names, Summary, VALUE_END, pairs, topic_hash};
 use crate::record::{COMPRESSED, PLAIN_FLAGS, PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX, TRANSACTION_COMMIT, TRANSACTION_PREPARED};
 use crate::send_fields::{EndFields, SendFields};
@@ -233,7 +234,8 @@ impl Sends {
         for (name, value) in pairs(&fields.properties).filter(|(_, value)| !value.is_some_and(<[u8]>::is_empty)) {
             add_pair(&mut properties, name, value?);
         }
-        need(own.waits == (Pairs::of(&properties, &Names::NONE)?.get(b"WAIT") != Some(b"false")))?;
+        let kept = Pairs::of(&properties, &Names::NONE)?;
+        need(own.waits == (kept.get(b"WAIT") != Some(b"false")) && kept.get(INNER_BASE).is_none())?;
         let record = self.message(fields.flag, body, &properties, own, topic_hash);
         Some(Inner { record, unique: self.add_text(own.unique) })
     }

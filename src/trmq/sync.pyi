@@ -349,7 +349,7 @@ class Admin:
         `until_ms`: only those that became dead letters in this time, both inclusive. `offsets`: read only these parts of these queues."""
 
     def messages_by_key(
-        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ..., waiting: bool = True
+        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = ..., waiting: bool = False
     ) -> list[Received]:
         """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
@@ -357,10 +357,11 @@ class Admin:
         Raises `ConnectionLost` if no message was found while a master of the topic is down.
         """
 
-    def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True) -> list[Received]:
+    def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True, waiting: bool = False) -> list[Received]:
         """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-        `delayed`: also find a message that is not due or not committed. With access control, only a pending timer needs no Super user.
+        `delayed`: also find a message that is not due yet. With access control, that needs a Super user.
+        `waiting`: as for `messages_by_key`.
         The key of a batch finds its first message; a batch is stored whole or not at all.
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """

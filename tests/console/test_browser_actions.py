@@ -123,3 +123,12 @@ def test_a_console_says_how_to_switch_changes_on_and_a_read_only_one_offers_none
         expect(page.locator(".account")).to_have_text("Read-only console")
         for text in "Create a topic", "Send a message":
             expect(page.get_by_text(text)).to_be_hidden()
+
+
+def test_a_group_that_is_refused_needs_attention_before_it_is_stuck(page):
+    with trmq.testing.broker() as broker, trmq.sync.connect(broker.namesrv) as mq, console_of(broker.namesrv) as console:
+        with_backlog(mq, "paused", consumed=(0,), stored=(0,))
+        mq.admin.create_group("paused", consumeEnable=False)
+        page.goto(console.url)
+        expect(page.get_by_role("status")).to_have_text("Groups that are too slow, fail often or are refused: 1")
+        expect(page.locator("h1")).to_contain_text("Needs attention")

@@ -54,7 +54,6 @@ async def test_a_copy_outlives_its_master_and_can_die_again(autojump_clock, seed
         await rig.admin.create_group("G", retryMaxTimes=0)
         await bury(rig, client := rig.client(), b"poison")
         assert await outcomes(rig) == [Outcome.RESENT]
-        await trio.sleep(1)
         name = await rig.cluster.master()
         await (rig.cluster.kill(name) if options else rig.restart(name))
         await trio.sleep(40)

@@ -55,10 +55,11 @@ def test_the_kernel_stores_a_batch_as_one_record_of_a_batch_topic(config, form):
     def inner(number, **other):
         return batch(number, [ordinary(10 * number + at) for at in range(number)], 0, form, topic="Batches", **other)
 
-    by_python = inner(2, properties="WAIT\x01true\x02") + inner(4, sysFlag="769")  # without an id, and compressed
+    by_python = inner(2, properties="WAIT\x01true\x02") + inner(4, sysFlag="769")  # no id; compressed
+    by_python += inner(6, properties="UNIQ_KEY\x01B6\x02INNER_BASE\x017\x02")
     automatic = inner(5, properties="KEYS\x01\x02UNIQ_KEY\x01B5\x02WAIT\x01true\x02TAGS\x01paid\x02")  # as Java's autoBatch
     seen, taken = same_on_both(config, writes, [inner(1) + inner(3) + plain(7, 2, "Batches") + by_python + automatic, inner(3)])
-    assert codes(seen[0] + seen[1]) == [ResponseCode.SLAVE_NOT_AVAILABLE if "broker_role" in config else 0] * 8
+    assert codes(seen[0] + seen[1]) == [ResponseCode.SLAVE_NOT_AVAILABLE if "broker_role" in config else 0] * 9
     assert taken == (5 if "duplicate_window_keys" in config else 6)
 
 

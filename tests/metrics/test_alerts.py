@@ -144,7 +144,7 @@ def test_a_stuck_group_has_one_alert_for_all_broker_groups_and_a_short_finding_n
         {"series": f'trmq_consumer_group_stuck{{node_id="{broker}",consumer_group="{group}",cause="no_member"}}', "values": values}
         for (broker, group), values in stuck.items()
     ]
-    alert = {"consumer_group": "billing", "cause": "no_member"}, "Group billing is stuck: no_member."
+    alert = {"consumer_group": "billing"}, "Group billing is stuck."
     checks = [expected("TrmqConsumerStuck", 5, alert), expected("TrmqConsumerStuck", 12)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 

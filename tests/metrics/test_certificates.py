@@ -45,7 +45,7 @@ def test_the_metric_follows_the_certificate_that_is_in_use(tmp_path: Path) -> No
 
 def test_a_server_is_not_ready_while_its_certificate_has_expired() -> None:
     ends = {"server": datetime(2021, 2, 3, 4, 5, tzinfo=UTC)}
-    collector = Collector(MetricsConfig(), [ProxySource("C", "host", lambda: "", {}, {})], lambda: ends)
+    collector = Collector(MetricsConfig(), [ProxySource("C", "host", lambda: "", {}, {})], reachable_until=lambda: ends["server"])
     collector.started = True
     assert "expired on 2021-02-03 04:05 UTC" in collector.problem()
     ends["server"] = in_days(1)

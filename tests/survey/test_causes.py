@@ -208,6 +208,54 @@ async def test_a_slow_group_gets_the_time_to_catch_up(autojump_clock):
             assert (await group_view(mq, "g"))["findings"][0]["values"]["catch_up_ms"] is None
 
 
+async def test_a_slow_group_that_takes_many_queues_in_turn_is_not_stuck(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=16)
+        await fill(mq, 320)
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            lab.nursery.start_soon(work, consumer, 5)
+            for _ in range(4):
+                await trio.sleep(100)
+                assert await causes(mq) == {"too_slow": False}
+
+
+async def test_a_member_that_keeps_dying_at_one_message_stays_stuck(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 3)
+        for life in range(10):
+            async with mq.consumer("T", group="g", from_where="first") as consumer:
+                await anext(consumer)
+                await trio.sleep(15)
+                assert life < 5 or await causes(mq) == {"member_stuck": True}
+
+
+async def test_a_refusal_explains_only_its_own_queues(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        for topic in "T", "U":
+            await mq.admin.create_topic(topic, queues=1)
+        await fill(mq, 3)
+        async with mq.consumer({"T": "*", "U": "*"}, group="g", from_where="first") as consumer:
+            await anext(consumer)
+            await mq.admin.create_topic("U", perm=2)
+            await trio.sleep(LONG_ENOUGH_S)
+            lab.brokers["a"].guard.of_groups.note("g", "a stranger has named the group", trio.current_time())
+            assert await causes(mq) == {"refused": False, "member_stuck": True}
+
+
+async def test_a_topic_that_a_group_has_left_does_not_make_it_stuck_when_it_stops(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        for topic in "T", "U":
+            await mq.admin.create_topic(topic, queues=1)
+            await fill(mq, 1, topic)
+            async with mq.consumer(topic, group="g", from_where="first") as consumer:
+                await take(consumer, 1)
+                await trio.sleep(30)
+        await fill(mq, 1)
+        await trio.sleep(LONG_ENOUGH_S)
+        assert await causes(mq) == {"no_member": False}
+
+
 async def test_a_group_that_is_switched_off_is_refused(autojump_clock):
     async with running() as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)

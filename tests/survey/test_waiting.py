@@ -41,17 +41,17 @@ async def test_timers_of_all_broker_groups_are_listed_by_time_until_they_are_due
             ["100", "120", "200", "300", "400"],
             ["100", "120"],
         )
-        assert [one.message_id for one in await mq.admin.messages_by_key("T", "100")] == [sent[100].message_id]
-        assert await mq.admin.messages_by_key("T", "100", waiting=False) == []
+        assert [one.message_id for one in await mq.admin.messages_by_key("T", "100", waiting=True)] == [sent[100].message_id]
+        assert await mq.admin.messages_by_key("T", "100") == []
         for _ in range(2):
             await producer.recall(sent[300])
         await trio.sleep(150)
         assert (await timers(mq), await keys(mq)) == ({"T": 2}, ["200", "400"])
-        found = [[one.queue.topic for one in await mq.admin.messages_by_key("T", key)] for key in ("100", "120", "300")]
+        found = [[one.queue.topic for one in await mq.admin.messages_by_key("T", key, waiting=True)] for key in ("100", "120", "300")]
         assert found == [["T"], ["T"], []]
         await mq.admin.delete_topic("T")
         await mq.admin.create_topic("T", queues=1)
-        assert (await timers(mq), await mq.admin.messages_by_key("T", "400")) == ({}, [])
+        assert (await timers(mq), await mq.admin.messages_by_key("T", "400", waiting=True)) == ({}, [])
         with pytest.raises(ConfigError, match="0 to 1000"):
             await keys(mq, 1001)
 
@@ -67,7 +67,7 @@ async def test_a_rolled_timer_counts_once_and_stays_recalled(autojump_clock: Moc
             service.roll(below)
             await trio.sleep(1)
             assert (service.outlet.rolled, await keys(mq), await timers(mq)) == (rolled, ["kept"], {"T": 1})
-            assert [len(await mq.admin.messages_by_key("T", key)) for key in ("kept", "recalled")] == [1, 0]
+            assert [len(await mq.admin.messages_by_key("T", key, waiting=True)) for key in ("kept", "recalled")] == [1, 0]
 
 
 async def test_a_message_that_is_sent_again_after_its_recall_counts(autojump_clock: MockClock) -> None:
@@ -75,7 +75,7 @@ async def test_a_message_that_is_sent_again_after_its_recall_counts(autojump_clo
         message = producer.prepare("T", "x", keys="again", deliver_at=lab.world.host("client").wall_ms() / 1000 + 3600)
         await producer.recall(await producer.send(message))
         await producer.send(message)
-        assert (await timers(mq), len(await mq.admin.messages_by_key("T", "again"))) == ({"T": 1}, 1)
+        assert (await timers(mq), len(await mq.admin.messages_by_key("T", "again", waiting=True))) == ({"T": 1}, 1)
 
 
 async def test_each_record_is_read_once_and_a_slow_count_is_not_passed_off_as_whole(
@@ -111,7 +111,7 @@ async def test_an_open_transaction_counts_once_through_its_checks_and_a_restart(
         for checks in 0, 2:
             found = await open_transactions(mq, "T")
             assert [(row["keys"], row["producer_group"], row["checks"]) for row in found["rows"]] == [(["open"], "shop", checks)]
-            assert [len(await mq.admin.messages_by_key("T", key)) for key in ("open", "rollback", "commit")] == [1, 0, 1]
+            assert [len(await mq.admin.messages_by_key("T", key, waiting=True)) for key in ("open", "rollback", "commit")] == [1, 0, 1]
             await trio.sleep(50)
         lab.crash()
         await lab.start_broker()
@@ -141,8 +141,8 @@ async def test_a_right_on_the_topic_shows_its_timers_but_no_content_of_a_transac
             await root.admin.access.create_user("ops", user("ops").secret_key)
             await root.admin.access.allow("ops", "Topic:T", "Get")
         async with lab.connect(credentials=user("ops")) as mq:
-            assert [one.body for one in await mq.admin.messages_by_key("T", "k")] == [b"T"]
-            assert await mq.admin.messages_by_key("T", sent.message_id) == []
+            assert [one.body for one in await mq.admin.messages_by_key("T", "k", waiting=True)] == [b"T"]
+            assert await mq.admin.messages_by_key("T", sent.message_id, waiting=True) == []
             assert [row["keys"] for row in (await open_transactions(mq, "T"))["rows"]] == [[]]
             assert await waiting_counts(mq) is None
             with pytest.raises(RemoteRefused, match="Get on Topic:U"):

@@ -101,11 +101,11 @@ groups:
             Group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}.
           runbook: docs/monitoring.md#alerts
       - alert: TrmqConsumerStuck
-        expr: max by (namespace, trmq_release, cluster, consumer_group, cause) (trmq_consumer_group_stuck) == 1
+        expr: max by (namespace, trmq_release, cluster, consumer_group) (trmq_consumer_group_stuck) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Group {{ $labels.consumer_group }} is stuck: {{ $labels.cause }}."
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Group {{ $labels.consumer_group }} is stuck."
           runbook: docs/monitoring.md#alerts
       - alert: TrmqDeadLetters
         expr: sum by (namespace, trmq_release, cluster, node_id) (increase(trmq_dead_letters_total[10m])) > 0

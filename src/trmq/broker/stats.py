@@ -53,6 +53,7 @@ TIMER_DEQUEUE_NUMS = "TIMER_DEQUEUE_NUMS"
 GROUP_GET_NUMS = "GROUP_GET_NUMS"
 GROUP_GET_SIZE = "GROUP_GET_SIZE"
 SNDBCK_PUT_NUMS = "SNDBCK_PUT_NUMS"
+POPPED_AGAIN_NUMS = "TRMQ_POPPED_AGAIN_NUMS"
 DLQ_PUT_NUMS = "DLQ_PUT_NUMS"
 
 
@@ -240,6 +241,10 @@ class BrokerStats:
                 self._of_pulls[key] = self._series[GROUP_GET_NUMS, key], self._series[GROUP_GET_SIZE, key]
         if self._active is not None:
             self._active.set()
+
+    def popped_again(self, key: str) -> None:
+        """A pop delivers a message that was not acknowledged. `key` is `topic@group`."""
+        self._add(POPPED_AGAIN_NUMS, key, 1)
 
     def sent_back(self, group: str, topic: str) -> None:
         """A consumer gave a message back."""

@@ -69,7 +69,7 @@ async def search(mq: Client, asked: Search) -> object:
     elif asked.by == "key":
         rows = [
             message_row(message)
-            for message in await mq.admin.messages_by_key(asked.topic, asked.text, max_count=PAGE, end_ms=asked.until_ms)
+            for message in await mq.admin.messages_by_key(asked.topic, asked.text, max_count=PAGE, end_ms=asked.until_ms, waiting=True)
         ]
     elif asked.by == "offset":
         rows = [message_row(await _by_offset(mq, asked))]
@@ -102,11 +102,11 @@ async def _by_id(mq: Client, topic: str, message_id: str) -> list[Received]:
 
 async def _by_unique_key(mq: Client, topic: str, key: str) -> list[Received]:
     try:
-        return await mq.admin.message_by_unique_key(topic, key)
+        return await mq.admin.message_by_unique_key(topic, key, waiting=True)
     except RemoteRefused as error:
         if not is_denial(error):
             raise
-        return await mq.admin.message_by_unique_key(topic, key, delayed=False)  # needs a right only on the topic
+        return await mq.admin.message_by_unique_key(topic, key, delayed=False, waiting=True)  # needs a right only on the topic
 
 
 async def trace(mq: Client, asked: Trace) -> object:

@@ -37,10 +37,17 @@ def pairs(key: str, text: str, name_form: str) -> dict[str, str]:
 
 
 class Collector:
-    """The first source stands for the process. `certificate_ends` gives the ends of its TLS certificates, by use: "server" or "client"."""
+    """The first source stands for the process. `certificate_ends` gives the ends of its TLS certificates, by use: "server" or "client".
+    `reachable_until` gives the end of the one without which the server takes no clients."""
 
-    def __init__(self, config: MetricsConfig, sources: list[Source], certificate_ends: Callable[[], Mapping[str, datetime]] = dict) -> None:
-        self.sources, self._certificate_ends = sources, certificate_ends
+    def __init__(
+        self,
+        config: MetricsConfig,
+        sources: list[Source],
+        certificate_ends: Callable[[], Mapping[str, datetime]] = dict,
+        reachable_until: Callable[[], datetime | None] = lambda: None,
+    ) -> None:
+        self.sources, self._certificate_ends, self._reachable_until = sources, certificate_ends, reachable_until
         self.started = False
         self._series_max = max(1, config.metrics_otel_cardinality_limit)
         valid = r"(?!le$)[a-zA-Z][a-zA-Z0-9_.-]*"
@@ -53,7 +60,7 @@ class Collector:
         return self._expiry() or next(filter(None, (source.problem() for source in self.sources)), "")
 
     def _expiry(self) -> str:
-        end = self._certificate_ends().get("server")
+        end = self._reachable_until()
         if end is None or datetime.now(UTC) <= end:  # by the machine's clock, as in OpenSSL
             return ""
         return f"the TLS certificate expired on {end:%Y-%m-%d %H:%M} UTC, so new clients refuse this server: renew tls.server.certPath"

@@ -17,8 +17,8 @@ from trmq.wire.group_state import GroupState, MemberState, QueueState, TopicStat
 
 STUCK_MS = 60_000
 """A healthy offset can stand for 35 s: a pull that its filter gives nothing is held for 30 s, and the commit follows within 5 s."""
-SETTLED_MS = 25_000
-"""After a member has joined or left, the others share the queues again within 20 s."""
+TURNS_MIN = 3
+"""A slow group takes its queues in turn. One stands still only after it has missed this many turns."""
 STORM_FAILURES_MIN, STORM_SHARE = 20, 0.5
 """Of the deliveries in a minute."""
 NAMED_MAX = 3
@@ -97,34 +97,41 @@ class Group:
 
     def standing(self) -> list[Place]:
         """The queues that do not advance although they have work, the oldest first."""
-        unsettled = {state.broker for state in self.states if state.members and state.settled_ms < SETTLED_MS}
-        found = [place for place in self.places if place.broker not in unsettled and _stands_still(place)]
-        return sorted(found, key=lambda place: -place.queue.age_ms)
+        lagging, done_per_s = sum(bool(place.queue.lag) for place in self.places), sum(topic.done_per_s for topic in self.topics)
+        patience_ms = max(STUCK_MS, TURNS_MIN * 1000 * lagging / done_per_s if done_per_s else 0)
+        return sorted((place for place in self.places if _stands_still(place, patience_ms)), key=lambda place: -place.queue.age_ms)
 
 
-def _stands_still(place: Place) -> bool:
+def _stands_still(place: Place, patience_ms: float) -> bool:
     queue = place.queue
-    if not queue.lag or min(queue.still_ms, queue.age_ms) < STUCK_MS:
+    if not queue.lag or min(queue.still_ms, queue.age_ms) < patience_ms:
         return False
     if not queue.is_popped:
         return True
     # A popped message that waits for its retry holds the offset back, while the later ones are consumed as usual.
     is_left_alone = not place.topic.deliveries and (queue.ready_age_ms >= STUCK_MS or not queue.in_flight)
-    return _is_held(queue) or is_left_alone
+    return _is_held(place) or is_left_alone
 
 
-def _is_held(queue: QueueState) -> bool:
-    """Whether a consumer has the oldest message, or an orderly queue waits for its retry."""
-    if queue.is_popped:
-        return queue.held_ms >= STUCK_MS or (queue.attempts > 1 and queue.ready > 0)
-    return bool(queue.owner and queue.in_flight)
+def _is_held(place: Place) -> bool:
+    """Whether a consumer has the oldest message, or an orderly queue waits for it."""
+    queue = place.queue
+    if not queue.is_popped:
+        return bool(queue.owner and queue.in_flight)
+    if queue.attempts and queue.ready:
+        return True
+    # A simple consumer may have given the message back with a long delay. So it counts only if that consumer takes nothing else.
+    return queue.held_ms >= STUCK_MS and (queue.is_pushed or (queue.ready > 0 and not place.topic.deliveries))
 
 
 def findings(group: Group) -> list[Finding]:
     """A cause that explains a standing queue hides the later causes of that queue."""
     standing = group.standing()
-    found = [*_refused(group, standing)] or [*_no_member(group, standing)]
-    if not found:
+    found = [*_refused(group, standing)]
+    if absent := [*_no_member(group, standing)]:
+        is_explained = bool(found) and len(standing) == sum(len(finding.places) for finding in found)
+        found += [] if is_explained else absent
+    else:
         found += _different_subscriptions(group, standing)
         found += _dead_lock_holders(group)
         explained = {place.key for finding in found for place in finding.places}
@@ -138,15 +145,18 @@ def findings(group: Group) -> list[Finding]:
 
 
 def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
-    by_setting = next((topic.refusal for topic in group.topics if topic.refusal), "")
-    by_rights = next((state.refusal for state in group.states if state.refusal), "")
-    if by_setting:
+    if by_setting := [topic.refusal for topic in group.topics if topic.refusal]:
+        places = [place for place in standing if place.topic.refusal]
+        reason = places[0].topic.refusal if places else by_setting[0]
         remedy = "Change that setting: `trmq group create`, `trmq topic create` and `trmq config set` do so."
-        yield Finding(Cause.REFUSED, bool(standing), f"The brokers refuse it: {by_setting}.", remedy, {"reason": by_setting}, standing)
-    # Anybody can name a group in a request. So a refusal explains only a group that lacks members, or that stands still.
-    elif by_rights and (standing or not group.member_count):
+        yield Finding(Cause.REFUSED, bool(places), f"The brokers refuse it: {reason}.", remedy, {"reason": reason}, places)
+    # Anybody can name a group in a request. So a refusal explains only a group without members, and queues that no member holds.
+    refusing = {state.broker: state.refusal for state in group.states if state.refusal}
+    places = [place for place in standing if place.broker in refusing and not (place.topic.refusal or _is_held(place))]
+    if refusing and (places or not group.member_count):
+        reason = next(iter(refusing.values()))
         remedy = "Check the consumer's user and password, and give the user Sub on the group and its topics (`trmq user show`)."
-        yield Finding(Cause.REFUSED, bool(standing), f"Access control refuses it: {by_rights}.", remedy, {"reason": by_rights}, standing)
+        yield Finding(Cause.REFUSED, bool(places), f"Access control refuses it: {reason}.", remedy, {"reason": reason}, places)
 
 
 def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
@@ -205,11 +215,11 @@ def _dead_lock_holders(group: Group) -> Iterator[Finding]:
 
 def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
     """A member that is stuck in one queue may have stopped fetching its others, because its cache is full."""
-    holders = {place.queue.owner for place in standing if _is_held(place.queue)} - {""}
+    holders = {place.queue.owner for place in standing if _is_held(place)} - {""}
     by_owner: dict[str, list[Place]] = {}
     left_alone: list[Place] = []
-    for place in sorted(standing, key=lambda place: not _is_held(place.queue)):
-        if _is_held(place.queue) or place.queue.owner in holders:
+    for place in sorted(standing, key=lambda place: not _is_held(place)):
+        if _is_held(place) or place.queue.owner in holders:
             by_owner.setdefault(place.queue.owner, []).append(place)
         else:
             left_alone.append(place)
@@ -224,7 +234,10 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
         if group.pops:
             remedy = "Check that a member subscribes to that topic and still receives. One whose handlers all hang stops receiving."
         else:
-            remedy = "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker."
+            remedy = (
+                "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker. "
+                "If the broker has restarted, also look for a member that hangs with a full cache."
+            )
         yield Finding(Cause.QUEUE_WITHOUT_OWNER, True, text, remedy, {"lag": lag} | _values(left_alone), left_alone)
 
 
@@ -268,7 +281,7 @@ def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
     lag = sum(place.queue.lag for place in behind)
     catch_up_ms = int(1000 * lag / (done - new)) if done > new else None
     outlook = "so it never catches up" if catch_up_ms is None else f"so it catches up in about {duration(catch_up_ms)}"
-    text = f"It is too slow for its lag of {lag:,}: it finishes {done:,.1f} messages a second while {new:,.1f} arrive, {outlook}."
+    text = f"It is too slow for its lag of {lag:,}: it finishes {_rate(done)} messages a second while {_rate(new)} arrive, {outlook}."
     is_full = not group.pops and group.member_count >= _most_queues(group)
     remedy = "Make the handlers faster, or give them more threads." if is_full else "Add members, or give them more threads."
     yield Finding(Cause.TOO_SLOW, False, text, remedy, {"lag": lag, "done_per_s": done, "in_per_s": new, "catch_up_ms": catch_up_ms})
@@ -298,6 +311,10 @@ def _some(places: Sequence[Place]) -> str:
 
 def _values(places: Sequence[Place]) -> dict[str, Any]:
     return {"topic": places[0].topic.topic, "broker": places[0].broker, "queue": places[0].queue.queue_id, "queues": len(places)}
+
+
+def _rate(per_s: float) -> str:
+    return f"{per_s:,.0f}" if per_s >= 10 else f"{per_s:.2g}"
 
 
 def _count(number: int, one: str, many: str) -> str:

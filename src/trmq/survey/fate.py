@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
+from msgspec.structs import replace
+
 from trmq.client import Client, Received
 from trmq.client.admin.inquiries import Told
 from trmq.errors import RouteNotFound
@@ -79,6 +81,8 @@ def _deciding(standings: list[Standing]) -> Standing | None:
     if original is None or copy is None:
         return original or copy
     is_repeated = original.state in ("waiting", "in_work", "retry") and (original.moved_ms or 0) > copy.stored_ms
+    if copy.state == "dead" and original.state == "passed" and (original.moved_ms or 0) > copy.stored_ms:
+        return replace(copy, moved_ms=original.moved_ms)  # the reset may have gone back to it, or have been for other messages
     return original if is_repeated or (original.state == "filtered" and copy.resent) else copy
 
 
@@ -101,7 +105,8 @@ def _text(one: Standing, *, expired: bool) -> str:
         return "Retention deleted it before the group finished it."
     if one.state == "dead":
         tries = f" after {_counted(one.retries, 'attempt')}" if one.retries else ""
-        return f"It became a dead letter at {_time(one.at_ms)}{tries}" + (f": {one.reason}" if one.reason else ".")
+        again = f"If the reset at {_time(one.moved_ms)} went back to it, the group has finished it since. " if one.moved_ms else ""
+        return f"{again}It became a dead letter at {_time(one.at_ms)}{tries}" + (f": {one.reason}" if one.reason else ".")
     text = _passed(one, expired) if one.state == "passed" else _unfinished(one)
     return f"Resent from the dead letters. {text}" if one.resent else text
 

@@ -21,6 +21,7 @@ import trio
 from trmq.host import Buffer, Host, close_and_take
 from trmq.wire.proxy_protocol import NOT_TRUSTED, begins_header
 
+from .certificates import enforced
 from .contexts import Contexts
 from .refusals import Refusals
 from .stream import HandshakeFailed, TlsStream
@@ -44,6 +45,8 @@ class Acceptor:
         self.host = host
         self.refusals = Refusals()
         self._contexts, self._enforcing = contexts, enforcing
+        if enforcing:
+            enforced.add(contexts)
         self._begun: dict[trio.CancelScope, str] = {}  # with the peer's ip, the oldest first
         self._newcomers, self._steps, self._wasteful = trio.Lock(), trio.Lock(), trio.Lock()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 from typing import Protocol
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 SERVER, CLIENT = "server", "client"
 """A certificate's use: on the server's ports, or on the connections that it opens."""
@@ -15,6 +15,13 @@ class HasCertificate(Protocol):
 
 
 in_use: WeakKeyDictionary[HasCertificate, str] = WeakKeyDictionary()
+enforced: WeakSet[HasCertificate] = WeakSet()
+"""Those of ports that take no plain connections."""
+
+
+def reachable_until() -> datetime | None:
+    """From then on, a port has no new clients. None if all ports also serve clients without TLS."""
+    return min((holder.certificate_end() for holder in list(enforced)), default=None)
 
 
 def certificate_ends() -> dict[str, datetime]:

@@ -56,7 +56,9 @@ class QueueState(Body, omit_defaults=True, gc=False):
     lock_left_ms: int = 0
     is_popped: bool = False
     held_ms: int = 0
-    """How long a push consumer has had the oldest popped message."""
+    """How long a consumer has had the oldest popped message."""
+    is_pushed: bool = False
+    """That is a push consumer of gRPC, whose lease lasts until it answers."""
     attempts: int = 0
     """The deliveries of the oldest popped message, if it blocks an orderly queue."""
 
@@ -127,8 +129,6 @@ class GroupState(Body, omit_defaults=True, gc=False):
     """`members` may have only the first."""
     pops: bool = False
     broadcasts: bool = False
-    settled_ms: int = 0
-    """Since a member has joined or left."""
     refusal: str = ""
     """Why access control has refused a consumer of the group a short time ago."""
     waiting_retries: int = 0

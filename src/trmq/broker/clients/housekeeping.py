@@ -44,7 +44,7 @@ class ClientHousekeeping:
         self._offsets = offsets
         self._holds = holds
         self._notices = notices
-        self.offset_watch = OffsetWatch(offsets)
+        self.offset_watch = OffsetWatch(offsets, clients)
         self.histories: dict[Connection, ConnectionHistory] = {}
         """The history of each open connection."""
         self._unfinished: list[Connection] = []

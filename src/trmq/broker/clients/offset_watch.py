@@ -5,13 +5,16 @@ It compares the offsets at an interval, so that a commit has nothing to record.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct, field
 
 from trmq.broker.tables.offsets import OffsetTable
+from trmq.message import RETRY_PREFIX
 from trmq.pacing import Pace
 from trmq.wire.fastjson import Steps
+
+from .registry import Clients
 
 RATE_S = 60.0
 
@@ -40,18 +43,20 @@ class Track(Struct, gc=False):
     offsets: dict[int, int]
     totals: list[Totals]
     """The samples of about the last minute."""
+    is_left: bool = False
+    """The group did not subscribe to the topic any more when it was last online."""
     moved: dict[int, float] = field(default_factory=dict)
     ages: dict[tuple[int, bool], Age] = field(default_factory=dict)
     """By queue id, and by whether the message is the oldest unfetched one. So a group that stands still costs no reads."""
 
-    def still_s(self, queue_id: int, offset: int | None, now: float) -> float:
+    def still_s(self, queue_id: int, offset: int, now: float) -> float:
         """For how long the committed offset has surely been `offset`."""
         return now - self.moved.get(queue_id, self.began) if self.offsets.get(queue_id) == offset else 0.0
 
 
 class OffsetWatch:
-    def __init__(self, offsets: OffsetTable) -> None:
-        self._offsets = offsets
+    def __init__(self, offsets: OffsetTable, clients: Clients[Any]) -> None:
+        self._offsets, self._clients = offsets, clients
         self._tracks: dict[str, Track] = {}
 
     def begin_again(self) -> None:
@@ -82,6 +87,9 @@ class OffsetWatch:
                     yield
 
     def _compare(self, key: str, track: Track, now: float) -> None:
+        topic, _, group = key.rpartition("@")
+        if group in self._clients.consumers:
+            track.is_left = self._clients.has_left(group, topic) and not topic.startswith(RETRY_PREFIX)
         if (offsets := self._offsets.table.get(key, {})) != track.offsets:
             track.moved.update((queue_id, now) for queue_id, offset in offsets.items() if track.offsets.get(queue_id) != offset)
             if offsets.keys() != track.offsets.keys():  # a first commit adds all earlier messages of its queue to the sums

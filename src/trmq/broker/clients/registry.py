@@ -85,9 +85,6 @@ class ConsumerGroup(Generic[C]):
     """The member whose heartbeat last set the subscriptions."""
     conflicts: str = ""
     """The first topics found on which the members' subscriptions or filters differ."""
-    changed_at: float = 0.0
-    """When a member has last joined. One that leaves sets the time of the group's last heartbeat."""
-    _heard: float = 0.0
     _wishes: Wishes = NO_WISHES  # the last that were announced, so that members share equal ones
     _listed: bytes | None = None
 
@@ -107,10 +104,7 @@ class ConsumerGroup(Generic[C]):
         before = self.members.get(member.conn)
         if before is None or before.client_id != member.client_id:
             self._listed = None
-        self._heard = member.heard
-        if before is None:
-            self.changed_at = member.heard
-        else:  # later heartbeats may omit the subscriptions
+        if before is not None:  # later heartbeats may omit the subscriptions
             member.since_ms, member.wishes, member.holder = before.since_ms, before.wishes, before.holder
         self.members[member.conn] = member
         return before is None
@@ -119,7 +113,6 @@ class ConsumerGroup(Generic[C]):
         """True if it was a member."""
         self._listed = None
         if conn in self.members:
-            self.changed_at = self._heard
             self.conflicts = ""  # it may have been the one that differed; if not, the next heartbeats show that
         return self.members.pop(conn, None) is not None
 

@@ -14,11 +14,11 @@ from typing import Any, TypeAlias, TypeVar
 import trio
 
 from trmq.broker.base.census import Census
-from trmq.broker.clients.offset_watch import RATE_S, Age, Track
+from trmq.broker.clients.offset_watch import Age, Track
 from trmq.broker.clients.registry import ConsumerGroup
 from trmq.broker.pop.progress import Progress
 from trmq.broker.state import BrokerState
-from trmq.broker.stats import GROUP_GET_NUMS, SNDBCK_PUT_NUMS, TOPIC_PUT_NUMS
+from trmq.broker.stats import GROUP_GET_NUMS, POPPED_AGAIN_NUMS, SNDBCK_PUT_NUMS, TOPIC_PUT_NUMS
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError
 from trmq.host import address_text
 from trmq.log import Queue
@@ -42,8 +42,6 @@ COUNT_S = 0.2
 """How long a look waits for the census of timers. That goes on in the background, so a later look has all retries."""
 MEMBERS_MAX = 1000
 """The members of one group that are listed."""
-LEASES_MAX = 200
-"""The newest leases of a queue, in which the failures of the last minute are counted."""
 
 
 class StateReader:
@@ -84,7 +82,7 @@ class StateReader:
         state.retries_max = 0 if settings is None else settings.retry_max_times
         state.refusal = broker.guard.of_groups.recent(name, now)
         if (online := broker.clients.consumers.get(name)) is not None:
-            _add_members(state, online, now)
+            _add_members(state, online)
         for topic in topics:
             if (config := broker.topics.get(topic)) is not None:  # it may be deleted between two steps
                 state.topics.append((yield from self._topic(name, topic, config.read_queue_nums)))
@@ -104,22 +102,19 @@ class StateReader:
                 state.queues.append((yield from self._queue(group, *found, track, may_read=may_read)))
             elif self._all_queues:  # it has never had a message, or is damaged
                 state.queues.append(QueueState(queue_id, owner=_puller(broker, group, topic, queue_id)))
-            if found is not None and found[1].popped is not None:
-                is_popped = True
-                state.failures += _recent_failures(found[1].popped, broker.now_ms())
+            is_popped |= found is not None and found[1].popped is not None
             if self._pace.due():
                 yield
         state.in_per_s = broker.stats.minute_rate(TOPIC_PUT_NUMS, topic)
         state.done_per_s = broker.housekeeping.offset_watch.per_s(key, trio.current_time(), is_popped=is_popped)
         state.deliveries = _in_last_minute(broker, GROUP_GET_NUMS, key)
-        state.failures += _in_last_minute(broker, SNDBCK_PUT_NUMS, key)
+        state.failures = _in_last_minute(broker, SNDBCK_PUT_NUMS, key) + _in_last_minute(broker, POPPED_AGAIN_NUMS, key)
         state.refusal = _refusal(broker, group, topic)
         return state
 
     def _queue(self, group: str, queue: Queue, its: Owed, track: Track, *, may_read: bool) -> Reading[QueueState]:
         broker, topic, queue_id = self._broker, queue.topic, queue.queue_id
         state = QueueState(queue_id, its.end, its.oldest, its.in_flight, its.ready, owner=_puller(broker, group, topic, queue_id))
-        state.still_ms = int(1000 * track.still_s(queue_id, broker.offsets.query(group, topic, queue_id), trio.current_time()))
         lock = broker.locks.lease(group, MessageQueue(topic, broker.config.broker_name, queue_id), broker.clock_ms())
         state.lock_holder, state.lock_left_ms = lock or ("", 0)
         if its.popped is not None:
@@ -130,6 +125,7 @@ class StateReader:
             state.ready_age_ms = state.age_ms
         elif its.unfetched < its.end:
             state.ready_age_ms = yield from self._age_ms(track, queue, its.unfetched, is_unfetched=True, may_read=may_read)
+        state.still_ms = _still_ms(broker, group, topic, state, track)
         if self._all_queues and its.oldest:
             state.last_ms = (yield from self._read(partial(broker.store.store_time, topic, queue_id, its.oldest - 1))) or 0
         return state
@@ -170,11 +166,20 @@ def _in_last_minute(broker: BrokerState, name: str, key: str) -> int:
     return 0 if windows is None else windows[0].sum
 
 
-def _add_members(state: GroupState, online: ConsumerGroup[Connection], now: float) -> None:
+def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, track: Track) -> int:
+    # A commit of a static topic reaches only its newest part, so the older ones stay behind although they are consumed.
+    if track.is_left or topic in broker.topics.mappings:
+        return 0
+    if (committed := broker.offsets.query(group, topic, queue.queue_id)) is not None:
+        return int(1000 * track.still_s(queue.queue_id, committed, trio.current_time()))
+    return max(0, min(queue.age_ms, broker.now_ms() - (broker.offsets.since_ms(group, topic) or 0)))
+
+
+def _add_members(state: GroupState, online: ConsumerGroup[Connection]) -> None:
     for member in islice(online.members.values(), MEMBERS_MAX):
         address, wishes = address_text(*member.conn.peer), member.wishes
         state.members.append(MemberState(member.client_id, address, member.language, wishes.filters, wishes.digest))
-    state.member_count, state.settled_ms = len(online.client_ids), int(1000 * (now - online.changed_at))
+    state.member_count = len(online.client_ids)
     state.pops, state.broadcasts = online.consume_type == "CONSUME_POP", online.broadcasting
 
 
@@ -195,20 +200,16 @@ def _add_oldest_lease(state: QueueState, popped: Progress, online: ConsumerGroup
     if lease.holder:
         members = () if online is None else islice(online.members.values(), MEMBERS_MAX)
         state.owner = next((member.client_id for member in members if member.holder == lease.holder), "")
-        state.held_ms = max(0, now_ms - lease.pop_ms)
+    state.is_pushed, state.held_ms = bool(lease.holder), 0 if lease.given_back else max(0, now_ms - lease.pop_ms)
     if lease.attempt is not None:
         state.attempts = lease.times
-
-
-def _recent_failures(popped: Progress, now_ms: int) -> int:
-    """The earlier deliveries of the messages that were delivered again in the last minute."""
-    leases = islice(reversed(popped.leases.values()), LEASES_MAX)
-    return sum(lease.times - 1 for lease in leases if lease.pop_ms > now_ms - 1000 * RATE_S)
 
 
 def _refusal(broker: BrokerState, group: str, topic: str) -> str:
     """Which setting makes `handlers.consume.pull.check` refuse the group."""
     settings, config, online = broker.groups.get(group), broker.topics.get(topic), broker.clients.consumers.get(group)
+    if settings is None and not broker.config.auto_create_subscription_group:
+        return f"the group does not exist at {broker.config.broker_name}"
     if not broker.readable:
         return "the broker's brokerPermission lacks the right to read"
     if config is not None and not config.perm & READ:

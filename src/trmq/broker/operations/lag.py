@@ -51,7 +51,9 @@ def consumed_topics(broker: BrokerState, group: str, known: Iterable[str]) -> li
     online, settings = broker.clients.consumers.get(group), broker.groups.get(group)
     if settings is not None and BIND_TOPIC in settings.attributes:  # its progress is in lite topics, and not in offsets
         return [topic for topic in sorted(known) if topic in broker.topics and broker.offsets.queues_of(group, topic)]
-    subscribed = () if online is None or online.broadcasting else online.subscriptions
+    if online is not None and online.broadcasting:  # each member keeps its own offsets. Those here are from before.
+        return []
+    subscribed = () if online is None else online.subscriptions
     topics = {*known, *(topic for topic in subscribed if not topic.startswith(RETRY_PREFIX))}
     return sorted(topic for topic in topics if topic in broker.topics and not _has_left(broker, group, topic))
 

@@ -29,6 +29,7 @@ from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.index_files import UNUSABLE
+from trmq.message import RETRY_PREFIX
 from trmq.record import decode_records
 from trmq.signals import paced
 from trmq.watermark import Watermark
@@ -172,7 +173,7 @@ class Replay:
                 pull = await must_read(store.disk, partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
                 for record in decode_records(b"".join(pull.slices)):
                     for one in _decode(record.body):
-                        if record.phy_offset > await self._begins_at(one.place):
+                        if record.phy_offset > await self._begins_at(one.place) or self._opens_resends(one, record.phy_offset):
                             self._apply(one, record.phy_offset, record.store_ms)
                 offset = max(offset + 1, pull.next_offset)
             except UNUSABLE:
@@ -194,6 +195,12 @@ class Replay:
             if queue is not None and (first := await must_read(self._store.disk, partial(queue.unit, queue.min_offset))):
                 self._first_phy[key] = first[0]
         return self._first_phy[key]
+
+    def _opens_resends(self, one: Span, phy: int) -> bool:
+        """A group's start in the queue of its resent dead letters is written before the first of them. If the master is killed before it
+        has saved its offsets, only this span says that the group reads that queue."""
+        is_first = one.anew and one.start == 0 and one.place.topic.startswith(RETRY_PREFIX)
+        return is_first and self._offsets.query(*one.place) is None and not self._deleted.covers(one.place.topic, phy)
 
     def _apply(self, one: Span, phy: int, store_ms: int) -> None:
         place = one.place

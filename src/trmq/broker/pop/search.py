@@ -203,6 +203,8 @@ class Search:
                     new.append(offset)
                     continue
                 lease = msgspec.structs.replace(first, times=before + 1)
+                if before:
+                    pops.broker.stats.popped_again(progress.name)
                 pops.table.lend(progress, (offset,), lease)
                 spans.append(span(progress.place, offset, offset + 1, [(offset, lease)], now))
             if new:

@@ -12,7 +12,7 @@ from trmq.metrics import missing_extra, obstacle
 from trmq.real_host import RealHost
 from trmq.real_host.systemd import notify_started
 from trmq.remoting import loop_delay
-from trmq.tls.certificates import certificate_ends
+from trmq.tls.certificates import certificate_ends, reachable_until
 
 if TYPE_CHECKING:
     from trmq.metrics.collector import Collector
@@ -34,7 +34,7 @@ class Monitoring:
         """The server itself listens at `server`. Raises `ConfigError` for a busy port."""
         from trmq.metrics.collector import Collector
 
-        host, self._collector = RealHost("."), Collector(self._config, list(sources), certificate_ends)
+        host, self._collector = RealHost("."), Collector(self._config, list(sources), certificate_ends, reachable_until)
         nursery.start_soon(loop_delay().count_freezes)
         if self._listener is not None:
             from trmq.metrics.endpoint import Endpoint

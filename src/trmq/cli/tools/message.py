@@ -77,7 +77,7 @@ def get_message(
 
 async def _by_id(mq: Client, id: str, topic: str | None) -> list[Received]:
     if topic is not None:
-        found = await mq.admin.message_by_unique_key(topic, id)
+        found = await mq.admin.message_by_unique_key(topic, id, waiting=True)
         waiting = {one.born_ms: one for one in found if one.queue.topic != topic}  # each check and each roll has made a copy
         return list(waiting.values()) or found
     try:
@@ -167,6 +167,7 @@ def query_message(
     since: str = "earliest",
     until: str = "latest",
     max: int = 32,
+    waiting: bool = False,
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
@@ -180,13 +181,18 @@ def query_message(
         Range of store times: 2026-11-20T08:00:00 (local) or milliseconds since 1970.
     max
         Show at most this many messages. A broker returns at most 64.
+    waiting
+        With `-o json`, also give the pending timers and open transactions. A table always has them.
     """
     begin, end = moment_ms(since), moment_ms(until)
     bodies = Bodies()
 
     async def work(mq: Client) -> int:
         try:
-            found = await mq.admin.messages_by_key(topic, key, max_count=max, begin_ms=begin, end_ms=end if end >= 0 else (1 << 63) - 1)
+            end_ms = end if end >= 0 else (1 << 63) - 1
+            found = await mq.admin.messages_by_key(
+                topic, key, max_count=max, begin_ms=begin, end_ms=end_ms, waiting=waiting or output is Output.table
+            )
         except RouteNotFound:
             return fail(f"topic {topic} does not exist", EXIT_FAILED)
         if output is not Output.table:

@@ -662,7 +662,7 @@ class Admin:
         return await needs_way_for_pops(self._groups, await self.route(origin), group, await self.group(group) or {}, letter)
 
     async def messages_by_key(
-        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = (1 << 63) - 1, waiting: bool = True
+        self, topic: str, key: str, *, max_count: int = 64, begin_ms: int = 0, end_ms: int = (1 << 63) - 1, waiting: bool = False
     ) -> list[Received]:
         """The messages that have this key, oldest first. The store times `begin_ms` and `end_ms` are inclusive.
 
@@ -671,15 +671,16 @@ class Admin:
         """
         return await KeyQuery(key, max_count, begin_ms, end_ms, waiting=waiting).run(self._groups, await self.route(topic))
 
-    async def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True) -> list[Received]:
+    async def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True, waiting: bool = False) -> list[Received]:
         """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-        `delayed`: also find a message that is not due or not committed. With access control, only a pending timer needs no Super user.
+        `delayed`: also find a message that is not due yet. With access control, that needs a Super user.
+        `waiting`: as for `messages_by_key`.
         The key of a batch finds its first message; a batch is stored whole or not at all.
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.
         """
         key = unique_key.partition(",")[0]
-        return await KeyQuery(key, unique=True, delayed=delayed, waiting=delayed).run(self._groups, await self.route(topic))
+        return await KeyQuery(key, unique=True, delayed=delayed, waiting=waiting).run(self._groups, await self.route(topic))
 
     async def message_trace(self, key: str, *, trace_topic: str = TRACE_TOPIC) -> list[TraceRecord]:
         """What clients with a message trace have reported about the messages with this id or key, oldest first.

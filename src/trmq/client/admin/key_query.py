@@ -43,7 +43,8 @@ class KeyQuery:
 
     async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
         """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
-        for topic in (route.topic, SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC) if self.delayed else (self.topic or route.topic,):
+        system_topics = (SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC) if self.waiting else (SCHEDULE_TOPIC, TIMER_TOPIC)
+        for topic in (route.topic, *system_topics) if self.delayed else (self.topic or route.topic,):
             result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self.fields(topic), timeout=QUERY_TIMEOUT)
             found = self._matches(result)
             if topic == HALF_TOPIC:  # it also has the committed messages of all other topics
