@@ -8,6 +8,7 @@ from heapq import nlargest
 from typing import Any
 
 from trmq.errors import TrmqError
+from trmq.survey.causes import Cause
 from trmq.survey.changes import group_settings, topic_settings
 from trmq.survey.groups import group_view
 from trmq.survey.topics import queue_row, topic_row
@@ -16,6 +17,8 @@ from .watcher import Watcher
 
 View = dict[str, Any]
 TREND_POINTS, LATEST_EVENTS, TOP_GROUPS, STUCK_SHOWN = 30, 7, 5, 3
+TROUBLES = Cause.REFUSED, Cause.RETRY_STORM, Cause.TOO_SLOW
+"""These need attention also in a group that is not stuck."""
 
 
 def overview(watcher: Watcher) -> View:
@@ -30,6 +33,8 @@ def overview(watcher: Watcher) -> View:
         "dead_letters": sum(row["dead_letters"] or 0 for row in watcher.groups),
         "stuck": stuck[:STUCK_SHOWN],
         "stuck_groups": len(stuck),
+        "troubled_groups": sum(any(one["cause"] in TROUBLES for one in row["findings"]) for row in watcher.groups),
+        "unchecked_groups": sum(row["lag"] is None for row in watcher.groups),
         "lagging": [_with_trend(watcher, row) for row in nlargest(TOP_GROUPS, watcher.groups, key=lambda row: row["lag"] or 0)],
         "totals": {name: series.points() for name, series in watcher.totals.items()},
         "events": list(watcher.timeline.events)[:LATEST_EVENTS],

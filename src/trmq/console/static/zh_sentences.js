@@ -20,11 +20,11 @@ export const FINDINGS = {
     `请等待：锁将在 ${duration(v.left_ms)}后过期。如果锁再次出现，说明该进程仍在续期，请结束它。`,
   ],
   member_stuck: (v) => [
-    `${v.client || "一个消费者"} 持有 ${queues(v)}，已有 ${duration(v.still_ms)}没有进展：卡在位点 ${v.offset}${v.attempts > 1 ? `（第 ${v.attempts} 次投递）` : ""}。`,
+    `${v.client || "一个消费者"} 持有 ${queues(v).trimEnd()}，已有 ${duration(v.still_ms)}没有进展：卡在位点 ${v.offset}${v.attempts > 1 ? `（第 ${v.attempts} 次投递）` : ""}。`,
     "它的处理程序挂起、失败或没有提交位点。请查看该消费者的日志和线程，以及这条消息。",
   ],
   queue_without_owner: (v) => [
-    `没有消费者拉取 ${queues(v)}，有 ${number(v.lag)} 条消息在等待。`,
+    `没有消费者拉取 ${queues(v).trimEnd()}，有 ${number(v.lag)} 条消息在等待。`,
     "请检查所有消费者的订阅关系和分配策略是否一致、客户端 ID 是否各不相同、能否连上该 Broker，以及处理程序是否全部挂起。",
   ],
   retry_storm: (v, group) => [

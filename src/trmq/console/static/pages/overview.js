@@ -3,7 +3,7 @@
 import { sparkline } from "../charts.js";
 import { h } from "../dom.js";
 import { live, staleness } from "../live.js";
-import { badge, card, heading, notice } from "../widgets.js";
+import { badge, card, heading, notice, unknowns } from "../widgets.js";
 import { clock, number, t } from "../words.js";
 import { brokerGroup, isDenied, isHealthy } from "./broker_group.js";
 import { stuckGroup } from "./findings.js";
@@ -16,7 +16,7 @@ function draw(data) {
   const servers = Object.entries(data.name_servers);
   const silent = servers.filter(([, error]) => error);
   const denied = data.brokers.some(isDenied);
-  const healthy = data.brokers.length > 0 && data.brokers.every(isHealthy) && !silent.length && !data.stuck_groups;
+  const healthy = data.brokers.length > 0 && data.brokers.every(isHealthy) && !silent.length && !data.stuck_groups && !data.troubled_groups;
   const members = data.brokers.flatMap((group) => group.members);
   const counts = [
     [t("Brokers"), `${denied ? "–" : members.filter((member) => member.alive).length} / ${members.length}`],
@@ -27,7 +27,7 @@ function draw(data) {
   const answering = members.some((member) => member.alive);
   return [
     heading(
-      [t("Overview"), healthy ? health(data.groups_sampled) : badge(t("Needs attention"), "warn")],
+      [t("Overview"), healthy ? health(data) : badge(t("Needs attention"), "warn")],
       h("span.muted", t("Name servers")),
       servers.map(([address, error]) => badge(address, error ? "bad" : "good")),
       h("span.muted", t("Updated {time}", { time: clock(data.sampled.ms) })),
@@ -37,6 +37,7 @@ function draw(data) {
     !data.brokers.length && !silent.length && notice(t("No broker is registered."), "warn"),
     data.stuck.map(stuckGroup),
     data.stuck_groups > data.stuck.length && notice(h("a", { href: "#groups" }, t("Stuck groups in all: {count}", { count: number(data.stuck_groups) }))),
+    data.troubled_groups > 0 && notice(h("a", { href: "#groups" }, t("Groups that are too slow, fail often or are refused: {count}", { count: number(data.troubled_groups) })), "warn"),
     h(
       "div.tiles",
       tile(t("Messages in per second"), data.totals.in_per_s, "in", answering),
@@ -44,6 +45,7 @@ function draw(data) {
       tile(t("Total lag"), data.totals.lag, "lag", !data.groups_sampled.error),
       h("section.card.counts", counts.map(([name, count]) => h("div", h("span.muted", name), h("b", count)))),
     ),
+    members.some((member) => member.release?.startsWith("Apache")) && unknowns([t("Apache's brokers do not tell whether a queue stands still, so a stuck member shows only as lag and its age.")]),
     h("div.broker-groups", data.brokers.map(brokerGroup)),
     h(
       "div.halves",
@@ -54,7 +56,8 @@ function draw(data) {
 }
 
 /** Without a whole sample of the groups, one of them may be stuck. */
-const health = ({ ms, error }) => (ms > 0 && !error ? badge(t("Healthy"), "good") : badge(t("Consumers not checked")));
+const health = ({ groups_sampled: { ms, error }, unchecked_groups }) =>
+  ms > 0 && !error && !unchecked_groups ? badge(t("Healthy"), "good") : badge(t("Consumers not checked"));
 
 const tile = (title, points, kind, fresh) =>
   h(`section.card.tile.${kind}`, h("span.muted", title), h("strong", number(fresh ? points.at(-1)?.[1] : null)), sparkline(points));
