@@ -23,7 +23,6 @@ from trmq.host import Host
 from trmq.message import MessageQueue
 from trmq.tls import Tls
 from trmq.wire.bodies.report import HARuntimeInfo
-from trmq.wire.group_state import GroupState
 from trmq.wire.trace import TraceRecord
 
 def connect(
@@ -300,9 +299,6 @@ class Admin:
 
         `brokers`: a result of `cluster`, to save requests when you ask about many groups. Only these are asked, and no name is checked.
         """
-
-    def group_states(self, *, brokers: Collection[BrokerInfo] = ...) -> dict[str, GroupStates]:
-        """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together."""
 
     def dead_letters(self, group: str, *, brokers: Collection[BrokerInfo] = ...) -> int:
         """The number of messages in the group's dead-letter topic. `brokers`: see `progress`."""
@@ -820,15 +816,6 @@ class Reader:
     def __exit__(self, *error: object) -> None: ...
     def close(self) -> None:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
-
-class GroupStates:
-    """Of one broker group."""
-
-    def of_all(self) -> list[GroupState] | None:
-        """They list only the queues with a lag. None if the broker, or the user's rights, allow only one group at a time."""
-
-    def of_group(self, group: str, topic: str | None = None, *, asks_members: bool = True) -> GroupState | None:
-        """None if the broker does not know the group."""
 
 class DeadLetters:
     """The dead letters that a group had at the first step of the iteration: broker by broker, oldest first. See `Admin.dead_letters_of`.

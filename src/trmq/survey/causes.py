@@ -271,6 +271,7 @@ def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
         for place in group.places
         if place.key not in stands
         and place.topic.done_per_s
+        and (place.queue.has_moved or place.queue.is_popped)
         and not place.topic.topic.startswith(RETRY_PREFIX)
         and (place.queue.ready_age_ms if place.queue.is_popped else place.queue.age_ms) >= STUCK_MS
     ]

@@ -31,7 +31,7 @@ async def group_rows(
 ) -> list[dict[str, Any]]:
     """A row for each group. A value stays None if `optional(what)` suppresses the error of its request."""
     brokers = brokers or await mq.admin.cluster()
-    sources = await mq.admin.group_states(brokers=brokers)
+    sources = await mq.admin._group_states(brokers)
     answers, failures = await ask_each(sources, lambda broker: sources[broker].of_all())
     for error in failures.values():
         raise error
@@ -58,7 +58,7 @@ async def group_rows(
 
 async def group_view(mq: Client, name: str, topic: str | None = None) -> dict[str, Any]:
     """One group with its queues and members. Raises `ConfigError` if it does not exist."""
-    sources = await mq.admin.group_states()
+    sources = await mq.admin._group_states()
     answers, failures = await ask_each(sources, lambda broker: sources[broker].of_group(name, topic))
     for error in failures.values():
         raise error

@@ -48,6 +48,8 @@ class QueueState(Body, omit_defaults=True, gc=False):
     """Of the oldest message that was never fetched."""
     still_ms: int = 0
     """For at least this long, the group's offset has not moved."""
+    has_moved: bool = False
+    """This broker has seen it move. A new master has not watched it before."""
     last_ms: int = 0
     """When the message before `offset` was stored. Only the state of one group has it."""
     owner: str = ""

@@ -1,4 +1,4 @@
-"""`trmq message get` names each fate that the official Java clients provoke, at trmq's broker and at Apache's."""
+"""`trmq message get` and the console name each fate that the official Java clients provoke, at trmq's broker and at Apache's."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 import trmq.sync
+from console.rig import chromium, console_of
 from interop.cluster import Cluster
 from interop.fates import LASTING, Case, by_remoting, provoked, remoting_client
 from interop.pair import wait_for
+from programs import need
 from trmq.cli import run
 
 
@@ -28,12 +30,26 @@ def wait_for_fate(case: Case, cluster: Cluster, capfd: pytest.CaptureFixture[str
     wait_for(is_told, str(case))
 
 
+def see_in_a_browser(cases: list[Case], cluster: Cluster) -> None:
+    with console_of(cluster.name_server) as console, chromium(need("chromium")) as browser:
+        console.brokers_up(1)
+        page = browser.new_page(locale="en")
+        for case in cases:
+            place = f"by=id&text={case.id}" if case.id else "by=offset&broker=broker-a&queue=0&offset=0"
+            page.goto("about:blank")
+            page.goto(f"{console.url}/#messages?topic={case.name}&{place}")
+            if case.id:
+                page.get_by_role("cell").get_by_text(case.id).first.click()
+            assert case.words in page.locator(f"[data-state={case.state}]").inner_text(), case
+
+
 def test_each_fate_of_both_java_clients_is_named_and_a_push_consumer_gets_its_dead_letter_again(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with provoked(tmp_path) as (cluster, cases, _, _):
         for case in cases:
             wait_for_fate(case, cluster, capfd)
+        see_in_a_browser(cases, cluster)
         (dead,) = (case for case in cases if case.name == "grpc-dead")
         assert run(["dlq", "resend", dead.name, "--yes", "-n", cluster.name_server]) == 0
         capfd.readouterr()

@@ -126,6 +126,7 @@ class StateReader:
         elif its.unfetched < its.end:
             state.ready_age_ms = yield from self._age_ms(track, queue, its.unfetched, is_unfetched=True, may_read=may_read)
         state.still_ms = _still_ms(broker, group, topic, state, track)
+        state.has_moved = queue_id in track.moved
         if self._all_queues and its.oldest:
             state.last_ms = (yield from self._read(partial(broker.store.store_time, topic, queue_id, its.oldest - 1))) or 0
         return state

@@ -463,17 +463,8 @@ class Admin:
                 logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
         return sorted(found, key=lambda progress: progress.queue)
 
-    async def group_states(self, *, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupStates]:
-        """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together.
-
-        >>> async def main():
-        ...     async with trmq.connect(namesrv) as mq:
-        ...         await mq.admin.create_group("billing")
-        ...         for broker, states in (await mq.admin.group_states()).items():
-        ...             print(broker, (await states.of_group("billing")).member_count)
-        >>> trio.run(main)
-        broker-a 0
-        """
+    async def _group_states(self, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupStates]:
+        """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together."""
         return {name: GroupStates(self._groups, name, members) for name, members in (await self._broker_groups(brokers=brokers)).items()}
 
     async def dead_letters(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> int:
