@@ -105,6 +105,23 @@ def test_a_skip_does_not_move_a_group_back_that_has_gone_on(acting, mq):
     assert offsets_of(mq, "passed") == [5, 2]
 
 
+def test_a_confirmation_skips_no_more_than_its_preview_after_another_reset(acting, mq):
+    with_backlog(mq, "rewound", consumed=(0, 4), stored=(1, 5))
+    names = {"group": "rewound", "topic": "rewound"}
+    preview = acting.ok("reset", to="latest", **names)
+    mq.admin.reset_offset("rewound", "rewound", to_ms=0)
+    status, answer = acting.ask("reset", moves=preview["moves"], confirm=True, **names)
+    assert (status, "preview again" in answer["error"], offsets_of(mq, "rewound")) == (400, True, [0, 0])
+
+
+def test_a_group_that_broadcasts_gets_no_preview(acting, mq):
+    with_backlog(mq, "everyone", consumed=(0,), stored=(1,))
+    with mq.consumer("everyone", group="everyone", broadcasting=True):
+        wait_until(lambda: mq.admin.members("everyone"), "the member is online", PATIENCE_S)
+        status, answer = acting.ask("reset", group="everyone", topic="everyone", to="latest")
+    assert (status, "broadcast" in answer["error"]) == (400, True)
+
+
 @pytest.mark.parametrize("kind", ["consumer", "simple_consumer"])
 def test_a_skip_frees_a_running_member_and_tells_of_the_later_messages_that_come_again(kind, acting, mq):
     with_backlog(mq, kind, consumed=(0,), stored=(3,))

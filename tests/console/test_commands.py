@@ -65,6 +65,16 @@ def test_its_flags_reach_the_console(verb, flag, rights, tmp_path):
     assert (session["read_only"], session["may_change"]) == rights
 
 
+def test_the_brokers_log_names_the_browser_that_confirmed_a_change(tmp_path, capfd):
+    said = []
+    with command(*SERVE, "--store", tmp_path, "--console-allow-changes") as console:
+        console.brokers_up(1)
+        console.ok("set-topic", topic="audited", confirm=True)
+        wait_until(
+            lambda: said.append(capfd.readouterr().err) or "127.0.0.1 confirms SetTopic" in "".join(said), "it is logged", PATIENCE_S
+        )
+
+
 @pytest.mark.parametrize("line", ["console --read-only --allow-changes", "serve --console-read-only --console-allow-changes --store {}"])
 def test_both_flags_together_get_a_sentence(line, tmp_path):
     done = trmq(*line.format(tmp_path).split())

@@ -292,6 +292,7 @@ async def test_a_consumer_that_access_control_refuses(password, autojump_clock):
             (finding,) = (await group_view(mq, "g"))["findings"]
             assert (finding["cause"], finding["stuck"]) == ("refused", True)
             assert ("wrong password" if password == "wrong" else "Sub on Topic:T") in finding["text"]
+            assert "User:" not in finding["text"]
         nursery.cancel_scope.cancel()
 
 

@@ -5,6 +5,7 @@ Without `confirm`, a request changes nothing and answers with what it would do.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
@@ -13,6 +14,7 @@ from trmq.client import Client
 from trmq.errors import ConfigError
 from trmq.message import MessageQueue
 from trmq.survey import changes
+from trmq.survey.reports import moves_single_queues
 
 from .browse import offset_since
 from .fields import Moment, Offset, QueueId, Text
@@ -74,14 +76,21 @@ class Transfer(Action):
 async def reset(picture: Picture, mq: Client, asked: Reset) -> View:
     if await mq.admin.group(asked.group) is None:
         raise ConfigError(f"group {asked.group} does not exist")
-    if unable := sorted(picture.resetting_by_time & (await mq.admin.route(asked.topic)).brokers.keys()):
-        raise ConfigError(f"broker {unable[0]} cannot move single queues: set useServerSideResetOffset=true, or use `trmq group reset`")
+    await _check_brokers(picture, mq, asked.topic)
     if not asked.confirm:
         return _totals(await changes.preview_moves(mq, asked.group, asked.topic, await _targets(mq, asked)))
     if not asked.moves:
         raise ConfigError("a reset is confirmed with the rows of its preview: give them as `moves`")
     planned = {MessageQueue(asked.topic, move.broker, move.queue): (move.current, move.target) for move in asked.moves}
     return _totals(await changes.move_offsets(mq, asked.group, asked.topic, planned))
+
+
+async def _check_brokers(picture: Picture, mq: Client, topic: str) -> None:
+    """The console's own user may not have seen a broker that is new or that refuses it. Then the visitor asks."""
+    for name, address in (await changes.masters_of(mq, topic)).items():
+        is_known = address in picture.moving_single_queues
+        if not is_known and not moves_single_queues(await mq.admin.broker_runtime(address), await mq.admin.broker_config(address)):
+            raise ConfigError(f"broker {name} cannot move single queues: set useServerSideResetOffset=true, or use `trmq group reset`")
 
 
 def _totals(moves: list[View]) -> View:
@@ -102,11 +111,16 @@ async def _targets(mq: Client, asked: Reset) -> dict[MessageQueue, int]:
 
 
 async def set_topic(mq: Client, asked: SetTopic) -> View:
-    """Queues that are taken away stay readable while they hold messages."""
+    """An existing topic stays on its broker groups. Queues that are taken away stay readable while they hold messages."""
     preview = await changes.preview_topic(mq, asked.topic, {"queues": asked.queues, "perm": asked.perm, "type": asked.type})
     if asked.confirm:
         attributes = {changes.MESSAGE_TYPE: asked.type} if asked.type else None
-        await mq.admin.create_topic(asked.topic, queues=asked.queues, perm=asked.perm, attributes=attributes)
+        create = partial(mq.admin.create_topic, asked.topic, queues=asked.queues, perm=asked.perm, attributes=attributes)
+        if preview["before"] is None:
+            await create()
+        else:
+            for address in (await changes.masters_of(mq, asked.topic)).values():
+                await create(broker=address)
     return preview
 
 

@@ -29,6 +29,7 @@ from .switches import Switches
 from .watcher import Watcher
 
 logger = logging.getLogger("trmq.console")
+audit = logging.getLogger("trmq.audit")
 
 REQUEST_BYTES_MAX = 1 << 20
 REQUEST_S = 30.0
@@ -101,14 +102,23 @@ class Api:
     ) -> object:
         if refusal := self._switches.refusal_to_send():
             raise HTTPException(403, refusal)
-        return await self._as_visitor(work, kind, request, lock)
+
+        async def logged(mq: Client, asked: T) -> object:
+            if isinstance(asked, messages.Resend):
+                self._audit(request, f"a resend of {len(asked.letters)} dead letters of {asked.group!r}")
+            return await work(mq, asked)
+
+        return await self._as_visitor(logged, kind, request, lock)
+
+    def _audit(self, request: Request, what: str) -> None:
+        """The brokers log changes too, but they see only the console's address."""
+        user, browser = self._logins.user(_token(request)), request.client and request.client.host
+        audit.info("user %r at %s confirms %.500s", user and user.access_key, browser, what)
 
     async def _changing(self, work: Callable[[Client, A], Awaitable[object]], kind: type[A], request: Request) -> object:
         async def logged(mq: Client, asked: A) -> object:
-            """The brokers log the change too, but they see only the console's address."""
             if asked.confirm:
-                user, browser = self._logins.user(_token(request)), request.client and request.client.host
-                logger.info("user %r at %s confirms %.500r", user and user.access_key, browser, asked)
+                self._audit(request, repr(asked))
             return await work(mq, asked)
 
         self._guarded()

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from trmq.survey.replication import describe_member
-from trmq.survey.reports import BrokerReport, release, traffic
+from trmq.survey.reports import BrokerReport, moves_single_queues, release, traffic
 
 LOST_MS = 3_600_000
 """Name servers forget a dead broker at once. The picture shows it as down for this long."""
@@ -36,13 +36,9 @@ class Picture:
         return len(self.guarded) == len(self._seen) > 0
 
     @property
-    def resetting_by_time(self) -> set[str]:
-        """The broker groups that ignore the queue and the offset of a reset, and would move all queues of an online group."""
-        return {
-            report.info.broker_name
-            for report, _ in self._seen.values()
-            if release(report.runtime).startswith("Apache") and report.config.get("useServerSideResetOffset") != "true"
-        }
+    def moving_single_queues(self) -> set[str]:
+        """The addresses of the brokers that are known to heed the queue and the offset of a reset."""
+        return {address for address, (report, _) in self._seen.items() if moves_single_queues(report.runtime, report.config)}
 
     def take(self, now: int, surveyed: Sequence[Mapping[str, Any]], reports: Sequence[BrokerReport]) -> None:
         present = {report.info.address: report for report in reports}

@@ -10,7 +10,7 @@ from trmq.client.admin import QueueStats
 from trmq.client.admin.admin import NEW_GROUP, NEW_TOPIC_QUEUES
 from trmq.client.admin.offset_reset import OffsetReset
 from trmq.client.core.broker_groups import BrokerGroups
-from trmq.client.core.routes import TopicRoute
+from trmq.client.core.routes import MASTER, TopicRoute
 from trmq.errors import ConfigError, RouteNotFound
 from trmq.message import READ, WRITE, MessageQueue
 from trmq.wire.names import check_group, check_topic
@@ -25,6 +25,14 @@ GROUP_SETTINGS = {
     "broadcast": "consumeBroadcastEnable",
 }
 
+
+async def masters_of(mq: Client, topic: str) -> dict[str, str]:
+    """The address of each master that has the topic. Raises `ConnectionLost` while one is down, because it would miss a change."""
+    route, groups = await mq.admin.route(topic), BrokerGroups(mq._instance)
+    groups.every_master(route.brokers, groups.gone(route))
+    return {name: members[MASTER] for name, members in sorted(route.brokers.items())}
+
+
 # --- offsets
 
 
@@ -34,13 +42,12 @@ async def readable_queues(mq: Client, topic: str) -> list[QueueStats]:
 
 
 async def _movable(mq: Client, topic: str) -> TopicRoute:
-    """Raises `ConnectionLost` while a master of the topic is down, because it would undo its part of a move."""
-    route, groups = await mq.admin.route(topic), BrokerGroups(mq._instance)
+    await masters_of(mq, topic)
+    route = await mq.admin.route(topic)
     if route.leaders:
         raise ConfigError(f"{topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
     if not route.subscribe:
         raise ConfigError(f"topic {topic} has no readable queue: allow reading first")
-    groups.every_master(route.brokers, groups.gone(route))
     return route
 
 
@@ -49,6 +56,8 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
 
     `fetched` come again too: members have them or have finished them, but an earlier message holds the offset back.
     """
+    if any(answer.get("messageModel") == "BROADCASTING" for answer in await mq.admin._connections(group)):
+        raise ConfigError(f"the members of group {group} broadcast, so each keeps its own offsets: let them seek")
     stats = {one.queue: one for one in await readable_queues(mq, topic)}
     progress = await mq.admin.progress(group, topic)
     offsets, pulled = {one.queue: one.consumer_offset for one in progress}, {one.queue: one.pull_offset for one in progress}
@@ -70,12 +79,17 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
 async def move_offsets(mq: Client, group: str, topic: str, planned: Mapping[MessageQueue, tuple[int, int]]) -> list[Row]:
     """`planned` has the current offset and the target of a preview. Returns the moves that were made.
 
-    A queue that was to skip stays, if the group has passed its target since the preview.
+    A queue that was to skip stays, if the group has passed its target since the preview. Nothing moves if the group has gone back,
+    as after another reset, so that a move would skip messages that the preview did not count.
     """
     made = {}
     for row in await preview_moves(mq, group, topic, {queue: target for queue, (_, target) in planned.items()}):
         queue = MessageQueue(topic, row["broker"], row["queue"])
         previewed, target = planned[queue]
+        if row["skipped"] > max(0, target - previewed):
+            raise ConfigError(
+                f"group {group} has gone back in queue {queue.queue_id} since the preview, and nothing is moved: preview again"
+            )
         if target < previewed or not row["repeated"]:
             made[queue] = row
     reset = OffsetReset(mq._instance, group, await _movable(mq, topic), -1, True)
@@ -112,17 +126,22 @@ async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
         raise ConfigError(problem)
     before = await topic_settings(mq, topic)
     kept = (await mq.admin.hidden(topic, wanted["queues"]))[1] if before else 0
-    return await _preview(mq, before, {"queues": NEW_TOPIC_QUEUES, "perm": READ | WRITE, "type": None}, wanted) | {"kept": kept}
+    brokers = list(await masters_of(mq, topic)) if before else await _all_brokers(mq)
+    return _preview(before, {"queues": NEW_TOPIC_QUEUES, "perm": READ | WRITE, "type": None}, wanted, brokers) | {"kept": kept}
 
 
 async def preview_group(mq: Client, group: str, wanted: Row) -> Row:
     if problem := check_group(group):
         raise ConfigError(problem)
     stored = await mq.admin.group(group)
-    return await _preview(mq, None if stored is None else group_settings(stored), group_settings(NEW_GROUP), wanted)
+    return _preview(None if stored is None else group_settings(stored), group_settings(NEW_GROUP), wanted, await _all_brokers(mq))
 
 
-async def _preview(mq: Client, before: Row | None, defaults: Row, wanted: Row) -> Row:
+async def _all_brokers(mq: Client) -> list[str]:
+    return [info.broker_name for info in await mq.admin.masters()]
+
+
+def _preview(before: Row | None, defaults: Row, wanted: Row, brokers: list[str]) -> Row:
     """`before` is None for something new. `brokers` are the broker groups that get the change."""
     after = (before or defaults) | {name: value for name, value in wanted.items() if value is not None}
-    return {"before": before, "after": after, "brokers": [info.broker_name for info in await mq.admin.masters()]}
+    return {"before": before, "after": after, "brokers": brokers}

@@ -86,6 +86,11 @@ def release(runtime: Mapping[str, str]) -> str:
     return f"Apache {text[1:].replace('_', '.')}" if re.match(r"V\d", text) else text
 
 
+def moves_single_queues(runtime: Mapping[str, str], config: Mapping[str, str]) -> bool:
+    """Other brokers ignore the queue and the offset of a reset, and move all queues of an online group."""
+    return release(runtime).startswith("trmq") or config.get("useServerSideResetOffset") == "true"
+
+
 def _latest_rate(rates: str) -> float:
     """The first of three rates. In its first seconds, Apache's broker has none, and sends only the blanks between them."""
     return float(next(iter(rates.split()), 0))

@@ -139,7 +139,9 @@ class Guard:
             remark = f"User:{account.user.name if account else ''} has no permission from {ip or conn.peer[0]}: the user must {what}"
             self._count("Authorization", conn, command, remark)
             if command.code in OF_MEMBERS:
-                self.of_groups.note(group or command.ext.get("consumerGroup", ""), remark, trio.current_time())
+                # Everybody who sees the group sees this, so it names no user.
+                reason = f"the user of a client at {ip or conn.peer[0]} must {what}"
+                self.of_groups.note(group or command.ext.get("consumerGroup", ""), reason, trio.current_time())
             raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
 
     def limits(self, command: Command) -> bool:

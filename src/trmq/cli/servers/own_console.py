@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from argparse import Namespace
 from typing import NamedTuple
 
@@ -39,7 +40,8 @@ def own_console(options: Namespace, config: BrokerConfig, namesrv_port: int | No
 async def run_console(console: OwnConsole, config: BrokerConfig, namesrv: str, is_own_namesrv: bool) -> None:
     from .console_process import console_node, supervise
 
-    arguments = [*console.arguments, "--log-format", "json", "--log-level", "warning"]
+    level = "info" if logging.getLogger("trmq.audit").isEnabledFor(logging.INFO) else "warning"
+    arguments = [*console.arguments, "--log-format", "json", "--log-level", level]
     if is_own_namesrv and config.dials_tls:  # it has the broker's certificate, which need not name loopback
         host = RealHost(".")
         arguments += ["--namesrv-certificate-name", config.resolved(host.name, host.local_ip()).broker_ip1.strip("[]")]

@@ -415,16 +415,20 @@ class Admin:
     async def members(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> list[dict[str, Any]]:
         """A group's consumers (clientId, clientAddr, language, version); [] when it is offline. `brokers`: see `progress`."""
         found: dict[str, dict[str, Any]] = {}
+        for answer in await self._connections(group, brokers):
+            for connection in answer.get("connectionSet") or ():
+                found[str(connection["clientId"])] = connection
+        return [found[name] for name in sorted(found)]
+
+    async def _connections(self, group: str, brokers: Collection[BrokerInfo] = ()) -> list[dict[str, Any]]:
+        """What each broker group at which the group is online says of its members."""
         answers = await self._groups.ask(
             await self._broker_groups(brokers=brokers),
             RequestCode.GET_CONSUMER_CONNECTION_LIST,
             {"consumerGroup": group},
             nothing=(ResponseCode.CONSUMER_NOT_ONLINE,),
         )
-        for answer in answers.values():
-            for connection in fastjson.loads(answer.body).get("connectionSet") or ():
-                found[str(connection["clientId"])] = connection
-        return [found[name] for name in sorted(found)]
+        return [fastjson.loads(answer.body) for answer in answers.values()]
 
     async def running_info(self, group: str, client_id: str) -> dict[str, Any]:
         """The state that one consumer reports. A broker relays it."""

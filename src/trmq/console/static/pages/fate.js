@@ -3,7 +3,7 @@
 import { h } from "../dom.js";
 import { asVisitor } from "../login.js";
 import { column, linked, table } from "../table.js";
-import { badge, load, unknowns, withCode } from "../widgets.js";
+import { badge, load, unknowns } from "../widgets.js";
 import { language, t } from "../words.js";
 import { FATES } from "../zh_sentences.js";
 
@@ -17,8 +17,8 @@ const STATES = {
   expired: [t("Expired"), "bad"],
 };
 
-/** The server's sentences are English. */
-const sentence = (one) => withCode((language !== "en" && FATES[one.state]?.(one.values ?? one)) || one.text);
+/** The server's sentences are English. They quote users' filters and errors, so a backtick in them is no markup. */
+const sentence = (one) => (language !== "en" && FATES[one.state]?.(one.values ?? one)) || one.text;
 const COLUMNS = [
   linked(t("Consumer group"), "group", "group"),
   column(t("State"), "state", "", (state) => badge(...(STATES[state] ?? [t("Unknown")]))),

@@ -35,7 +35,7 @@ export function finding(group, one) {
     `section.finding.${tone(one)}`,
     { "data-cause": one.cause },
     h("h2", title(one), one.stuck && badge(t("Stuck"), "bad")),
-    h("p", withCode(text)),
+    h("p", text),
     h("p", h("b", t("What to do: ")), withCode(remedy)),
     open && h("div.row", open, atMessage && skipButton(group, one.message)),
   );
@@ -44,5 +44,5 @@ export function finding(group, one) {
 /** For the overview. */
 export function stuckGroup({ group, findings }) {
   const one = findings.find(({ stuck }) => stuck);
-  return h("p.notice.bad", { "data-cause": one.cause }, h("b", link("group", group), t(" is stuck. ")), withCode(sentences(group, one)[0]));
+  return h("p.notice.bad", { "data-cause": one.cause }, h("b", link("group", group), t(" is stuck. ")), sentences(group, one)[0]);
 }
