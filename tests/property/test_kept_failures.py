@@ -243,13 +243,11 @@ def test_a_master_is_killed_soon_after_a_power_cut():
 def test_a_retry_gets_the_offset_of_its_first_try_at_another_master():
     """P-EL-2 took the record in the former master's diverged tail for the acknowledged one."""
     state = ElectingGroup()
-    state.start(seed=3_127_793_564, applications=True, window=False, sync_flush=False, brokers=2, mode="controller")
-    state.lose_an_ack()
-    state.promote(node="b0")
-    state.isolate(node="b1", seconds=2.5)
-    state.lose_an_ack()
-    unanswered_2 = state.lose_an_ack()
-    state.send_again(body=unanswered_2)
+    state.start(seed=3, applications=False, window=False, sync_flush=False, brokers=2, mode="controller")
+    state.isolate(node="b0", seconds=30)
+    state.let_time_pass(seconds=0.1)
+    unanswered = state.lose_an_ack()
+    state.send_again(body=unanswered)
     state.check_clauses()
     state.teardown()
 

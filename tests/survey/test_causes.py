@@ -217,6 +217,33 @@ async def test_a_slow_group_that_takes_many_queues_in_turn_is_not_stuck(autojump
             for _ in range(4):
                 await trio.sleep(100)
                 assert await causes(mq) == {"too_slow": False}
+                view = await group_view(mq, "g")
+                assert view["findings"][0]["values"]["lag"] == view["lag"]
+
+
+async def test_a_member_that_hangs_in_a_quiet_group_is_stuck_and_not_slow(autojump_clock):
+    async with running() as lab, lab.connect() as mq, AsyncExitStack() as stack:
+        await mq.admin.create_topic("T", queues=16)
+        (_, working), (_, hanging) = await member(stack, lab, "good"), await member(stack, lab, "bad")
+        await trio.sleep(30)
+        lab.nursery.start_soon(work, working)
+        await fill(mq, 32)
+        await take(hanging, 16)
+        await fill(mq, 32)
+        await anext(hanging)
+        for turn in range(8):
+            await trio.sleep(50)
+            await fill(mq, 1)
+            assert turn == 0 or await causes(mq) == {"member_stuck": True}
+
+
+async def test_a_group_that_may_not_broadcast_is_told_so(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        async with mq.consumer("T", group="g", broadcasting=True):
+            await trio.sleep(5)
+            await mq.admin.create_group("g", consumeBroadcastEnable=False)
+            assert await causes(mq) == {"refused": False}
 
 
 async def test_a_member_that_keeps_dying_at_one_message_stays_stuck(autojump_clock):

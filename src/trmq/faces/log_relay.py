@@ -18,6 +18,7 @@ logger = logging.getLogger("trmq.client")
 
 _PARTS = (
     "access",
+    "audit",
     "broker",
     "cli",
     "client",

@@ -97,9 +97,17 @@ class Group:
 
     def standing(self) -> list[Place]:
         """The queues that do not advance although they have work, the oldest first."""
-        lagging, done_per_s = sum(bool(place.queue.lag) for place in self.places), sum(topic.done_per_s for topic in self.topics)
-        patience_ms = max(STUCK_MS, TURNS_MIN * 1000 * lagging / done_per_s if done_per_s else 0)
-        return sorted((place for place in self.places if _stands_still(place, patience_ms)), key=lambda place: -place.queue.age_ms)
+        lagging = [place for place in self.places if place.queue.lag]
+        done_per_s = sum(topic.done_per_s for topic in self.topics)
+        turns_ms = max(STUCK_MS, TURNS_MIN * 1000 * len(lagging) / done_per_s if done_per_s else 0)
+        at_work = {place.queue.owner for place in lagging if place.queue.has_moved and place.queue.still_ms < STUCK_MS}
+
+        def patience_ms(queue: QueueState) -> float:
+            """A slow member takes its queues in turn. One that advances in none of them has no such excuse, however quiet the group is."""
+            return turns_ms if queue.is_popped or not queue.owner or queue.owner in at_work else STUCK_MS
+
+        found = (place for place in lagging if _stands_still(place, patience_ms(place.queue)))
+        return sorted(found, key=lambda place: -place.queue.age_ms)
 
 
 def _stands_still(place: Place, patience_ms: float) -> bool:
@@ -277,9 +285,9 @@ def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
     ]
     if not behind:
         return
-    topics = {(place.broker, place.topic.topic): place.topic for place in behind}.values()
-    done, new = sum(topic.done_per_s for topic in topics), sum(topic.in_per_s for topic in topics)
-    lag = sum(place.queue.lag for place in behind)
+    topics = {(place.broker, place.topic.topic): place.topic for place in behind}
+    done, new = sum(topic.done_per_s for topic in topics.values()), sum(topic.in_per_s for topic in topics.values())
+    lag = sum(place.queue.lag for place in group.places if (place.broker, place.topic.topic) in topics and place.key not in stands)
     catch_up_ms = int(1000 * lag / (done - new)) if done > new else None
     outlook = "so it never catches up" if catch_up_ms is None else f"so it catches up in about {duration(catch_up_ms)}"
     text = f"It is too slow for its lag of {lag:,}: it finishes {_rate(done)} messages a second while {_rate(new)} arrive, {outlook}."

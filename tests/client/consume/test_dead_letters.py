@@ -204,3 +204,16 @@ async def test_a_dead_letter_has_the_error_of_the_last_try(
             await (await anext(consumer)).nack(delay_level=-1, reason="no such customer")
         found = [(letter.origin_topic, letter.reason) async for letter in mq.admin.dead_letters_of("G")]
         assert found == [("T", "ValueError: try 1".ljust(500, "!")), ("T", "no such customer")]
+
+
+async def test_a_stopped_orderly_group_gets_its_resent_letter(autojump_clock):
+    """Its letters have WAIT=true, like those of a group that only pops."""
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await producer.send("T", b"poison")
+        async with mq.consumer("T", group="g", from_where="first", orderly=True, max_reconsume_times=1) as consumer:
+            with trio.move_on_after(200):
+                async for message in consumer:
+                    await message.nack()
+        letters = mq.admin.dead_letters_of("g")
+        assert [(await letters.resend(letter)).topic async for letter in letters] == ["%RETRY%g"]

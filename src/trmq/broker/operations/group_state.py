@@ -27,7 +27,7 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.message import READ, MessageQueue
 from trmq.pacing import Pace
 from trmq.remoting import Connection
-from trmq.wire.group_state import UNKNOWN, GroupState, MemberState, QueueState, TopicState
+from trmq.wire.group_state import SHOWN_TOPICS_MAX, UNKNOWN, GroupState, MemberState, QueueState, TopicState
 from trmq.wire.names import dlq_topic, retry_topic
 
 from .lag import Owed, consumed_topics, owed
@@ -83,6 +83,9 @@ class StateReader:
         state.refusal = broker.guard.of_groups.recent(name, now)
         if (online := broker.clients.consumers.get(name)) is not None:
             _add_members(state, online)
+            for topic in islice(online.subscriptions if online.broadcasting else (), SHOWN_TOPICS_MAX):
+                if refusal := _refusal(broker, name, topic):  # it has no lag, so no other topic is listed
+                    state.topics.append(TopicState(topic, 0, refusal=refusal))
         for topic in topics:
             if (config := broker.topics.get(topic)) is not None:  # it may be deleted between two steps
                 state.topics.append((yield from self._topic(name, topic, config.read_queue_nums)))
@@ -173,7 +176,8 @@ def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, tr
         return 0
     if (committed := broker.offsets.query(group, topic, queue.queue_id)) is not None:
         return int(1000 * track.still_s(queue.queue_id, committed, trio.current_time()))
-    return max(0, min(queue.age_ms, broker.now_ms() - (broker.offsets.since_ms(group, topic) or 0)))
+    subscribed_ms, watched_ms = broker.now_ms() - (broker.offsets.since_ms(group, topic) or 0), 1000 * (trio.current_time() - track.began)
+    return max(0, min(queue.age_ms, subscribed_ms, int(watched_ms)))
 
 
 def _add_members(state: GroupState, online: ConsumerGroup[Connection]) -> None:

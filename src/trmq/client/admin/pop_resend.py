@@ -45,9 +45,7 @@ async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str
     if members.get("subscriptionTable"):
         only_pops = is_of_grpc(group, members)
     else:  # a consumer that pulls gives a message back, and that sets WAIT=false
-        only_pops = letter.properties.get(WAIT) != "false" and await has_read(route.topic)
-        if only_pops and await has_read(retries):  # a copy on the wrong way would stay unread, and count as resent
-            raise ConfigError(f"group {group} is stopped, and it is unclear whether it pulls or pops: start a consumer of the group")
+        only_pops = letter.properties.get(WAIT) != "false" and not await has_read(retries) and await has_read(route.topic)
     if not only_pops:
         return False
     if not await ask(RequestCode.TRMQ_GET_MESSAGE_FATE, {"topic": route.topic}):  # it came in the same release
