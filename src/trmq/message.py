@@ -102,6 +102,7 @@ UNIT, UNIT_SUBSCRIPTION = 1, 2
 """The unit-mode bits of a topic's sysFlag."""
 DELAY_LEVELS_MS = tuple(1000 * s for s in (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200))
 """The default delay of each level, starting at level 1. A broker may set its own (messageDelayLevel)."""
+DELAY_UNITS_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 FIRST_RETRY_LEVEL = 3
 """The delay level of a message's first retry (10 s). Each further retry uses the next level."""
 QUEUE_LOCK_MS = 60_000
@@ -248,3 +249,14 @@ class StoredMessage(msgspec.Struct, frozen=True, gc=False):
     reconsume_times: int
     prepared_offset: int
     size: int
+
+
+def parse_delay_levels(value: str) -> tuple[int, ...]:
+    """Milliseconds of each level of a text like `1s 5s 2h`. Raises `ValueError`."""
+    levels = []
+    for part in value.split():
+        unit = DELAY_UNITS_MS.get(part[-1])
+        if unit is None or not part[:-1].isdecimal():
+            raise ValueError(part)
+        levels.append(int(part[:-1]) * unit)
+    return tuple(levels)

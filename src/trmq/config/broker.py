@@ -17,7 +17,7 @@ from trmq.broker_roles import ROLES
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 from trmq.key_window import KEYS_MAX
-from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE
+from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE, parse_delay_levels
 
 from . import fields as f
 from .fields import INNER_USER
@@ -328,7 +328,7 @@ class BrokerConfig(ServerConfig):
 
     @property
     def delay_levels_ms(self) -> tuple[int, ...]:
-        return f.parse_delay_levels(self.message_delay_level)
+        return parse_delay_levels(self.message_delay_level)
 
     @property
     def delete_hours(self) -> tuple[int, ...]:

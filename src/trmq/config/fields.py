@@ -17,6 +17,7 @@ import attrs
 from attrs.validators import ge, in_, le, matches_re, max_len
 
 from trmq.credentials import Credentials
+from trmq.message import DELAY_UNITS_MS, parse_delay_levels
 
 if TYPE_CHECKING:
     import cattrs
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 INT_MAX = (1 << 31) - 1
 LONG_MAX = (1 << 63) - 1
 
-DELAY_UNITS_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _ENDPOINT = re.compile(r"(\[[0-9a-fA-F:.%\w]+\]|[^\s:;,\[\]]+):(\d{1,5})")
 
 INNER_USER = ("accessKey", "secretKey")
@@ -180,17 +180,6 @@ def parse_networks(value: str) -> tuple[IPv4Network | IPv6Network, ...]:
 def networks(doc: str) -> Any:
     expects = "IP addresses, or networks such as 10.0.0.0/8 with no bits set after the prefix, separated by ';'"
     return _field("", doc, str, expects, lambda _, __, value: parse_networks(value))
-
-
-def parse_delay_levels(value: str) -> tuple[int, ...]:
-    """Milliseconds of each level of a text like `1s 5s 2h`. Raises `ValueError`."""
-    levels = []
-    for part in value.split():
-        unit = DELAY_UNITS_MS.get(part[-1])
-        if unit is None or not part[:-1].isdecimal():
-            raise ValueError(part)
-        levels.append(int(part[:-1]) * unit)
-    return tuple(levels)
 
 
 def delay_levels(default_ms: tuple[int, ...], doc: str) -> Any:

@@ -13,7 +13,6 @@ from typing import Any
 from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Received, decode_received
-from trmq.config.fields import parse_delay_levels
 from trmq.errors import RemoteRefused
 from trmq.message import (
     CHECK_MAX_TOPIC,
@@ -31,6 +30,7 @@ from trmq.message import (
     TIMER_OUT_MS,
     TIMER_TOPIC,
     MessageQueue,
+    parse_delay_levels,
 )
 from trmq.message_filter import TAG, split_tags
 from trmq.sql92 import BadSelector, read_selector
