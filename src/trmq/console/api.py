@@ -75,7 +75,7 @@ class Api:
             "fate": partial(self._as_visitor, whereabouts.fate, whereabouts.Fate),
             "waiting": partial(self._as_visitor, whereabouts.waiting, whereabouts.Waiting),
             "resend-preview": partial(self._as_visitor, partial(messages.resend, dry_run=True), messages.Resend),
-            "resend": partial(self._sending, messages.resend, messages.Resend, lock=self._resending),
+            "resend": self._resend,
             "send": partial(self._sending, messages.send, messages.Send),
             "reset": partial(self._changing, partial(actions.reset, self._watcher.picture), actions.Reset),
             "set-topic": partial(self._changing, actions.set_topic, actions.SetTopic),
@@ -102,13 +102,14 @@ class Api:
     ) -> object:
         if refusal := self._switches.refusal_to_send():
             raise HTTPException(403, refusal)
+        return await self._as_visitor(work, kind, request, lock)
 
-        async def logged(mq: Client, asked: T) -> object:
-            if isinstance(asked, messages.Resend):
-                self._audit(request, f"a resend of {len(asked.letters)} dead letters of {asked.group!r}")
-            return await work(mq, asked)
+    async def _resend(self, request: Request) -> object:
+        async def logged(mq: Client, asked: messages.Resend) -> object:
+            self._audit(request, f"a resend of {len(asked.letters)} dead letters of {asked.group!r}")
+            return await messages.resend(mq, asked)
 
-        return await self._as_visitor(logged, kind, request, lock)
+        return await self._sending(logged, messages.Resend, request, self._resending)
 
     def _audit(self, request: Request, what: str) -> None:
         """The brokers log changes too, but they see only the console's address."""

@@ -26,11 +26,16 @@ GROUP_SETTINGS = {
 }
 
 
-async def masters_of(mq: Client, topic: str) -> dict[str, str]:
-    """The address of each master that has the topic. Raises `ConnectionLost` while one is down, because it would miss a change."""
+async def _whole_route(mq: Client, topic: str) -> TopicRoute:
+    """Raises `ConnectionLost` while a master of the topic is down, because it would miss a change."""
     route, groups = await mq.admin.route(topic), BrokerGroups(mq._instance)
     groups.every_master(route.brokers, groups.gone(route))
-    return {name: members[MASTER] for name, members in sorted(route.brokers.items())}
+    return route
+
+
+async def masters_of(mq: Client, topic: str) -> dict[str, str]:
+    """The address of each master that has the topic. Raises `ConnectionLost` while one is down."""
+    return {name: members[MASTER] for name, members in sorted((await _whole_route(mq, topic)).brokers.items())}
 
 
 # --- offsets
@@ -42,8 +47,7 @@ async def readable_queues(mq: Client, topic: str) -> list[QueueStats]:
 
 
 async def _movable(mq: Client, topic: str) -> TopicRoute:
-    await masters_of(mq, topic)
-    route = await mq.admin.route(topic)
+    route = await _whole_route(mq, topic)
     if route.leaders:
         raise ConfigError(f"{topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
     if not route.subscribe:

@@ -58,7 +58,7 @@ from .key_query import QUERY_TIMEOUT, KeyQuery
 from .new_broker import introduce_groups
 from .offset_query import message_at
 from .offset_reset import OffsetReset
-from .pop_resend import needs_way_for_pops
+from .pop_resend import TO_ORIGIN, needs_way_for_pops
 from .results import BrokerInfo, QueueProgress, QueueStats
 from .role_change import change_role
 
@@ -493,14 +493,16 @@ class Admin:
 
     async def _retry_obstacle(self, group: str) -> str | None:
         """Why the group would not get a message that is sent to its retry topic, or None."""
-        topic, remedy = RETRY_PREFIX + group, "resend to the original topic (to_origin, --to-origin)"
+        topic = RETRY_PREFIX + group
         answers = await self._groups.ask(await self._broker_groups(), RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
         if not any(group in (fastjson.loads(answer.body).get("groupList") or ()) for answer in answers.values()):
-            return f"no consumer has read {topic}: start a consumer of the group, or {remedy}"
+            return f"no consumer has read {topic}: start a consumer of the group, or {TO_ORIGIN}"
         for member in (await self.members(group))[:1]:
             with suppress(TrmqError):  # not every client reports its state
                 if (await self.running_info(group, member["clientId"])).get("properties", {}).get("PROP_CONSUMEORDERLY") == "true":
-                    return f"group {group} consumes in order, so a broker makes its retries dead letters: stop its consumers, or {remedy}"
+                    return (
+                        f"group {group} consumes in order, so a broker makes its retries dead letters: stop its consumers, or {TO_ORIGIN}"
+                    )
         return None
 
     async def reset_offset(self, group: str, topic: str, *, to_ms: float, force: bool = True) -> dict[MessageQueue, int]:
