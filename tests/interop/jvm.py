@@ -14,7 +14,7 @@ from typing import Any
 
 HERE = Path(__file__).parent
 CACHE = HERE.parent.parent / ".cache" / "interop"
-USUAL, OLDER, GRPC = "5.5.0", "4.9.8", "5.2.2"
+USUAL, OLDER, GRPC = "5.5.1", "4.9.8", "5.2.2"
 VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
 """The release of Apache's servers, client and tools."""
 PROXY = os.environ.get("ROCKETMQ_VERSION", "5.5.1")
