@@ -346,9 +346,9 @@ def test_cluster_list(server: Server) -> None:
     (row,) = rows(server, "cluster", "list")
     assert (row["cluster"], row["broker"], row["id"], row["state"]) == ("DefaultCluster", "b", 0, "up")
     assert row["address"] == f"127.0.0.1:{server.port}"
-    assert (row["release"], row["version"]) == (f"trmq {VERSION}", "V5_5_0")
+    assert (row["release"], row["version"]) == (f"trmq {VERSION}", "V5_5_1")
     table = cli(server, "cluster", "list").out
-    assert ("127.0.0.1" in table, f"trmq {VERSION}" in table, "V5_5_0" in table) == (True, True, False)
+    assert ("127.0.0.1" in table, f"trmq {VERSION}" in table, "V5_5_1" in table) == (True, True, False)
 
 
 KEYS = {"scenario", "topic", "seconds", "messages", "per_s", "p50_us", "p99_us", "p999_us", "max_us", "failed", "errors"}

@@ -118,8 +118,8 @@ def test_both_forms_of_a_header_say_the_same() -> None:
 
 
 def of_our_version(frame: bytes) -> bytes:
-    """The recorded frames name the release 5.4.0, and ours name 5.5.0."""
-    return frame[:11] + (513).to_bytes(2) + frame[13:] if frame[4] else frame.replace(b'"version":493', b'"version":513')
+    """The recorded frames name the release 5.4.0, and ours name 5.5.1."""
+    return frame[:11] + (515).to_bytes(2) + frame[13:] if frame[4] else frame.replace(b'"version":493', b'"version":515')
 
 
 @pytest.mark.parametrize("key", [key for key in FRAMES if key.startswith("send_") and not key.startswith("send_ok")])

@@ -1,11 +1,11 @@
-"""The keys of Apache RocketMQ 5.5.0 that trmq does not use. There are two kinds.
+"""The keys of Apache RocketMQ 5.5.1 that trmq does not use. There are two kinds.
 
 `PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only harmless
 values are accepted. All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the
 `PROMISES` switches on. They are ignored, and listed once at the start. A few `PROMISES` only warn.
 
 Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig,
-NamesrvConfig, ControllerConfig and JraftConfig of 5.5.0.
+NamesrvConfig, ControllerConfig and JraftConfig of 5.5.1.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ _CLIENT = """
     isScanAvailableNameSrv maxReconnectIntervalTimeSeconds scanAvailableNameSrv
 """
 _BROKER = """
-    combineCQUseRocksdbForLmq enableLiteEventMode enableLitePopLog enableMultiDispatch liteEventCheckInterval liteEventFullDispatchDelayTime
+    combineCQUseRocksdbForLmq enableLitePopLog enableMultiDispatch liteEventCheckInterval liteEventFullDispatchDelayTime
     liteEventFullDispatchDelayTimeForWildcardGroup liteLagCountMetricsEnable liteLagLatencyCollectEnable liteLagLatencyMetricsEnable
     liteLagLatencyTopK liteSubscriptionCheckInterval liteTtlCheckInterval maxClientEventCount
     accountStatsEnable accountStatsPrintZeroValues ackMessageThreadPoolNums ackThreadPoolQueueCapacity adminBrokerThreadPoolNums
@@ -128,7 +128,9 @@ _BROKER = """
     waitTimeMillsInHeartbeatQueue waitTimeMillsInLitePullQueue waitTimeMillsInPullQueue waitTimeMillsInSendQueue
     waitTimeMillsInTransactionQueue maxMessageFilterNumForNotification metricsExportBatchMaxDataPoints persistConsumerOffsetIncrementally
     popReviveSkipIfGroupAbsent transactionCheckRocksdbCoreThreads transactionCheckRocksdbMaxThreads transactionCheckRocksdbQueueCapacity
-    useMessageFilterForNotification
+    useMessageFilterForNotification batchDeleteSubscriptionGroupMaxRate batchDeleteTopicMaxRate liteEventCapacityCacheTtlMs
+    metricsExportBatchMaxConcurrent metricsExportBatchSplitEnabled metricsExportOtelMemoryMode popOrderLockTimerTickMs
+    popOrderLockTimerTicksPerWheel
 """
 _STORE = """
     accessMessageInMemoryHotRatio autoMessageVersionOnTopicLen
@@ -163,7 +165,8 @@ _STORE = """
     transWriteOriginTransHalfEnable transientStorePoolSize travelCqFileNumWhenGetMessage useABSLock useReentrantLockWhenPutMessage
     wakeCommitWhenPutMessage wakeFlushWhenPutMessage warmMapedFileEnable writeWithoutMmap
     checkCommitLogOffsetOnRecover iteratorWhenUseRocksdbConsumeQueue timerReputServiceCorePoolSize timerReputServiceMaxPoolSize
-    timerReputServiceQueueCapacity useSeparateStorePathForRocksdbCQ
+    timerReputServiceQueueCapacity useSeparateStorePathForRocksdbCQ correctMinOffsetMadviseEnable maxCheckMessageReuseBufferSize
+    popRocksdbBlockCacheSize popRocksdbWriteBufferSize rocksdbCQSelectiveDoubleWriteEnable rocksdbMaxSizeAmplificationPercent
 """
 _AUTH = """
     aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationStrategy authorizationStrategy clusterName
@@ -183,9 +186,10 @@ _CONTROLLER = """
 _SYSTEM = "rmqAddressServerDomain rmqAddressServerSubGroup"
 _FORMER = """
     abortFile checkTransactionMessageEnable commercialBigCount commercialEnable commercialTimerCount commercialTransCount
-    enableNameServerAddressResolve filterServerNums haSlaveFallbehindMax storeCheckpoint storePathConsumeQueue storePathIndex
+    enableLiteEventMode enableNameServerAddressResolve filterServerNums haSlaveFallbehindMax storeCheckpoint storePathConsumeQueue
+    storePathIndex
 """
-"""Keys of earlier releases, and of the templates that circulate. Apache 5.5.0 ignores them too."""
+"""Keys of earlier releases, and of the templates that circulate. Apache 5.5.1 ignores them too."""
 
 BROKER_OTHERS = frozenset((*PROMISES, *" ".join((_SERVER, _CLIENT, _BROKER, _STORE, _AUTH, _SYSTEM, _FORMER)).split()))
 NAMESRV_OTHERS = frozenset((*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_NAMESRV.split(), *_CONTROLLER.split()))

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-VERSION = 513
-"""MQVersion ordinal of V5_5_0: goes into every answer, since clients read the broker's abilities from it (ref:protocol#T3)."""
+VERSION = 515
+"""MQVersion ordinal of V5_5_1: goes into every answer, since clients read the broker's abilities from it (ref:protocol#T3)."""
 
 VERSION_REGISTER_BODY = 37
 """From this version on, REGISTER_BROKER carries a RegisterBrokerBody (V3_0_11)."""
@@ -194,6 +194,8 @@ class RequestCode(IntEnum):
     AUTH_GET_ACL = 3009
     AUTH_LIST_ACL = 3010
     SWITCH_TIMER_ENGINE = 5001
+    DELETE_TOPIC_IN_BROKER_LIST = 5002
+    DELETE_SUBSCRIPTION_GROUP_LIST = 5003
     POP_MESSAGE = 200050
     ACK_MESSAGE = 200051
     PEEK_MESSAGE = 200052

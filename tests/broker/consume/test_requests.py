@@ -141,7 +141,7 @@ async def test_a_heartbeat_makes_the_retry_topic_and_says_what_the_broker_can(au
         answer = await client.heartbeat("g")
         assert answer.code == 0
         assert (answer.ext["IS_SUPPORT_HEART_BEAT_V2"], answer.ext["IS_SUB_CHANGE"]) == ("true", "true")
-        assert answer.version == 513
+        assert answer.version == 515
         retry = lab.broker.topics.get("%RETRY%g")
         assert retry is not None
         assert (retry.write_queue_nums, retry.perm) == (1, 6)

@@ -21,6 +21,7 @@ from broker.harness import BrokerRig, Client, running
 from broker.secured import ROOT, SECURED, grant, signing, user
 from trmq.broker.access.policy import Entry
 from trmq.broker.access.users import User
+from trmq.broker.handlers.admin.topic import DELETIONS_MAX
 from trmq.broker.server.ports import MainPort
 from trmq.broker.server.requests import REQUESTS
 from trmq.broker.tables.deletion import DeletedTopics
@@ -33,6 +34,7 @@ STEP_S = 0.25
 BODY_BYTES = 1 << 20
 QUEUES = 20_000
 CODES = sorted(REQUESTS)
+NAMES = [f"n{number}" for number in range(DELETIONS_MAX)]
 LARGEST = {
     RequestCode.HEART_BEAT: ("numbers", "nested", "text without an end", "groups", "producers", "groups in the dialect"),
     RequestCode.BATCH_ACK_MESSAGE: ("acks",),
@@ -42,6 +44,8 @@ LARGEST = {
     RequestCode.UPDATE_AND_CREATE_TOPIC_LIST: ("topics",),
     RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: ("retry policy",),
     RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST: ("group list",),
+    RequestCode.DELETE_TOPIC_IN_BROKER_LIST: ("many names", "too many names"),
+    RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST: ("many names", "too many names"),
 }
 """Valid bodies for the requests that read one."""
 CHANGE_THE_STORE = (RequestCode.DELETE_TOPIC_IN_BROKER, RequestCode.CLEAN_EXPIRED_CONSUMEQUEUE, RequestCode.DELETE_EXPIRED_COMMITLOG)
@@ -84,6 +88,8 @@ BODIES = {
     "topics": repeated(b'{"topicName":"TTTT"}', b'{"topicConfigList":[', b"]}"),
     "retry policy": b'{"groupName":"P","groupRetryPolicy":{"z":0,%b}}' % b",".join(b'"%06d":0' % number for number in range(90_000)),
     "group list": repeated(b'{"groupName":"GGGG"}', b'{"groupConfigList":[', b"]}"),
+    "many names": msgspec.json.encode({"topicList": NAMES, "groupNameList": NAMES, "cleanOffset": True}),
+    "too many names": msgspec.json.encode({"topicList": NAMES * 5, "groupNameList": NAMES * 5}),
 }
 
 

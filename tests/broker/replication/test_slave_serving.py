@@ -13,8 +13,8 @@ from broker.pair import OK, pair, put
 from trmq.broker.base.turns import finished
 from trmq.broker.service import Broker
 from trmq.wire.bodies import Body, encode_body
-from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
-from trmq.wire.bodies.route import CreateTopicListBody, TopicConfig
+from trmq.wire.bodies.group import DeleteGroupList, SubscriptionGroupConfig, SubscriptionGroupList
+from trmq.wire.bodies.route import CreateTopicListBody, DeleteTopicList, TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.admin import CreateTopic
 
@@ -75,6 +75,8 @@ async def test_no_request_changes_what_a_slave_copies(autojump_clock: MockClock)
             RequestCode.UPDATE_AND_CREATE_TOPIC_LIST: CreateTopicListBody([TopicConfig("T", 1, 1)]),
             RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: group_config,
             RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST: SubscriptionGroupList([group_config]),
+            RequestCode.DELETE_TOPIC_IN_BROKER_LIST: DeleteTopicList(["T"]),
+            RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST: DeleteGroupList(["g"], clean_offset=True),
         }
         obeyed = 0
         for code in sorted(set(slave.handlers) - {RequestCode.UPDATE_CONSUMER_OFFSET}):

@@ -175,10 +175,10 @@ def test_a_reset_group_gets_everything_again(mqadmin: Mqadmin, java: jvm.Driver,
 
 def test_the_broker_itself(mqadmin: Mqadmin, broker: str) -> None:
     row = column(mqadmin("clusterList"), "DefaultCluster", "broker-a")
-    assert row[2:5] == ["0", broker, "V5_5_0"]
+    assert row[2:5] == ["0", broker, "V5_5_1"]
     assert row[-1] == "true"
     status = mqadmin("brokerStatus", "-b", broker)
-    assert column(status, "brokerVersionDesc")[2] == "V5_5_0"
+    assert column(status, "brokerVersionDesc")[2] == "V5_5_1"
     for key in ("commitLogDirCapacity", "putTps", "getTransferredTps", "scheduleMessageOffset_18", "msgPutTotalTodayNow", "putLatency999"):
         assert column(status, key)[1] == ":"
     assert column(mqadmin("getBrokerConfig", "-b", broker), "brokerName")[2] == "broker-a"

@@ -11,7 +11,7 @@ from .masks import MASKS, UNORDERED, Masking
 from .session import Line, Session, script
 from .verdicts import ANSWER_ONLY, DIFFERS, NOT_APPLICABLE, NOTES
 
-RELEASE = "5.5.0"
+RELEASE = "5.5.1"
 ROOT = Path(__file__).parents[3]
 GOLDEN, PAGE = ROOT / "tests" / "golden" / f"mqadmin-{RELEASE}.json", ROOT / "docs" / "mqadmin.md"
 TEXT = """\

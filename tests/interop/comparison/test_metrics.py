@@ -17,7 +17,7 @@ EQUAL = {
     "rocketmq_throughput_in_total": {"topic": "orders"},
     "rocketmq_messages_out_total": {"topic": "orders", "consumer_group": "billing"},
     "rocketmq_consumer_lag_messages": {"topic": "orders", "consumer_group": "billing", "is_retry": "false"},
-    "rocketmq_consumer_connections": {"consumer_group": "billing", "language": "python", "version": "v5_5_0", "consume_mode": "push"},
+    "rocketmq_consumer_connections": {"consumer_group": "billing", "language": "python", "version": "v5_5_1", "consume_mode": "push"},
     "rocketmq_commit_messages_total": {"topic": "other"},
     "rocketmq_rollback_messages_total": {"topic": "other"},
     "rocketmq_timer_dequeue_total": {"topic": "other"},

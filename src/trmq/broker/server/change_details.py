@@ -19,8 +19,8 @@ from trmq.remoting.audit import Change, audited, fields_in, settings_in
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.access import AclInfo, UserInfo
 from trmq.wire.bodies.client import SetMessageRequestModeRequestBody
-from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
-from trmq.wire.bodies.route import CreateTopicListBody
+from trmq.wire.bodies.group import DeleteGroupList, SubscriptionGroupConfig, SubscriptionGroupList
+from trmq.wire.bodies.route import CreateTopicListBody, DeleteTopicList
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.command import Command
 from trmq.wire.headers import Header
@@ -56,6 +56,14 @@ def _of_topics(body: CreateTopicListBody) -> dict[str, str]:
     return {"topics": _listed((one.topic_name for one in body.topic_config_list), len(body.topic_config_list))}
 
 
+def _of_deleted_topics(body: DeleteTopicList) -> dict[str, str]:
+    return {"topics": _listed(body.topic_list, len(body.topic_list))}
+
+
+def _of_deleted_groups(body: DeleteGroupList) -> dict[str, str]:
+    return {"groups": _listed(body.group_name_list, len(body.group_name_list)), "cleanOffset": str(body.clean_offset).lower()}
+
+
 def _of_mode(body: SetMessageRequestModeRequestBody) -> dict[str, str]:
     return {"topic": body.topic, "group": body.consumer_group, "mode": str(body.mode)}
 
@@ -66,6 +74,8 @@ IN_BODY: dict[int, tuple[type, Callable[[Any], dict[str, str]]]] = {
     Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: (SubscriptionGroupConfig, _of_group),
     Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST: (SubscriptionGroupList, _of_groups),
     Code.UPDATE_AND_CREATE_TOPIC_LIST: (CreateTopicListBody, _of_topics),
+    Code.DELETE_TOPIC_IN_BROKER_LIST: (DeleteTopicList, _of_deleted_topics),
+    Code.DELETE_SUBSCRIPTION_GROUP_LIST: (DeleteGroupList, _of_deleted_groups),
     Code.SET_MESSAGE_REQUEST_MODE: (SetMessageRequestModeRequestBody, _of_mode),
 }
 

@@ -21,8 +21,8 @@ import msgspec
 from trmq.broker.access.policy import SUPER, Need, on_group, on_topic
 from trmq.broker.server.requests import Request
 from trmq.wire.bodies import client
-from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
-from trmq.wire.bodies.route import CreateTopicListBody
+from trmq.wire.bodies.group import DeleteGroupList, SubscriptionGroupConfig, SubscriptionGroupList
+from trmq.wire.bodies.route import CreateTopicListBody, DeleteTopicList
 from trmq.wire.headers.admin import ONLY_GROUP
 from trmq.wire.lite import LiteSubscriptions
 from trmq.wire.pop import BatchAckBody, asked_topic
@@ -117,6 +117,8 @@ IN_BODY: dict[str, tuple[type, Callable[[Any], Named]]] = {
         SubscriptionGroupList,
         lambda body: ((on_group, one.group_name) for one in body.group_config_list),
     ),
+    "DELETE_TOPIC_IN_BROKER_LIST": (DeleteTopicList, lambda body: ((on_topic, name) for name in body.topic_list)),
+    "DELETE_SUBSCRIPTION_GROUP_LIST": (DeleteGroupList, lambda body: ((on_group, name) for name in body.group_name_list)),
 }
 """Requests that name their resources in the body: the type that the handler decodes, and the names in it."""
 LIST_MAX = 1_000

@@ -39,6 +39,13 @@ class SubscriptionGroupList(Body):
     group_config_list: list[SubscriptionGroupConfig]
 
 
+class DeleteGroupList(Body):
+    """Body of 5003."""
+
+    group_name_list: list[str] = []
+    clean_offset: bool = False
+
+
 class SubscriptionGroupWrapper(Body):
     """Body of 201 and text of subscriptionGroup.json."""
 

@@ -136,6 +136,12 @@ class CreateTopicListBody(Body):
     topic_config_list: list[TopicConfig]
 
 
+class DeleteTopicList(Body):
+    """Body of 5002."""
+
+    topic_list: list[str] = []
+
+
 class TopicList(Body):
     """Topic names."""
 

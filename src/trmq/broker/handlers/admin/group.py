@@ -16,7 +16,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps, in_order
-from trmq.wire.bodies.group import GroupForbidden, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper
+from trmq.wire.bodies.group import DeleteGroupList, GroupForbidden, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.exponents import count_fractions
@@ -34,7 +34,7 @@ from trmq.wire.names import check_group
 from trmq.wire.pop import LIMITS_ATTEMPTS
 from trmq.wire.retry_policy import check_policy
 
-from .topic import QUEUES_MAX, page
+from .topic import QUEUES_MAX, names_to_delete, page
 
 REPEATED_BYTES_MAX = 16 * 1024
 """The size limit for the fields of a group that the broker only stores and returns. One step writes a few hundred groups."""
@@ -128,23 +128,40 @@ def _is_standard_json(text: bytes) -> bool:
 
 
 def delete_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """Delete a group durably, and its offsets if requested. The client must delete the retry topic itself."""
     header = command.header(DeleteSubscriptionGroup)
-    if header.group_name not in broker.groups.table and (complaint := check_group(header.group_name)) is not None:
-        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
-    if (known := broker.groups.get(header.group_name)) is not None and BIND_TOPIC in known.attributes:
-        header.clean_offset = True  # as in Apache's broker
-    remove_offsets = (yield from broker.offsets.removal(of_group(header.group_name))) if header.clean_offset else None
-    broker.groups.delete(header.group_name)
-    broker.stats.forget(header.group_name)
-    if remove_offsets is not None:
-        remove_offsets()
-        broker.metadata.mark(offsets.PATH)
-        broker.deleted.note(f"{GROUP}{header.group_name}", broker.store.max_phy)
+    return (yield from _delete(broker, command, [header.group_name], clean_offsets=bool(header.clean_offset)))
+
+
+def delete_group_list(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    """Delete several groups. All are checked before the first is deleted."""
+    asked = yield from decode_in_steps(command.body, DeleteGroupList)
+    return (yield from _delete(broker, command, names_to_delete(asked.group_name_list, "group name"), clean_offsets=asked.clean_offset))
+
+
+def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_offsets: bool) -> HandlerSteps:
+    """Delete groups durably, and their offsets if requested. The client must delete the retry topics itself."""
+    pace, cleaned = Pace(), False
+    for index, group in enumerate(groups):
+        if index and pace.due():
+            yield
+        if group not in broker.groups.table and (complaint := check_group(group)) is not None:
+            raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+    for index, group in enumerate(groups):
+        if index and pace.due():
+            yield
+        is_lite = (known := broker.groups.get(group)) is not None and BIND_TOPIC in known.attributes  # Apache always removes its offsets
+        remove_offsets = (yield from broker.offsets.removal(of_group(group))) if clean_offsets or is_lite else None
+        broker.groups.delete(group)
+        broker.stats.forget(group)
+        if remove_offsets is not None:
+            remove_offsets()
+            broker.metadata.mark(offsets.PATH)
+            broker.deleted.note(f"{GROUP}{group}", broker.store.max_phy)
+            cleaned = True
 
     async def answer() -> bytes:
         await broker.metadata.confirmed()
-        if header.clean_offset:
+        if cleaned:
             await broker.replication.slaves_know()
         return encode_response(command, ResponseCode.SUCCESS)
 

@@ -20,7 +20,7 @@ from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import Command, encode_response
 
-VERSION_TEXT = "V5_5_0"
+VERSION_TEXT = "V5_5_1"
 POOLS = ("send", "pull", "litePull", "query", "ack")
 """Apache's thread pools; here requests never queue for a thread."""
 POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 20_000, "ack": 100_000}

@@ -27,6 +27,7 @@ from trmq.wire.bodies.report import TopicOffset, TopicStatsTable
 from trmq.wire.bodies.route import (
     CreateTopicListBody,
     DataVersion,
+    DeleteTopicList,
     TopicConfig,
     TopicConfigAndQueueMapping,
     TopicConfigSerializeWrapper,
@@ -49,6 +50,8 @@ QUEUES_MAX = 65_535
 PERM_MAX = 15
 FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
 VERSION_CHARS_MAX = 1_000
+DELETIONS_MAX = 10_000
+"""Names in one request. Each is noted in the table of deletions, and other deletions wait meanwhile."""
 
 
 def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -140,19 +143,42 @@ def reserved(broker: BrokerState, topic: str) -> bool:
 
 
 def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """Delete the topic, its queues and the offsets of its consumers, and the retry topics that pop consumers made for it.
+    return (yield from _delete_with_retries(broker, command, [command.header(DeleteTopic).topic]))
+
+
+def delete_topic_list(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    """Delete several topics. All are checked before the first is deleted."""
+    asked = yield from decode_in_steps(command.body, DeleteTopicList)
+    return (yield from _delete_with_retries(broker, command, names_to_delete(asked.topic_list, "topic")))
+
+
+def names_to_delete(names: list[str], kind: str) -> list[str]:
+    """Each name once. Raises `RemoteProtocolError` if there are none, or too many."""
+    if not names:
+        raise RemoteProtocolError(f"The specified {kind} list is blank.", ResponseCode.INVALID_PARAMETER)
+    if len(names) > DELETIONS_MAX:
+        remark = f"the {kind} list has {len(names)} names, and may have {DELETIONS_MAX}: send several requests"
+        raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+    return list(dict.fromkeys(names))
+
+
+def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str]) -> HandlerSteps:
+    """Delete topics, their queues and the offsets of their consumers, and the retry topics that pop consumers made for them.
 
     Apache also deletes those of the older form, `%RETRY%group_topic`. But that is the retry topic of a group `group_topic` as well."""
-    topic = command.header(DeleteTopic).topic
-    if not topic.strip():
-        raise RemoteProtocolError("The specified topic is blank.", ResponseCode.INVALID_PARAMETER)
-    if reserved(broker, topic):
-        raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
-    if topic not in broker.topics and (complaint := check_topic(topic)) is not None:
-        raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
-    groups = yield from broker.offsets.groups_of(topic)
-    names = [f"{RETRY_PREFIX}{group}+{topic}" for group in groups]
-    return _deletion(broker, command, [topic, *(name for name in names if name in broker.topics)])
+    names, pace = dict.fromkeys(topics), Pace()
+    for topic in topics:
+        if not topic.strip():
+            raise RemoteProtocolError("The specified topic is blank.", ResponseCode.INVALID_PARAMETER)
+        if reserved(broker, topic):
+            raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
+        if topic not in broker.topics and (complaint := check_topic(topic)) is not None:
+            raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+        groups = yield from broker.offsets.groups_of(topic)
+        names |= {name: None for group in groups if (name := f"{RETRY_PREFIX}{group}+{topic}") in broker.topics}
+        if len(topics) > 1 and pace.due():
+            yield
+    return _deletion(broker, command, list(names))
 
 
 def _deletion(broker: BrokerState, command: Command, names: list[str], *, unused: bool = False) -> Job:
