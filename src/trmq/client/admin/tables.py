@@ -1,0 +1,105 @@
+"""`BrokerTables`: reads one broker's tables of topics, consumer groups and offsets, and writes single entries.
+
+It uses only requests that Apache 4.9, Apache 5 and trmq all have. Source: ref:protocol#11.6.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import TypeVar
+
+import msgspec
+
+from trmq.client.core.instance import Instance
+from trmq.errors import RemoteRefused
+from trmq.message import AUTO_CREATE_TOPIC, DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
+from trmq.wire.bodies import decode_body, encode_body
+from trmq.wire.bodies.group import ConsumerOffsetWrapper, SubscriptionGroupConfig, SubscriptionGroupWrapper
+from trmq.wire.bodies.route import TopicConfig, TopicConfigSerializeWrapper
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.names import is_system_topic
+
+STATE_PREFIX = "trmq.state."
+"""An attribute with this prefix describes what happened in one broker group. It is no part of a definition."""
+TABLE_S = 15.0
+"""A table may be large, and a change waits for the disk, the slaves and the name servers."""
+Entry = TypeVar("Entry", TopicConfig, SubscriptionGroupConfig)
+Offsets = dict[tuple[str, str], dict[int, int]]
+"""(topic, consumer group) -> queue id -> offset."""
+
+
+class BrokerTables:
+    """Of the broker at `address`. Each method raises `RemoteRefused`, `ConnectionLost` or `RequestTimeout`."""
+
+    def __init__(self, instance: Instance, address: str) -> None:
+        self._instance, self.address = instance, address
+
+    async def _ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"") -> bytes:
+        return (await self._instance.ask(self.address, code, fields, body, timeout=TABLE_S)).body
+
+    async def topics(self) -> TopicConfigSerializeWrapper:
+        """With the system's topics, and the mappings of static topics."""
+        return decode_body(await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG), TopicConfigSerializeWrapper)
+
+    async def groups(self) -> SubscriptionGroupWrapper:
+        """With the system's groups."""
+        return decode_body(await self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG), SubscriptionGroupWrapper)
+
+    async def offsets(self) -> Offsets:
+        table = decode_body(await self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET), ConsumerOffsetWrapper).offset_table
+        return {(topic, group): queues for key, queues in table.items() for topic, _, group in [key.partition("@")]}
+
+    async def write_topic(self, config: TopicConfig, before: TopicConfig | None, *, without: Collection[str] = ()) -> None:
+        """Create or change a topic. `before` is what the broker has. Its state attributes stay, except those in `without`."""
+        fields = {
+            "topic": config.topic_name,
+            "defaultTopic": AUTO_CREATE_TOPIC,
+            "readQueueNums": str(config.read_queue_nums),
+            "writeQueueNums": str(config.write_queue_nums),
+            "perm": str(config.perm),
+            "order": str(config.order).lower(),
+            "topicFilterType": config.topic_filter_type,
+            "topicSysFlag": str(config.topic_sys_flag),
+        }
+        if changes := attribute_changes(before.attributes if before else {}, config.attributes, without):
+            fields["attributes"] = ",".join(name if name[0] == "-" else f"{name}={value}" for name, value in changes.items())
+        await self._ask(RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
+
+    async def write_group(self, config: SubscriptionGroupConfig, before: SubscriptionGroupConfig | None) -> None:
+        """Create or change a consumer group. `before` is what the broker has. Its state attributes stay."""
+        changes = attribute_changes(before.attributes if before else {}, config.attributes)
+        body = encode_body(msgspec.structs.replace(config, attributes=changes), quoted_keys=True)
+        await self._ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
+
+    async def commit(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        place = {"consumerGroup": group, "topic": topic, "queueId": str(queue_id)}
+        await self._ask(RequestCode.UPDATE_CONSUMER_OFFSET, place | {"commitOffset": str(offset)})
+
+    async def is_online(self, group: str) -> bool:
+        """Whether a consumer of the group is connected."""
+        try:
+            await self._ask(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group})
+        except RemoteRefused as error:
+            if error.code != ResponseCode.CONSUMER_NOT_ONLINE:
+                raise
+            return False
+        return True
+
+
+def attribute_changes(before: Mapping[str, str], wanted: Mapping[str, str], without: Collection[str] = ()) -> dict[str, str]:
+    """As brokers take them: {"+name": value, "-name": ""}. Apache refuses a fixed attribute even with the value that it has."""
+    removed = [name for name in before if name in without or (name not in wanted and not name.startswith(STATE_PREFIX))]
+    changed = {name: value for name, value in wanted.items() if before.get(name) != value and name not in without}
+    return {f"+{name}": value for name, value in changed.items()} | {f"-{name}": "" for name in removed}
+
+
+def definition(entry: Entry) -> Entry:
+    """The topic or consumer group without its state attributes."""
+    kept = {name: value for name, value in (entry.attributes or {}).items() if not name.startswith(STATE_PREFIX)}
+    return msgspec.structs.replace(entry, attributes=kept)
+
+
+def is_users_topic(topic: str, broker_name: str, cluster: str) -> bool:
+    """False for the topics that a broker makes itself: the system's, and those for retries and dead letters."""
+    is_brokers_own = topic in (broker_name, cluster, cluster + REPLY_TOPIC_SUFFIX)
+    return not (is_brokers_own or is_system_topic(topic) or topic.startswith((RETRY_PREFIX, DLQ_PREFIX)))
