@@ -17,8 +17,6 @@ CACHE = HERE.parent.parent / ".cache" / "interop"
 USUAL, OLDER, GRPC = "5.5.1", "4.9.8", "5.2.2"
 VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
 """The release of Apache's servers, client and tools."""
-PROXY = os.environ.get("ROCKETMQ_VERSION", "5.5.1")
-"""The release of Apache's proxy where it runs alone, in front of trmq."""
 SPRING = "2.3.1"
 LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
@@ -85,7 +83,7 @@ def spring_class_path() -> str:
 
 
 def proxy_class_path() -> str:
-    return f"{_resolved(HERE / 'java', PROXY, CACHE / f'proxy-{PROXY}', '-Pproxy')}/*"
+    return f"{jars(proxy=True)}/*"
 
 
 def _resolved(project: Path, version: str, library: Path, *options: str) -> Path:

@@ -25,6 +25,8 @@ NESTED = {
     "acks": [{"t": "T", "c": "g", "b": ""}],
     "subscriptionSet": [{"action": "COMPLETE_ADD", "topic": "T", "group": "g"}],
     "groupConfigList": [{"groupName": "g"}],
+    "topicList": ["T"],
+    "groupNameList": ["g"],
 }
 FREE = {RequestCode.UNREGISTER_CLIENT, RequestCode.NOTIFY_BROKER_ROLE_CHANGED}
 IN_RECORD = {RequestCode.END_TRANSACTION, RequestCode.RESUME_CHECK_HALF_MESSAGE}
