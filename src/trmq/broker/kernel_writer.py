@@ -14,6 +14,7 @@ from trmq.host import WouldBlock
 from trmq.log import Queue, Store
 from trmq.log.base.index_files import UNIT_SIZE
 from trmq.message import WRITE
+from trmq.wire.limits import SEND_RATE
 
 if TYPE_CHECKING:
     from trmq._kernel import Records, Stamp, Target
@@ -38,6 +39,8 @@ class PlainTopics(dict[str, PlainTopic | None]):
     def __missing__(self, topic: str) -> PlainTopic | None:
         config = self._topics.table.get(topic)
         if config is None or not config.perm & WRITE or config.topic_filter_type == "MULTI_TAG":
+            return None
+        if SEND_RATE in config.attributes:  # the kernel counts nothing
             return None
         if topic[:1] == "%" or topic in self._topics.mappings or topic in self._not_sendable or is_compacted(config):
             return None

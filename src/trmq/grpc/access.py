@@ -44,6 +44,7 @@ class User(NamedTuple):
     name: str
     policy: Policy | None
     """None if the user may do everything."""
+    has_send_rate: bool = False
 
 
 ANYONE = User("", None)
@@ -101,14 +102,14 @@ class Access:
         if not valid or (info.user_status or "enable").lower() != "enable":
             return None
         if not self._config.authorization_enabled or (info.user_type or "").lower() == "super":
-            return User(name, None)
+            return User(name, None, bool(info.trmq_send_rate))
         body = (await self._ask(RequestCode.AUTH_GET_ACL, {"subject": SUBJECT_PREFIX + name})).body
         entries = [
             Entry(one.resource or "", tuple(one.actions), one.decision == "Allow", tuple(one.source_ips), is_default_type(kind.policy_type))
             for kind in (decode_body(body, AclInfo).policies if body else ())
             for one in kind.entries
         ]
-        return User(name, Policy(entries))
+        return User(name, Policy(entries), bool(info.trmq_send_rate))
 
     async def _ask(self, code: int, fields: dict[str, str]) -> Command:
         """The broker that has answered last is asked first."""

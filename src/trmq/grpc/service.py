@@ -111,7 +111,8 @@ class Service:
             some = list(alike)
             call = some[0][0]
             user = self._shared.access.known_user(call) if rpc.fast_path and kernel.compiled else None
-            if rpc.fast_path and user is not None and (user.name, metadata[0]) in self.sessions:
+            needs_name = rpc is SEND and user is not None and user.has_send_rate  # the kernel's sends name no user
+            if rpc.fast_path and user is not None and not needs_name and (user.name, metadata[0]) in self.sessions:
                 session = self._session(call, user)
                 rpc.fast_path(Run(session, some, partial(self._permit, rpc, session, call, user), serve))
             else:
@@ -182,6 +183,7 @@ class Service:
             session = self.sessions[key] = Session(self._shared, call, user.name)
             self._shared.instance.nursery.start_soon(self._keep, key)
         session.channel, session.heard = call.channel, call.channel.now
+        session.limited_sender = user.name if user.has_send_rate else ""
         return session
 
     async def _keep(self, key: tuple[str, bytes]) -> None:

@@ -103,6 +103,8 @@ class Session:
         """None until the client has named them."""
         self.limits_attempts: dict[str, bool] = {}
         """For each broker group: whether it makes the dead letters itself."""
+        self.limited_sender = ""
+        """The client's user, if its sends have a rate limit. The brokers count them, so the endpoint names that user."""
         self.leaving = self._is_asked = False
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
         self._alive_s = ALIVE_S_OF.get(self.language, ALIVE_S)

@@ -47,7 +47,7 @@ class QueueState(Body, omit_defaults=True, gc=False):
     ready_age_ms: int = 0
     """Of the oldest message that was never fetched."""
     still_ms: int = 0
-    """For at least this long, the group's offset has not moved."""
+    """For at least this long, the group's offset has not moved, although it was not paused and had its present rate limit."""
     has_moved: bool = False
     """This broker has seen it move. A new master has not watched it before."""
     last_ms: int = 0
@@ -136,6 +136,10 @@ class GroupState(Body, omit_defaults=True, gc=False):
     waiting_retries: int = 0
     """Failed messages that come into the retry topic when their delay is over."""
     dead_letters: int = 0
+    rate_limit: int = 0
+    """Messages a second at this broker group. 0: none."""
+    paused_until_ms: int = 0
+    """0 unless it is paused now; see `limits.PAUSED_UNTIL`."""
     is_partial: bool = False
     """It is put together from the answers of Apache's broker, which watches nothing over time."""
     members_told_queues: bool = False

@@ -56,6 +56,8 @@ class Users(Body):
     """The file, and the answer to TRMQ_GET_USERS."""
 
     users: dict[str, User] = msgspec.field(default_factory=dict)
+    send_rates: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    """Beside the users, so that their form and their seals stay those of earlier releases, which ignore it."""
 
 
 class Account(NamedTuple):
@@ -90,10 +92,25 @@ class UserEntry(Entry, tag="user", frozen=True):
         table.put(self.name, self.user)
 
 
+class SendRateEntry(Entry, tag="sendRate", frozen=True):
+    """The messages that a user may send in a second. 0: no limit."""
+
+    rate: int
+
+    needs_own_record = True
+
+    @classmethod
+    def read(cls, table: UserTable, name: str, part: None) -> Self:
+        return cls(name, table.send_rates.get(name, 0))
+
+    def apply(self, table: UserTable) -> None:
+        table.limit_sends(self.name, self.rate)
+
+
 class UserTable(Table):
     """`changed` is called after each change, so that the table is written."""
 
-    path, kinds = PATH, (UserEntry,)
+    path, kinds = PATH, (UserEntry, SendRateEntry)
 
     def __init__(self, config: BrokerConfig, changed: Callable[[], None]) -> None:
         self._changed = changed
@@ -106,6 +123,8 @@ class UserTable(Table):
             if one is not None
         }
         self.table: dict[str, User] = {}
+        self.send_rates: dict[str, int] = {}
+        """Of the users that have a limit."""
         self._sizes: dict[str, int] = {}
         self._bytes = 0
         self._accounts: dict[str, Account | None] = dict(self.configured)
@@ -149,6 +168,17 @@ class UserTable(Table):
             self._changed()
             if old is not None and _lost(old, self.account(name)):
                 self.on_loss(name)
+        if user is None and name in self.send_rates:
+            self.limit_sends(name, 0)
+
+    def limit_sends(self, name: str, rate: int) -> None:
+        """0 removes the limit."""
+        self.on_change(SendRateEntry, name)
+        if rate != self.send_rates.get(name, 0):
+            self.send_rates[name] = rate
+            if not rate:
+                del self.send_rates[name]
+            self._changed()
 
     def _set(self, name: str, user: User | None) -> None:
         if name not in self.configured:
@@ -161,21 +191,28 @@ class UserTable(Table):
             self._bytes += self._sizes[name]
 
     def replace(self, text: bytes) -> Steps[None]:
-        users, pace = (yield from decode_table(text, Users)).users, Pace()
-        for name in {**self.table, **users}:
-            self.put(name, users.get(name))
+        found, pace = (yield from decode_table(text, Users)), Pace()
+        rates = found.send_rates or {}
+        for name in {**self.table, **self.send_rates, **found.users}:
+            self.put(name, found.users.get(name))
+            if name in rates or name in self.send_rates:
+                self.limit_sends(name, rates.get(name, 0))
             if pace.due():
                 yield
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
-        return (((UserEntry, name), WHOLE) for name in list(self.table))
+        yield from (((UserEntry, name), WHOLE) for name in list(self.table))
+        yield from (((SendRateEntry, name), WHOLE) for name in list(self.send_rates))
 
     def encode(self) -> Iterable[bytes]:
-        return body_pieces(Users(dict(self.table)))
+        return body_pieces(Users(dict(self.table), dict(self.send_rates) or msgspec.UNSET))
 
     def load(self, text: bytes | None) -> None:
-        for name, user in decode_body(text, Users).users.items() if text else ():
+        found = decode_body(text, Users) if text else Users()
+        for name, user in found.users.items():
             self.put(name, user)
+        for name, rate in (found.send_rates or {}).items():
+            self.limit_sends(name, rate)
 
 
 def _lost(old: Account, new: Account | None) -> bool:

@@ -9,6 +9,8 @@ filters delays its own pulls, and those of others only by its steps.
 The kernel holds most pulls of consumers that keep up (`server.pull_runs`). It only answers them with messages. For anything else, such as
 a deadline or the end of a connection, it gives them back, and they become ordinary holds.
 
+A hold that waits for its group's turn is parked (`throttles`). Only its deadline, or an alarm that releases it, makes the driver look.
+
 `SuspendedPulls` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
 Source: ref:client#4; `PullRequestHoldService`, `NotifyMessageArrivingListener`.
 """
@@ -36,6 +38,8 @@ C = TypeVar("C")
 QueueKey = tuple[str, int]
 ANY_QUEUE = -1
 """The queue id of a held pop that takes messages from all queues of its topic."""
+PARKED: QueueKey = ("", -2)
+"""No message arrives there."""
 GIVEN_BACK_MAX = 200
 """The expired holds that the kernel gives back in one step. Each takes some microseconds."""
 
@@ -63,6 +67,9 @@ class Hold(Struct, Generic[C], eq=False):
     request: HeldRequest[C]
     weight: int = 1
     alive: bool = True
+    parked: bool = False
+    place: int = 0
+    """In the line of its group, once it has had to wait for a turn."""
 
 
 class SuspendedPulls(Generic[C]):
@@ -119,10 +126,11 @@ class SuspendedPulls(Generic[C]):
         hold.alive = False
         self._size -= 1
         self._weight -= hold.weight
-        of_queue, of_conn = self._by_queue[hold.key], self._by_conn[hold.conn]
+        key = PARKED if hold.parked else hold.key
+        of_queue, of_conn = self._by_queue[key], self._by_conn[hold.conn]
         del of_queue[hold], of_conn[hold]
         if not of_queue:
-            del self._by_queue[hold.key]
+            del self._by_queue[key]
         if not of_conn:
             del self._by_conn[hold.conn]
         if self.due and hold in self.due.get(hold.conn, ()):
@@ -132,6 +140,21 @@ class SuspendedPulls(Generic[C]):
         """Remove an active hold and free its request. Its heap entry stays until the deadline and counts against no limit."""
         self.remove(hold)
         del hold.request
+
+    def park(self, hold: Hold[C]) -> None:
+        self._move(hold, hold.key, PARKED)
+        hold.parked = True
+
+    def unpark(self, hold: Hold[C]) -> None:
+        self._move(hold, PARKED, hold.key)
+        hold.parked = False
+        self.marks += 1  # messages may have arrived meanwhile, and marked nothing
+
+    def _move(self, hold: Hold[C], old: QueueKey, new: QueueKey) -> None:
+        del self._by_queue[old][hold]
+        if not self._by_queue[old]:
+            del self._by_queue[old]
+        self._by_queue[new][hold] = None
 
     def mark(self, topic: str, queue_id: int) -> bool:
         """Note that messages arrived. Returns True if an ordinary hold waits for them."""
@@ -241,6 +264,8 @@ class HoldDriver(Generic[C]):
         """Answers some of the kernel's marked holds, and writes to their connections. Set it together with `holds.in_kernel`."""
         self.quiet = False
         """Set around a commit that is followed by `serve_at_once`: arrivals are marked but do not wake the task."""
+        self._alarms: list[tuple[float, int, Callable[[float], None]]] = []
+        self._order = count()
 
     def hold(self, hold: Hold[C]) -> bool:
         """Add a hold. Returns False at the limit."""
@@ -252,6 +277,26 @@ class HoldDriver(Generic[C]):
     def wake_by(self, deadline: float) -> None:
         if deadline < self._armed:
             self._work.set()
+
+    def set_alarm(self, at: float, ring: Callable[[float], None]) -> None:
+        """The task calls `ring(at)` once, from that time on. It may `release` one hold."""
+        heapq.heappush(self._alarms, (at, next(self._order), ring))
+        self.wake_by(at)
+
+    def release(self, hold: Hold[C]) -> None:
+        """Retry a parked hold now. If it finds nothing, it waits for messages again."""
+        self.holds.unpark(hold)
+        if hold.request.look(hold):
+            self.holds.forget(hold)
+            self._write(hold.conn)
+
+    def _ring_alarms(self) -> None:
+        began = self._now()
+        for _ in range(HOLDS_A_STEP):
+            if not self._alarms or not self._alarms[0][0] <= self._now() <= began + STEP_S:
+                break
+            at, _, ring = heapq.heappop(self._alarms)
+            ring(at)
 
     def arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """For the store's `on_arrival`: cheap, and safe to call from the middle of a commit."""
@@ -332,7 +377,7 @@ class HoldDriver(Generic[C]):
         holds, self._now = self.holds, trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         arrived: deque[Hold[C]] = deque()
         while True:
-            self._armed = holds.next_deadline
+            self._armed = min(holds.next_deadline, self._alarms[0][0]) if self._alarms else holds.next_deadline
             if holds.due or arrived or holds.arrived or self._has_marked_in_kernel:
                 await trio.lowlevel.checkpoint()
             else:
@@ -346,3 +391,5 @@ class HoldDriver(Generic[C]):
                 arrived.extend(holds.take_arrived())
             holds.make_due([arrived.popleft() for _ in range(min(len(arrived), DUE_A_STEP))])
             self._serve_due()
+            if self._alarms:
+                self._ring_alarms()

@@ -25,6 +25,7 @@ from trmq.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import OWN_LANGUAGE, master_is_changing
+from trmq.wire.limits import SENDER
 from trmq.wire.names import INNER_PRODUCER_GROUP
 
 FORWARDED = frozenset({RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE, RequestCode.END_TRANSACTION})
@@ -85,7 +86,10 @@ class Forwarder:
         if self._is_full():
             raise WouldBlock(partial(self._wait_while, self._is_full))
         # The header's own names begin so. Others are the client's signature, or would come before this broker's stamp.
-        command.fields = {name: value for name, value in command.ext.items() if name[:1].islower()}
+        sender = self._broker.send_limits.limited_sender(command)  # the successor sees only this broker's user
+        command.fields = {name: value for name, value in command.ext.items() if name[:1].islower() and name != SENDER}
+        if sender is not None:
+            command.fields[SENDER] = sender
         size = command.keep() + TASK_BYTES
         self._bytes += size
         self._broker.rounds.forwarded[conn] = self._broker.rounds.forwarded.get(conn, 0) + 1

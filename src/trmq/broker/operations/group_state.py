@@ -80,6 +80,7 @@ class StateReader:
         broker, now = self._broker, trio.current_time()
         state, settings = GroupState(name, broker.config.broker_name), broker.groups.get(name)
         state.retries_max = 0 if settings is None else settings.retry_max_times
+        state.rate_limit, state.paused_until_ms = broker.throttles.limit_of(name)
         state.refusal = broker.guard.of_groups.recent(name, now)
         if (online := broker.clients.consumers.get(name)) is not None:
             _add_members(state, online)
@@ -128,7 +129,7 @@ class StateReader:
             state.ready_age_ms = state.age_ms
         elif its.unfetched < its.end:
             state.ready_age_ms = yield from self._age_ms(track, queue, its.unfetched, is_unfetched=True, may_read=may_read)
-        state.still_ms = _still_ms(broker, group, topic, state, track)
+        state.still_ms = int(min(_still_ms(broker, group, topic, state, track), broker.throttles.unchanged_ms(group)))
         state.has_moved = queue_id in track.moved
         if self._all_queues and its.oldest:
             state.last_ms = (yield from self._read(partial(broker.store.store_time, topic, queue_id, its.oldest - 1))) or 0

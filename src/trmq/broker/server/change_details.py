@@ -34,6 +34,7 @@ def _listed(names: Iterable[str], count: int) -> str:
 
 def _of_user(info: UserInfo) -> dict[str, str]:
     told = {"userType": info.user_type, "userStatus": info.user_status, "password": info.password and "(hidden)"}
+    told["trmqSendRate"] = None if info.trmq_send_rate is None else str(info.trmq_send_rate)
     return {name: value for name, value in told.items() if value}
 
 
@@ -45,7 +46,9 @@ def _of_acl(info: AclInfo) -> dict[str, str]:
 
 
 def _of_group(config: SubscriptionGroupConfig) -> dict[str, str]:
-    return {"group": config.group_name, "consumeEnable": str(config.consume_enable).lower(), "retryMaxTimes": str(config.retry_max_times)}
+    told = {"group": config.group_name, "consumeEnable": str(config.consume_enable).lower(), "retryMaxTimes": str(config.retry_max_times)}
+    changes = (f"{name}={value}" if value else name for name, value in islice(config.attributes.items(), LISTED_MAX))
+    return told | {"attributes": ",".join(changes)} if config.attributes else told
 
 
 def _of_groups(body: SubscriptionGroupList) -> dict[str, str]:

@@ -10,6 +10,7 @@ from collections.abc import Generator, Sequence
 from trmq.broker.access.guard import Session, allows
 from trmq.broker.server.requests import REQUESTS, Request, in_steps, is_change
 from trmq.broker.server.runs import RUN_CODES, Runs
+from trmq.broker.server.send_runs import SEND_CODES
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
@@ -91,6 +92,8 @@ class Gate:
             return True
         account = guard.identify(conn, command)
         if isinstance(account, str):
+            return False
+        if code in SEND_CODES and self._broker.send_limits.limited_sender(command) is not None:  # the kernel counts nothing
             return False
         if code in self._subscribing:
             guard.sessions[conn].subscribers.add(account.user.name)

@@ -147,6 +147,8 @@ def _decision(broker: BrokerState, command: Command, facts: Facts) -> Decision |
     config, group, topic = broker.config, header.consumer_group, header.topic
     if header.last_read is not None or group not in broker.groups.table or (topic_config := broker.topics.get(topic)) is None:
         return None
+    if broker.throttles.get(group) is not None:  # the kernel counts nothing; a pause may end without a change of the table
+        return None
     wait_ms = pull.hold_ms(config, header) if header.sys_flag & PULL_SUSPEND else 0
     if wait_ms <= 0 or header.lite_topic or header.own_place or (header.expression_type or TAG) != TAG:
         return Unusual(facts)

@@ -80,6 +80,8 @@ class GroupTable(Table):
         self._now_ms = now_ms
         self._changed = changed
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
+        self.on_attributes: Callable[[str], None] = lambda group: None
+        """The attributes of this group may have changed."""
         self.forbidden: dict[str, dict[str, int]] = {}
         self.table: dict[str, SubscriptionGroupConfig] = {}
         for name in BROKER_GROUPS:
@@ -150,12 +152,17 @@ class GroupTable(Table):
         for name, config in found.subscription_group_table.items():
             if config == SubscriptionGroupConfig(group_name=name) and name not in BROKER_GROUPS:
                 self._made[name] = None
+            elif config.attributes:
+                self.on_attributes(name)
 
     def replace(self, text: bytes) -> Steps[None]:
         """The table changes in one step. This drops the groups that only the slave auto-created."""
         found = yield from decode_table(text, SubscriptionGroupWrapper)
         own = {name: self.table[name] for name in BROKER_GROUPS if name in self.table}
-        self.table = own | found.subscription_group_table
+        former, self.table = self.table, own | found.subscription_group_table
+        for name in {name: None for table in (former, self.table) for name, config in table.items() if config.attributes}:
+            if name not in former or name not in self.table or former[name].attributes != self.table[name].attributes:
+                self.on_attributes(name)
         self.forbidden = dict(found.forbidden_table)
         self.version = found.data_version
         self._made = {}
@@ -179,6 +186,7 @@ class GroupTable(Table):
     def _next(self, group: str, forbidden: Collection[str] = ()) -> None:
         self.version = next_version(self.version, self._now_ms())
         self._changed()
+        self.on_attributes(group)
         self.on_change(GroupEntry, group)
         if forbidden:
             self.on_change(ForbiddenEntry, group, forbidden)

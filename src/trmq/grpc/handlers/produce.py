@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import asdict
+
 from trmq import message as names
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
@@ -22,6 +24,7 @@ from trmq.grpc.versions import knows
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import EndTransaction, RecallMessage, SendMessageResponse, SendMessageV2
+from trmq.wire.limits import SendForUser
 from trmq.wire.recall import RecallHandle
 
 _OUTCOMES: dict[int, int] = {
@@ -77,6 +80,8 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
     if not born_ms or not -(1 << 63) <= born_ms < 1 << 63:
         born_ms = shared.instance.host.wall_ms()
     fields = SendMessageV2(name, name, name, 1, 0, flag, born_ms, 0, encoded.decode())  # its own template: a send creates no topic
+    if session.limited_sender:
+        fields = SendForUser(**asdict(fields), sender=session.limited_sender)
     key, broker = properties.get(names.LITE_TOPIC) or properties.get(names.SHARDING_KEY), ""
 
     def attempt() -> Flow[Command]:

@@ -36,6 +36,7 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pop import FROM_LAST, PopMessage, PopMessageResponse
+from trmq.wire.limits import CONSUME_RATE, TURN_WAIT_S
 from trmq.wire.lite import BIND_TOPIC, PopLiteMessage
 from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, PLAIN
 from trmq.wire.retry_policy import grpc_delay_ms
@@ -126,7 +127,7 @@ class Search:
     def _round(self, live: list[str], until: float) -> Flow[tuple[Receive, Command] | None]:
         """Only the first group holds the pop, and only its refusal ends the call. The client names each other one in its turn."""
         for broker in live:
-            if not self._call.open or self._session.leaving:
+            if not self._call.open or self._session.leaving or (broker != live[0] and self._lacks_time_for_a_turn()):
                 break
             try:
                 if found := (yield from self._pop(broker, Own(), until if broker == live[0] else 0)):
@@ -137,6 +138,11 @@ class Search:
                 elif broker == live[0]:
                     raise
         return None
+
+    def _lacks_time_for_a_turn(self) -> bool:
+        """A broker holds each pop of a limited group for a while, also one that does not wait for messages."""
+        is_limited = any(receive.is_limited for receive in self._receives.values())
+        return is_limited and trio.current_time() + TURN_WAIT_S + WAY_S > self._call.deadline
 
     def _pop(self, broker: str, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
         if (receive := self._receives.get(broker)) is None:
@@ -163,7 +169,7 @@ class Receive:
     ) -> None:
         self._session, self._call, self._request, self._broker, self._group = session, call, request, broker, group
         self._instance, self._topic = session.shared.instance, request.message_queue.topic.name
-        self._lite = BIND_TOPIC in group.attributes
+        self._lite, self.is_limited = BIND_TOPIC in group.attributes, CONSUME_RATE in group.attributes
         self._counts_attempts = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
         wanted, orderly = session.subscribe(group.group_name, self._topic, request.filter_expression), group.consume_message_orderly
         self._tags = wanted.tags_set

@@ -23,6 +23,8 @@ class UserInfo(Body, omit_defaults=True):
     user_status: str | None = None
     user_type: str | None = None
     username: str | None = None
+    trmq_send_rate: int | None = None
+    """Messages a second at one broker group. In a change, 0 removes the limit. Apache's broker ignores it."""
 
 
 class PolicyEntryInfo(Body, omit_defaults=True):

@@ -30,6 +30,7 @@ from trmq.wire.bodies.access import REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyI
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.access import DeleteAcl, ListAcls, ListUsers, OneAcl, OneUser
+from trmq.wire.limits import RATES
 from trmq.wire.signature import GRPC_SIGNATURE, GRPC_TIME, GRPC_VALID, is_grpc_signature
 
 from .replicated import ON_BEHALF_OF, check_first_caller, replicated, request_to_master
@@ -61,7 +62,12 @@ def update_user(broker: BrokerState, conn: Connection, command: Command) -> Hand
     info = yield from decode_in_steps(command.body, UserInfo)
     if (old := _changeable(broker, conn, command, name)) is None:
         raise invalid("The user is not exist")
-    return _save(broker, conn, command, _with(old, info), _password(info))
+    if info.trmq_send_rate and info.trmq_send_rate not in RATES:
+        raise invalid(f"trmqSendRate is {info.trmq_send_rate}: give 1 to {RATES[-1]} messages a second, or 0 for no limit")
+    answer = _save(broker, conn, command, _with(old, info), _password(info))
+    if info.trmq_send_rate is not None:
+        broker.users.limit_sends(name, info.trmq_send_rate)
+    return answer
 
 
 def delete_user(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -205,14 +211,13 @@ def get_user(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     name, fields = command.header(OneUser).username, command.ext
     user, account = broker.users.get(name), None if broker.config.signature_nonce_required else broker.users.account(name)
     signed = account is not None and is_grpc_signature(account.secret, fields.get(GRPC_TIME, ""), fields.get(GRPC_SIGNATURE, ""))
-    return encode_response(
-        command, ResponseCode.SUCCESS, {GRPC_VALID: "true"} if signed else None, body=b"" if user is None else encode_body(_user_info(user))
-    )
+    body = b"" if user is None else encode_body(_user_info(broker, user))
+    return encode_response(command, ResponseCode.SUCCESS, {GRPC_VALID: "true"} if signed else None, body=body)
 
 
 def list_users(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     part = command.header(ListUsers).filter or ""
-    body = yield from _listed(broker, lambda user: _user_info(user) if part in user.name else None)
+    body = yield from _listed(broker, lambda user: _user_info(broker, user) if part in user.name else None)
     return encode_response(command, ResponseCode.SUCCESS, body=body)
 
 
@@ -245,8 +250,9 @@ def _listed(broker: BrokerState, shown: Callable[[User], UserInfo | AclInfo | No
     return b"[%b]" % b",".join(texts) if texts else b""
 
 
-def _user_info(user: User) -> UserInfo:
-    return UserInfo(None, "enable" if user.enabled else "disable", "Super" if user.is_super else "Normal", user.name)
+def _user_info(broker: BrokerState, user: User) -> UserInfo:
+    status, kind = "enable" if user.enabled else "disable", "Super" if user.is_super else "Normal"
+    return UserInfo(None, status, kind, user.name, broker.users.send_rates.get(user.name))
 
 
 def _acl_info(name: str, entries: Iterable[Entry]) -> AclInfo | None:

@@ -16,6 +16,7 @@ import attrs
 import trio
 
 from trmq.broker.clients.holds import Hold, QueueKey
+from trmq.broker.clients.throttles import Throttle
 from trmq.broker.lite.search import LiteSearch
 from trmq.broker.lite.service import A_STEP, loan_place
 from trmq.broker.lite.subscribers import Subscriber, hold_key
@@ -211,16 +212,19 @@ def pop_lite(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         raise _invalid(f"maxMsgNum is {header.max_msg_num}: a pop may ask for 1 to {MESSAGES_MAX} messages")
     check_invisible_time(header.invisible_time)
     poll = LitePoll(broker, lean(command), header)
-    search = poll.search()
-    if search.unfinished and not search.records and header.poll_time <= 0:
+    (search, waits_for), wait_ms = poll.search(conn), min(header.poll_time, broker.config.hold_ms_max)
+    if search.unfinished and not search.records and wait_ms <= 0:
         raise WouldBlock(trio.lowlevel.checkpoint)
-    if search.records or header.poll_time <= 0:
+    if waits_for is not None:
+        wait_ms = waits_for.wait_ms(wait_ms)
+    if search.records or wait_ms <= 0:
         return poll.answer(search)
-    deadline = trio.current_time() + min(header.poll_time, broker.config.hold_ms_max) / 1000
-    if not broker.holds.hold(Hold(conn, poll.key, 0, deadline, poll)):
+    if not broker.holds.hold(hold := Hold(conn, poll.key, 0, trio.current_time() + wait_ms / 1000, poll)):
         remark = "too many requests wait at this broker (holdsMax): try again later"
         return encode_response(command, ResponseCode.POLLING_FULL, PopMessageResponse(), remark=remark)
-    if search.unfinished:
+    if waits_for is not None:
+        waits_for.line_up(hold)
+    elif search.unfinished:
         broker.holds.look_again(poll.key)
     return None
 
@@ -241,14 +245,22 @@ class LitePoll:
         times = header.invisible_time, broker.now_ms()
         return LiteSearch(broker.lite, broker.offsets, header.max_msg_num, size_max, *times, header.trmq_holder or 0)
 
-    def search(self) -> LiteSearch:
+    def search(self, conn: Connection, hold: Hold[Connection] | None = None) -> tuple[LiteSearch, Throttle | None]:
+        """With a throttle, nothing was searched: the pop must wait for its turn there."""
         broker, (group, topic, client_id) = self.broker, (self.header.consumer_group, self.header.topic, self.header.client_id)
         attributes = _check_reader(broker, group, topic, client_id, ResponseCode.NO_PERMISSION)
         broker.check_committed()
         self.key, search = hold_key(group, topic, client_id, wildcard=wire.WILDCARD in attributes), self._new_search()
-        if (one := broker.lite.subscribers.heard(group, client_id, trio.current_time())) is not None and one.topic == topic:
-            search.run(one)
-        return search
+        if (one := broker.lite.subscribers.heard(group, client_id, trio.current_time())) is None or one.topic != topic:
+            return search, None
+        if (throttle := broker.throttles.get(group)) is not None:
+            if not (allowed := throttle.allowance(conn, self.key, hold)):
+                return search, throttle
+            search.count_max = min(search.count_max, allowed)
+        search.run(one)
+        if throttle is not None and search.records:
+            throttle.took(conn, self.key, len(search.records))
+        return search, None
 
     def answer(self, search: LiteSearch) -> bytes:
         header = self.header
@@ -262,7 +274,7 @@ class LitePoll:
         if self.loading:
             return False
         try:
-            search = self.search()
+            search, waits_for = self.search(hold.conn, hold)
         except WouldBlock as held:
             self.loading = True
             self.broker.nursery.start_soon(self._look_after, held, hold.key)
@@ -274,11 +286,15 @@ class LitePoll:
             return True
         if search.records:
             hold.conn.post(self.answer(search), soon=False)
+        elif waits_for is not None:
+            waits_for.line_up(hold)
         elif search.unfinished:
             self.broker.holds.look_again(hold.key)
         return bool(search.records)
 
     def end(self, hold: Hold[Connection]) -> None:
+        if hold.parked and (throttle := self.broker.throttles.get(self.header.consumer_group)) is not None:
+            throttle.hold_back(hold, final=True)
         hold.conn.post(self.answer(self._new_search()), soon=False)
 
     async def _look_after(self, held: WouldBlock, key: QueueKey) -> None:

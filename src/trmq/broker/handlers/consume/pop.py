@@ -1,7 +1,7 @@
 """Pop, peek, notification and polling info. `broker.pop` explains the state behind them.
 
-A pop or a notification that finds nothing is held like a pull (`holds`). `bornTime` is ignored, because it is a time of the client's
-clock. Apache refuses all pops of a client whose clock is half a second behind.
+A pop or a notification that finds nothing is held like a pull (`holds`). So is one that must wait for its group's turn (`throttles`).
+`bornTime` is ignored, because it is a time of the client's clock. Apache refuses all pops of a client whose clock is half a second behind.
 
 Source: ref:features#3.1, #3.5; `PopMessageProcessor`, `NotificationProcessor`, `PeekMessageProcessor`, `PollingInfoProcessor`.
 """
@@ -13,9 +13,11 @@ from itertools import islice
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from trmq.broker.clients.holds import ANY_QUEUE, Hold
 from trmq.broker.clients.subscription import parse
+from trmq.broker.clients.throttles import Throttle
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.pop.progress import Lease, Place
 from trmq.broker.pop.search import Search, Terms
@@ -153,6 +155,11 @@ class Poll:
     def invisible_ms(self) -> int | None:
         return self.header.invisible_time
 
+    @property
+    def throttle(self) -> Throttle | None:
+        throttles = self.broker.throttles
+        return throttles.get(self.header.consumer_group) if throttles.table else None
+
     def terms(self) -> Terms:
         """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
         broker, header = self.broker, self.header
@@ -219,16 +226,35 @@ class Poll:
                 broker.pops.attempts[attempt] = self
             if not broker.topics.full and not broker.is_slave:  # Apache's tools find a group's brokers by this topic
                 broker.topics.create(retry_topic(header.consumer_group), 1)
+        wait_ms = min(header.poll_time, config.hold_ms_max)
+        if (throttle := self.throttle) is not None:
+            if not (allowed := throttle.allowance(conn, self.key)):
+                return self._line_up(conn, terms, throttle, throttle.wait_ms(wait_ms))
+            terms = replace(terms, count=min(terms.count, allowed))
         search = self.search(terms)
-        if search.count or header.poll_time <= 0:
+        if throttle is not None and search.count and terms.invisible_ms is not None:
+            throttle.took(conn, self.key, search.count)
+        if search.count or wait_ms <= 0:
             return self.answer(search)
-        deadline = trio.current_time() + min(header.poll_time, config.hold_ms_max) / 1000
-        weight = 1 + len(header.exp or "") // pull.CHARS_A_HOLD
-        if not broker.holds.hold(Hold(conn, self.key, 0, deadline, self, weight)):
+        if self._hold(conn, wait_ms) is None:
             return self.too_many()
         broker.store.log.blocks.keep_recent_writes()
         if search.unfinished:
             broker.holds.look_again(self.key)
+        return None
+
+    def _hold(self, conn: Connection, wait_ms: int) -> Hold[Connection] | None:
+        """None at the limit of held requests."""
+        weight = 1 + len(self.header.exp or "") // pull.CHARS_A_HOLD
+        hold = Hold(conn, self.key, 0, trio.current_time() + wait_ms / 1000, self, weight)
+        return hold if self.broker.holds.hold(hold) else None
+
+    def _line_up(self, conn: Connection, terms: Terms, throttle: Throttle, wait_ms: int) -> bytes | None:
+        if wait_ms <= 0:
+            return self.answer(Search(self.broker.pops, terms))
+        if (hold := self._hold(conn, wait_ms)) is None:
+            return self.too_many()
+        throttle.line_up(hold)
         return None
 
     def answer(self, search: Search) -> bytes:
@@ -261,7 +287,7 @@ class Poll:
 
     def look(self, hold: Hold[Connection], *, final: bool = False) -> bool:
         try:
-            frame = self._again(final=final)
+            frame = self._again(hold, final=final)
         except (DiskFailed, AssertionError):
             raise
         except NeedsMaster as error:
@@ -275,16 +301,21 @@ class Poll:
     def end(self, hold: Hold[Connection]) -> None:
         self.look(hold, final=True)
 
-    def _again(self, *, final: bool) -> bytes | None:
+    def _again(self, hold: Hold[Connection], *, final: bool) -> bytes | None:
         broker, header, pops = self.broker, self.header, self.broker.pops
         if self.superseded:
             return self.answer(Search(pops, self.terms()))
         if pops.dry_at != broker.holds.holds.marks:
             pops.dry, pops.dry_at = set(), broker.holds.holds.marks
         alike = header.consumer_group, self.key, header.order
-        if alike in pops.dry and not final:
+        if alike in pops.dry and not final and header.poll_time > 0:
             return None
         terms = self.terms()
+        if (throttle := self.throttle) is not None:
+            if not (allowed := throttle.allowance(hold.conn, self.key, hold)):
+                throttle.hold_back(hold, final=final)
+                return self.answer(Search(pops, terms)) if final else None
+            terms = replace(terms, count=min(terms.count, allowed))
         try:
             search = read_nowait(broker.host.disk, partial(self.search, terms)) if self.loads < LOADS_MAX else self.search(terms)
         except WouldBlock as held:
@@ -294,7 +325,9 @@ class Poll:
             pops.dry.add(alike)
             broker.nursery.start_soon(self._look_after, held)
             return None
-        if search.count or final:
+        if throttle is not None and search.count and terms.invisible_ms is not None:
+            throttle.took(hold.conn, self.key, search.count)
+        if search.count or final or header.poll_time <= 0:  # the last was held only for its turn
             return self.answer(search)
         if terms.invisible_ms is not None:  # it has passed the messages that its filter rejects
             pops.dry.add(alike)
@@ -312,6 +345,10 @@ class Peek(Poll):
     def invisible_ms(self) -> None:
         return None
 
+    @property
+    def throttle(self) -> Throttle | None:
+        return None
+
     def answer(self, search: Search) -> bytes:
         code, remark = (ResponseCode.SUCCESS, "FOUND") if search.count else (ResponseCode.PULL_NOT_FOUND, NOTHING)
         return encode_response(self.command, code, PopMessageResponse(rest_num=search.rest), remark=remark, body=b"".join(search.records))
@@ -319,6 +356,11 @@ class Peek(Poll):
 
 class Watch(Peek):
     """A notification. If its filter rejects a long series of messages, the answer is yes, and the consumer's pop passes them."""
+
+    @property
+    def throttle(self) -> Throttle | None:
+        """It waits for a turn too, but uses none. Otherwise its client would ask and pop without a break while its group is paused."""
+        return self.broker.throttles.get(self.header.consumer_group)
 
     def search(self, terms: Terms) -> Search:
         search = super().search(terms)

@@ -5,6 +5,7 @@ The checks come in Apache's order, since clients act on the first that fails. Ev
 
 A pull that finds nothing and may wait is held (`holds`): it is run again when a message arrives in its queue, answered
 at its deadline, and ends with its connection. While held, messages its filter rejects only move its offset on.
+A pull of a limited or paused group is also held when it finds messages, until its turn comes (`throttles`).
 
 Source: ref:client#4, ref:store#14; `PullMessageProcessor`, `DefaultPullMessageResultHandler`.
 """
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 from trmq.broker.clients.holds import Hold
 from trmq.broker.clients.sql_filter import switched_off
 from trmq.broker.clients.subscription import Subscription, parse
+from trmq.broker.clients.throttles import Throttle
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.operations.offset_check import (
     changed_at,
@@ -63,6 +65,8 @@ FOUND = int(ResponseCode.SUCCESS)
 EMPTY = int(ResponseCode.PULL_NOT_FOUND)
 RETRY = int(ResponseCode.PULL_RETRY_IMMEDIATELY)
 MOVED = int(ResponseCode.PULL_OFFSET_MOVED)
+WITHHELD = -1
+"""No response code: there are messages, but the group may not have them now. The consumer is told EMPTY."""
 CODES = {
     PullStatus.FOUND: FOUND,
     PullStatus.NO_MATCHED_MESSAGE: RETRY,
@@ -160,13 +164,19 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
             if header.sys_flag & PULL_COMMIT_OFFSET:
                 broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
             return _moved_answer(broker, command, header, found, OTHER_HISTORY)
+    throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     try:
-        pull, code = look(broker, header, subscription, offset)
+        if throttle is None:
+            pull, code = look(broker, header, subscription, offset)
+        else:
+            pull, code = _look_in_turn(broker, conn, header, subscription, throttle)
     except NotInMemory:
         _commit(broker, conn, command, header)  # its consumer may be gone when the disk has answered
         raise
     if header.sys_flag & PULL_COMMIT_OFFSET:
         _commit(broker, conn, command, header)
+    if throttle is not None and code == WITHHELD:
+        return None if _line_up(broker, conn, command, header, throttle) else answer(broker, conn, command, header, pull, EMPTY)
     waits = code == EMPTY or (code == RETRY and pull.status in NOT_HERE)
     if waits and header.sys_flag & PULL_SUSPEND and _hold(broker, conn, command, header, pull):
         return None
@@ -319,6 +329,26 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     return pull, code_of(pull, offset)
 
 
+def _look_in_turn(
+    broker: BrokerState,
+    conn: Connection,
+    header: PullMessage,
+    subscription: Subscription,
+    throttle: Throttle,
+    hold: Hold[Connection] | None = None,
+) -> tuple[Pull, int]:
+    """`look` for a limited or paused group. It reads also without a turn: so only queues with messages stand in the line, offsets are
+    corrected at once, and old messages are in memory when the turn comes."""
+    key, offset = (header.topic, header.queue_id), header.queue_offset if hold is None else hold.offset
+    allowed = throttle.allowance(conn, key, hold)
+    pull, code = look(broker, replace(header, max_msg_nums=min(header.max_msg_nums, allowed or throttle.share)), subscription, offset)
+    if pull.count and not allowed:
+        return Pull(PullStatus.OFFSET_FOUND_NULL, offset, pull.min_offset, pull.max_offset, [], 0, 0, -1), WITHHELD
+    if pull.count:
+        throttle.took(conn, key, pull.count)
+    return pull, code
+
+
 def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None) -> int:
     queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None:
@@ -334,7 +364,7 @@ def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
     """
     if pull.last_phy < 0 or broker.store.log.max_phy - pull.last_phy <= broker.memory_reach:
         return 0
-    if not broker.config.slave_read_enable:
+    if not broker.config.slave_read_enable or header.consumer_group in broker.throttles.table:  # a second broker would double its rate
         return 0
     group = broker.groups.get(header.consumer_group)
     wanted = 1 if group is None else group.which_broker_when_consume_slowly
@@ -411,11 +441,24 @@ def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullM
         return False
     if broker.is_slave and broker.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
         wait_ms = min(wait_ms, ELSEWHERE_MS)
+    return broker.holds.hold(_new_hold(broker, conn, command, header, wait_ms))
+
+
+def _line_up(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, throttle: Throttle) -> bool:
+    """`_hold` for a pull that waits for its group's turn."""
+    wait_ms = throttle.wait_ms(hold_ms(broker.config, header) if header.sys_flag & PULL_SUSPEND else 0)
+    if wait_ms <= 0 or not broker.holds.hold(hold := _new_hold(broker, conn, command, header, wait_ms)):
+        return False
+    throttle.line_up(hold)
+    return True
+
+
+def _new_hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, wait_ms: int) -> Hold[Connection]:
     deadline = trio.current_time() + wait_ms / 1000
     header = replace(header, last_read=None, proxy_froward_client_id=None)
     request = HeldPull(broker, lean(command), header, broker.deleted.seen.get(header.topic, 0))
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
-    return broker.holds.hold(Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight))
+    return Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight)
 
 
 class HeldPull(Struct):
@@ -472,8 +515,15 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
     subscription = check(broker, header, hold.conn.language)
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
         return reset
+    throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     while True:
-        pull, code = look(broker, header, subscription, hold.offset)
+        if throttle is None:
+            pull, code = look(broker, header, subscription, hold.offset)
+        else:
+            pull, code = _look_in_turn(broker, hold.conn, header, subscription, throttle, hold)
+            if code == WITHHELD:
+                throttle.hold_back(hold, final=final)
+                code = EMPTY
         if code == RETRY and hold.offset < pull.next_offset:
             hold.offset = pull.next_offset
             if pull.next_offset < pull.max_offset and not final:

@@ -98,5 +98,7 @@ async def pull_older(
             code, to = ResponseCode.PULL_NOT_FOUND, header.queue_offset
             if header.sys_flag & PULL_SUSPEND:
                 await trio.sleep(UNDECIDED_S)
+    elif code == ResponseCode.PULL_NOT_FOUND and header.sys_flag & PULL_SUSPEND:  # the group is paused there, and would ask again at once
+        await trio.sleep(UNDECIDED_S)
     logical = Response(0, to, told.min_offset + delta, max(told.max_offset + delta, parts[-1].logic_offset), delta)
     return encode_response(command, code, logical, remark=answer.remark, body=answer.body)

@@ -74,6 +74,7 @@ from trmq.wire.codes import FLAG_ONEWAY, VERSION_MAX_RECONSUME_TIMES, RequestCod
 from trmq.wire.command import Command
 from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.send import SendMessage, SendMessageV2
+from trmq.wire.limits import SEND_RATE
 from trmq.wire.names import check_topic
 
 NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
@@ -186,6 +187,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         )
     if queue_id < 0:
         queue_id = broker.host.random.randrange(max(1, config.write_queue_nums))
+    if SEND_RATE in config.attributes or broker.users.send_rates:
+        broker.send_limits.admit(command, topic)
     if header.batch or command.code == SEND_BATCH_MESSAGE:
         return _send_batch(broker, conn, command, header, config, queue_id)
     body = command.body
@@ -399,9 +402,10 @@ def _inner_in_steps(
     properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
-    return _store_draft(
-        broker, command, PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
-    )
+    draft = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    stored = _store_draft(broker, command, draft)
+    broker.send_limits.count_batch(command, topic, count)
+    return stored
 
 
 def _batch_in_steps(
@@ -467,6 +471,7 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     if duplicates is not None and hashed is not None:
         duplicates.window.add(hashed, put.phy_offset)
     broker.stats.put(topic, len(batch), put.size)
+    broker.send_limits.count_batch(command, topic, len(batch))
     prefix = broker.message_id_prefix
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)

@@ -1,0 +1,194 @@
+"""The rate limits and pauses of consumer groups. A request that may not have messages now is held, and gets no error.
+
+Such requests stand in one line for each group, and take turns. A turn is worth `TURN_S` of the rate. A request in the line is *parked*:
+arrivals in its queue do not wake it, so a group that waits costs producers and other groups nothing. If its deadline comes before its turn,
+the next request of that client for that queue gets its place. So no queue and no member starves, however long the line is.
+
+Upholds P-RATE-1, P-RATE-2.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from itertools import count
+from typing import NamedTuple, TypeAlias
+
+import trio
+
+from trmq.broker.base.bucket import Bucket
+from trmq.broker.tables.groups import GroupTable
+from trmq.host import Address
+from trmq.remoting import Connection
+from trmq.wire.limits import NO_LIMIT, TURN_S, TURN_WAIT_S, GroupLimit
+
+from .holds import Hold, HoldDriver, QueueKey
+
+BURST_S = 0.25
+"""What a group saves while it takes nothing. It makes up for a late timer, or for a client that is slow to ask again."""
+PLACE_KEPT_S = 60.0
+"""How long a place in the line waits for its client's next request."""
+RECHECK_S = 5.0
+"""A pause ends by the wall clock, which may step."""
+ANY_COUNT = 1 << 30
+SWEEP_MIN = 64
+
+Reader: TypeAlias = tuple[Address, QueueKey]
+
+
+class KeptPlace(NamedTuple):
+    place: int
+    until: float
+
+
+class Throttle:
+    """Of one group. A handler asks for its `allowance`. With none, it holds the request and calls `line_up`."""
+
+    def __init__(self, driver: HoldDriver[Connection], now_ms: Callable[[], int], places: Iterator[int]) -> None:
+        self._driver, self._now_ms, self._places = driver, now_ms, places
+        self.limit = NO_LIMIT
+        self.waits = 0
+        """The requests that had to wait for a turn, or for the end of a pause."""
+        self._bucket: Bucket | None = None
+        self._line: list[tuple[int, Hold[Connection]]] = []  # a heap; it may have holds that have ended
+        self._sweep_at = SWEEP_MIN
+        self._kept: OrderedDict[Reader, KeptPlace] = OrderedDict()
+        self._alarm_at = math.inf
+
+    def set_limit(self, limit: GroupLimit) -> None:
+        self.limit = limit
+        if not limit.rate:
+            self._bucket = None
+        elif self._bucket is None:
+            self._bucket = Bucket(limit.rate, BURST_S)
+        else:
+            self._bucket.set_rate(limit.rate, trio.current_time())
+        self._set_alarm()
+
+    @property
+    def is_paused(self) -> bool:
+        return self.limit.paused_until_ms > 0 and self.limit.paused_until_ms > self._now_ms()
+
+    @property
+    def share(self) -> int:
+        """The messages of one turn."""
+        return max(1, int(self.limit.rate * TURN_S)) if self.limit.rate else ANY_COUNT
+
+    def wait_ms(self, asked_ms: int) -> int:
+        """How long a request stays in the line, if it has asked to wait `asked_ms` for messages."""
+        return asked_ms if self.is_paused else max(asked_ms, int(TURN_WAIT_S * 1000))
+
+    def allowance(self, conn: Connection, key: QueueKey, hold: Hold[Connection] | None = None) -> int:
+        """The messages that this request may get now. `hold` is the request, if it is held."""
+        if self._opens_at() > trio.current_time():
+            return 0
+        if (first := self._first()) is None:
+            return self.share
+        kept = self._kept.get((conn.peer, key))
+        place = hold.place if hold is not None and hold.place else kept.place if kept is not None else math.inf
+        return self.share if place <= first.place else 0
+
+    def took(self, conn: Connection, key: QueueKey, messages: int) -> None:
+        self._kept.pop((conn.peer, key), None)
+        if self._bucket is not None:
+            self._bucket.take(messages, trio.current_time())
+
+    def line_up(self, hold: Hold[Connection]) -> None:
+        """At its turn, the request's `look` is called."""
+        if hold.parked:
+            return
+        if not hold.place:
+            kept = self._kept.pop((hold.conn.peer, hold.key), None)
+            hold.place = next(self._places) if kept is None else kept.place
+            self.waits += 1
+        self._driver.holds.park(hold)
+        heapq.heappush(self._line, (hold.place, hold))
+        if len(self._line) > self._sweep_at:  # nobody leaves the front of a paused group's line
+            self._line = sorted(entry for entry in self._line if entry[1].alive)
+            self._sweep_at = SWEEP_MIN + 2 * len(self._line)
+        self._set_alarm()
+
+    def hold_back(self, hold: Hold[Connection], *, final: bool) -> None:
+        """A held request has no allowance. `final`: its deadline has come before its turn, so it is answered without messages."""
+        if final:
+            self._keep_place(hold)
+        else:
+            self.line_up(hold)
+
+    def _keep_place(self, hold: Hold[Connection]) -> None:
+        reader, now = (hold.conn.peer, hold.key), trio.current_time()
+        while self._kept and next(iter(self._kept.values())).until < now:
+            self._kept.popitem(last=False)
+        if hold.place and reader not in self._kept:
+            self._kept[reader] = KeptPlace(hold.place, now + PLACE_KEPT_S)
+
+    def _first(self) -> Hold[Connection] | None:
+        while self._line and not self._line[0][1].alive:
+            heapq.heappop(self._line)
+        return self._line[0][1] if self._line else None
+
+    def _opens_at(self) -> float:
+        if self.is_paused:
+            return trio.current_time() + (self.limit.paused_until_ms - self._now_ms() + 1) / 1000
+        return -math.inf if self._bucket is None else self._bucket.open_at
+
+    def _set_alarm(self) -> None:
+        if not self._line:
+            return
+        now = trio.current_time()
+        if (at := min(max(self._opens_at(), now), now + RECHECK_S)) < self._alarm_at:
+            self._alarm_at = at
+            self._driver.set_alarm(at, self._ring)
+
+    def _ring(self, at: float) -> None:
+        """Give one turn, if it is time."""
+        if at != self._alarm_at:  # an earlier alarm has replaced this one
+            return
+        self._alarm_at = math.inf
+        if (hold := self._first()) is not None and self._opens_at() <= trio.current_time():
+            heapq.heappop(self._line)
+            self._driver.release(hold)
+        self._set_alarm()
+
+
+class Throttles:
+    """`table` has the groups with a rate or a pause. Without one, it is empty, and nothing here runs for a message."""
+
+    def __init__(self, groups: GroupTable, driver: HoldDriver[Connection], now_ms: Callable[[], int]) -> None:
+        self._groups, self._driver, self._now_ms = groups, driver, now_ms
+        self.table: dict[str, Throttle] = {}
+        self._changed_ms: dict[str, int] = {}
+        self._places = count(1)
+        groups.on_attributes = self._follow
+
+    def get(self, group: str) -> Throttle | None:
+        throttle = self.table.get(group)
+        if throttle is not None and not throttle.limit.rate and not throttle.is_paused:
+            self.table.pop(group).set_limit(NO_LIMIT)  # its pause has ended, and its alarm lets the line go
+            return None
+        return throttle
+
+    def limit_of(self, group: str) -> GroupLimit:
+        return NO_LIMIT if (throttle := self.table.get(group)) is None else throttle.limit.at(self._now_ms())
+
+    def unchanged_ms(self, group: str) -> float:
+        """For how long the group has had its present rate, and no pause. A standstill before that is not the consumers' fault."""
+        if (changed_ms := self._changed_ms.get(group)) is None:
+            return math.inf
+        return max(0, self._now_ms() - changed_ms)
+
+    def _follow(self, group: str) -> None:
+        """The group's attributes may have changed."""
+        config, throttle = self._groups.get(group), self.table.get(group)
+        limit = NO_LIMIT if config is None else GroupLimit.of(config.attributes)
+        if throttle is None and limit.at(self._now_ms()) != NO_LIMIT:
+            throttle = self.table[group] = Throttle(self._driver, self._now_ms, self._places)
+        if throttle is not None and limit != throttle.limit:
+            throttle.set_limit(limit)
+            self._changed_ms[group] = max(self._now_ms(), limit.paused_until_ms)
+            if limit == NO_LIMIT:
+                del self.table[group]
+        if config is None:
+            self._changed_ms.pop(group, None)

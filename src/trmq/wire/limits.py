@@ -1,0 +1,54 @@
+"""Rate limits and pauses as they are stored and sent: attributes of groups and topics, and a field of a send. Only trmq knows them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec import field
+
+from trmq.wire.headers.send import SendMessageV2
+
+CONSUME_RATE, SEND_RATE = "trmq.consume.rate", "trmq.send.rate"
+"""Of a group, and of a topic: messages a second at one broker group."""
+RATES = range(1, 1_000_000_001)
+PAUSED_UNTIL = "trmq.state.paused.until"
+"""Of a group: ms since 1970, or `UNTIL_RESUMED`. It stays after that time, and then means nothing."""
+UNTIL_RESUMED = (1 << 53) - 1
+"""The largest number that JavaScript keeps exactly."""
+PAUSE_ENDS = range(UNTIL_RESUMED + 1)
+
+TURN_S = 0.1
+"""One answer to a limited group has the messages of this time, and at least one."""
+TURN_WAIT_S = 1.0
+"""A request that asks not to wait for messages still waits this long for its turn. Otherwise those that wait would get all turns."""
+SENDER = "trmqSender"
+"""The user for whom a Super user sends, as a gRPC endpoint does."""
+
+
+class SendForUser(SendMessageV2):
+    sender: str = field(name=SENDER, default="")
+
+
+class GroupLimit(NamedTuple):
+    """0 stands for no rate, and for no pause."""
+
+    rate: int = 0
+    paused_until_ms: int = 0
+
+    @classmethod
+    def of(cls, attributes: Mapping[str, str]) -> GroupLimit:
+        return cls(number_of(attributes, CONSUME_RATE), number_of(attributes, PAUSED_UNTIL))
+
+    def at(self, now_ms: int) -> GroupLimit:
+        """Without a pause that has ended."""
+        return self if self.paused_until_ms > now_ms else GroupLimit(self.rate)
+
+
+NO_LIMIT = GroupLimit()
+
+
+def number_of(attributes: Mapping[str, str], name: str) -> int:
+    """0 if the attribute is missing. A slave copies its table unchecked, so other text counts as missing."""
+    text = attributes.get(name, "")
+    return int(text) if text.isdecimal() and len(text) < 20 else 0
