@@ -65,6 +65,7 @@ from .clients.housekeeping import ClientHousekeeping
 from .clients.locks import QueueLocks
 from .clients.notices import RebalanceNotifier
 from .clients.registry import Clients
+from .clients.throttles import Throttles
 from .cluster.answers import committed_frames
 from .cluster.assignment import Failover
 from .cluster.registration import Registration
@@ -78,6 +79,7 @@ from .kernel_writer import KernelWriter
 from .lite.service import LiteTopics
 from .pop import modes
 from .pop.service import Pops
+from .retention.service import TopicRetention
 from .stats import BrokerStats
 from .table_log.change_writer import ChangeWriter
 from .table_log.delay_table import DelayTable
@@ -102,6 +104,7 @@ from .write.batcher import WriteBatcher
 from .write.disk_full import DiskFullReporter
 from .write.pending_acks import PendingBatch
 from .write.put_hooks import Encoded, PutHooks, PutRequest
+from .write.send_limits import SendLimits
 
 if TYPE_CHECKING:
     from trmq._kernel import Stamp
@@ -178,6 +181,8 @@ class BrokerState:
         self.clients: Clients[Connection] = Clients(config.channel_expired_timeout / 1000)
         self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
         self.holds: HoldDriver[Connection] = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
+        self.throttles = Throttles(self.groups, self.holds, self.now_ms)
+        self.send_limits = SendLimits(self.topics, self.users, self.guard)
         self.holders = Holders()
         self.housekeeping = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
@@ -241,6 +246,11 @@ class BrokerState:
         parts = self.store, self.offsets, self.topics, self.group_file
         self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
         cleaner.may_remove, cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
+        self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self._deletions_shared)
+
+    async def _deletions_shared(self) -> None:
+        await self.metadata.saved()
+        await self.replication.slaves_know()
 
     def use_store_host(self, store_host: bytes) -> None:
         """Put this encoded address into new records and message ids."""

@@ -361,12 +361,12 @@ class StoreReader:
         """The time (ms since the epoch) and the physical offset up to which the key index is built."""
         return (0, 0) if self.index is None else (self.index.last_store_ms, self.index.end_phy)
 
-    def search(self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int) -> KeySearch:
+    def search(self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int, from_phy: int = 0) -> KeySearch:
         """Look for records of `topic` with `key` (a UNIQ_KEY, one of KEYS, or T#tags) stored in [begin_ms, end_ms], newest first, at most
-        min(max_count, 64)."""
+        min(max_count, 64), and none below log offset `from_phy`."""
         wanted = min(max_count, QUERY_MAX)
         candidates = iter(()) if self.index is None or wanted <= 0 else self.index.candidates(topic, key, begin_ms, end_ms)
-        return KeySearch(self, candidates, topic, key, wanted)
+        return KeySearch(self, candidates, topic, key, wanted, from_phy)
 
 
 class KeySearch:
@@ -374,7 +374,9 @@ class KeySearch:
 
     The index stores only hashes, so every candidate is read and compared. A collision never changes the result."""
 
-    def __init__(self, reader: StoreReader, candidates: Iterator[int | NotInMemory | None], topic: str, key: str, wanted: int) -> None:
+    def __init__(
+        self, reader: StoreReader, candidates: Iterator[int | NotInMemory | None], topic: str, key: str, wanted: int, from_phy: int = 0
+    ) -> None:
         self.found: list[memoryview] = []
         self._again: int | None = None  # a candidate that was not in memory
         self._reader = reader
@@ -382,6 +384,7 @@ class KeySearch:
         self._topic = topic
         self._key = key
         self._wanted = wanted
+        self._from_phy = from_phy
 
     def step(self) -> bool:
         """Check a few more candidates. Returns True when `found` is complete. With `Disk.memory_only` it may raise `NotInMemory`, and the
@@ -393,7 +396,7 @@ class KeySearch:
                 raise phy
             if phy is None:
                 return False
-            if phy < 0:
+            if phy < self._from_phy:  # the newest candidate comes first
                 return True
             self._again = phy
             view = self._reader.stored(phy)

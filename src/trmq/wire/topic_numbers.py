@@ -29,6 +29,11 @@ class TopicNumbers(Body):
     bytes_in_per_s: float = 0.0
     out_per_s: float = 0.0
     groups: list[str] = field(default_factory=list)
+    keep_hours: float | None = None
+    """The topic's `reserve.time`, if it has one."""
+    until_read: list[str] = field(default_factory=list)
+    held_bytes: dict[str, int] = field(default_factory=dict)
+    """The bytes of expired files that stay for each of these groups, and under "" for the topic's time."""
 
 
 class TopicNumbersPage(Body):

@@ -19,17 +19,23 @@ UNCOMMITTED = HALF_TOPIC, CHECK_MAX_TOPIC
 
 
 def permitted_record(
-    broker: BrokerState, conn: Connection, command: Command, offset: int, *actions: str, group: str = ""
+    broker: BrokerState, conn: Connection, command: Command, offset: int, *actions: str, group: str = "", also_hidden: bool = False
 ) -> memoryview | None:
     """`store.record(offset)`. Raises `RemoteProtocolError` unless the request's user has one of `actions` on the message's topic.
 
-    If `group` pops the message from Apache's `%RETRY%GROUP_TOPIC`, it counts as one of TOPIC."""
+    If `group` pops the message from Apache's `%RETRY%GROUP_TOPIC`, it counts as one of TOPIC. A group gives back what it has received, so
+    it also gets a message that was purged or has expired since."""
     view, guard = broker.store.record(offset), broker.guard
-    if view is None or not guard.limits(command):
+    may_be_hidden = bool(broker.deleted.table) and not (group or also_hidden)
+    if view is None or not (may_be_hidden or guard.limits(command)):
         return view
     message = decode_record(view, check_crc=False)
+    if may_be_hidden and offset < broker.deleted.hidden_below(message.topic):
+        return None
+    if not guard.limits(command):
+        return view
     queue = broker.store.queue(message.topic, message.queue_id)
-    if queue is None or not queue.min_offset <= message.queue_offset < queue.max_offset:
+    if queue is None or not queue.stored_from <= message.queue_offset < queue.max_offset:
         return None
     if (unit := queue.unit(message.queue_offset)) is None or unit[0] != offset:
         return None

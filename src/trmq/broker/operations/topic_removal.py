@@ -115,9 +115,13 @@ async def _forget_offsets(broker: BrokerState, names: list[str]) -> None:
 
 
 async def end_with_log(broker: BrokerState) -> None:
-    """Lower the deletion offsets to the log's end, durably. Call this before new records are stored; see `deletion`."""
-    if not broker.deleted.end_at(broker.store.max_phy):
-        return
+    """Lower the deletion offsets to the log's end, durably, and hide what they say. Call this before new records are stored."""
+    if broker.deleted.end_at(broker.store.max_phy):
+        await _save_lowered(broker)
+    await broker.retention.hide()
+
+
+async def _save_lowered(broker: BrokerState) -> None:
     broker.metadata.mark(PATH)
     try:
         await broker.metadata.write()

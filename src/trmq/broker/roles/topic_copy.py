@@ -57,6 +57,7 @@ class DeletionCopy:
                 await self._note_deleted(late)
             finally:  # also on cancellation, or the offsets of a re-created topic would never be written
                 broker.offsets.unwritten.difference_update(late)
+            await broker.retention.hide()
         if self._former:
             await self._remove_former()
         broker.deleted.expire(store.min_phy)

@@ -19,6 +19,7 @@ from trmq.broker.handlers.admin import (
     group,
     group_state,
     lite_admin,
+    purge,
     query,
     relay,
     replica,
@@ -86,6 +87,7 @@ from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, TransferMa
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
+from trmq.wire.retention import PurgeTopic
 from trmq.wire.topic_numbers import GetTopicNumbers
 from trmq.wire.waiting import GetWaiting
 
@@ -165,6 +167,7 @@ TABLE = (
     Request(Code.UPDATE_AND_CREATE_STATIC_TOPIC, CreateTopic, static_topic.update_static_topic, "master", "Create", "super"),
     Request(Code.DELETE_TOPIC_IN_BROKER, DeleteTopic, topic.delete_topic, "master", "Delete", "topic", "table"),
     Request(Code.DELETE_TOPIC_IN_BROKER_LIST, None, topic.delete_topic_list, "master", "Delete", "topic", "table"),
+    Request(Code.TRMQ_PURGE_TOPIC, PurgeTopic, purge.purge_topic, "master", "Delete", "topic"),
     Request(Code.GET_ALL_TOPIC_CONFIG, GetAllTopicConfig, topic.all_topics, "any", "List", "topic", "table"),
     Request(Code.GET_TOPIC_CONFIG, GetTopicConfig, topic.topic_config, "any", "Get", "topic"),
     Request(Code.GET_TOPIC_STATS_INFO, GetTopicStatsInfo, topic.topic_stats, "any", "Get", "topic"),

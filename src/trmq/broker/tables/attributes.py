@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
-from trmq.wire import lite
+from trmq.wire import lite, retention
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
@@ -24,7 +24,8 @@ TOPIC_VALUES: dict[str, Values] = {
     QUEUE_TYPE: frozenset({"SimpleCQ", BATCH_QUEUES}),
     "cleanup.policy": frozenset({"DELETE", "COMPACTION"}),
     "message.type": MESSAGE_TYPES,
-    "reserve.time": frozenset({"-1"}),
+    retention.RESERVE_TIME: None,  # `check_policy` checks these two
+    retention.UNTIL_READ: None,
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
 }
 """The supported topic attributes and their allowed values (None: any)."""
@@ -89,8 +90,17 @@ def is_compacted(config: TopicConfig | None) -> bool:
     return config is not None and config.attributes.get("cleanup.policy") == "COMPACTION"
 
 
-def check_policy(config: TopicConfig) -> None:
-    """Raises `RemoteProtocolError` if the topic cannot have its cleanup.policy."""
+def takes_retention(config: TopicConfig) -> bool:
+    """Compaction and lite topics serve messages that are not in their queues, and have their own ways to expire."""
+    return not is_compacted(config) and config.attributes.get("message.type") != "LITE"
+
+
+def check_policy(config: TopicConfig, *, static: bool = False) -> None:
+    """Raises `RemoteProtocolError` if the topic cannot have its cleanup.policy or its retention."""
+    if (complaint := retention.check_retention(config.attributes)) is not None:
+        raise _refused(complaint)
+    if retention.RetentionRule.of(config.attributes) != retention.NO_RULE and (static or not takes_retention(config)):
+        raise _refused(f"a compaction, lite or static topic cannot have {retention.RESERVE_TIME} or {retention.UNTIL_READ}: leave it out")
     special = config.attributes.get("message.type") == "LITE" or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES
     if is_compacted(config) and (special or config.topic_name.startswith((RETRY_PREFIX, DLQ_PREFIX))):
         raise _refused("a retry, dead-letter, lite or batch topic cannot have cleanup.policy=COMPACTION: leave that attribute out")

@@ -13,6 +13,8 @@ other pulls and commits are checked (`DeletedTopics.seen`, `offset_guard`).
 
 **A table that lacks a queue does not prove its removal.** The table may be older than the log. So the same file notes where the log ended
 when an operator removed queues (`removal`). A new master shows every other queue that has messages.
+
+**A purge and a topic's own time hide messages by the same rules** (`hidden_below`). The topic keeps its queues and offsets.
 """
 
 from __future__ import annotations
@@ -41,6 +43,8 @@ GROUP = "@"
 """The prefix that marks a deleted group in the table. No topic name contains it."""
 QUEUES = "#"
 """Like `GROUP`, for removed queues."""
+PURGED, AGED = "!", "<"
+"""Like `GROUP`, for a topic's last purge, and for the end of its messages that are older than its `reserve.time`."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
 """Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
 WITH_DELETED = "withDeleted"
@@ -95,6 +99,17 @@ class DeletedTopics:
         """Whether the record at `phy` was stored before the topic was deleted."""
         return phy < self.table.get(topic, 0)
 
+    def hidden_below(self, topic: str) -> int:
+        """The log offset below which the topic's messages were purged or have expired."""
+        return max(self.table.get(PURGED + topic, 0), self.table.get(AGED + topic, 0))
+
+    def with_hidden_messages(self) -> set[str]:
+        return {name[1:] for name in self.table if name.startswith((PURGED, AGED))}
+
+    def drops_retry(self, topic: str, phy: int) -> bool:
+        """Whether a message of `topic` that was given back at `phy` is void. A retry has its own age, so only a purge drops it too."""
+        return self.covers(topic, phy) or self.covers(PURGED + topic, phy)
+
     def removals(self) -> dict[str, list[tuple[int, int]]]:
         """Topic -> the first queue id and the log's end of each `removal`."""
         found: dict[str, list[tuple[int, int]]] = {}
@@ -134,7 +149,7 @@ def _only_origin(properties: memoryview) -> dict[str, str]:
 
 
 def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
-    """Filter a pull of a retry topic: drop the messages whose original topic was deleted after they were sent back."""
+    """Filter a pull of a retry topic: drop the messages whose original topic was deleted or purged after they were sent back."""
     kept: list[memoryview] = []
     for view in pull.slices:
         at = 0
@@ -144,7 +159,7 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
             except CorruptRecord:  # the consumer reports the damage
                 kept.append(view[at:])
                 break
-            if not deleted.covers(message.properties.get(RETRY_TOPIC, ""), message.phy_offset):
+            if not deleted.drops_retry(message.properties.get(RETRY_TOPIC, ""), message.phy_offset):
                 kept.append(view[at : at + message.size])
             at += message.size
     if sum(map(len, kept)) == pull.size:

@@ -146,7 +146,7 @@ class LogStart:
         index = self._store.queue(topic, queue_id)
         if index is None or offset >= index.max_offset or (first_kept := index.find(end)) <= offset:
             return 0
-        return first_kept - max(offset, index.find(start))
+        return max(0, first_kept - max(offset, index.find(start), index.min_offset))  # nobody misses a hidden message
 
     def report(self) -> dict[str, str]:
         """For GET_BROKER_RUNTIME_INFO: the deletions of unexpired or unread messages since the store was opened."""

@@ -48,6 +48,7 @@ from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import DataVersion, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode
 from trmq.wire.names import check_topic
+from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
 
 from .mappings import PATH as MAPPINGS_PATH
 from .mappings import MappingFile
@@ -157,6 +158,8 @@ class TopicTable(Table):
         """Those of the static topics. A mapping is copied and deleted with its topic's entry, and shares the table's version."""
         self.had_mappings = False
         """Only then is their file written."""
+        self.with_retention: dict[str, None] = {}
+        """Each topic that has an attribute of retention. `TopicRetention` removes the others, and need not search the table."""
         self.system: frozenset[str] = frozenset()
         self.touched: set[str] = set()
         """The topics that have changed since `TopicFile` last emptied this set."""
@@ -224,6 +227,7 @@ class TopicTable(Table):
         if mapping is not None:
             self.mappings[config.topic_name], self.had_mappings = mapping, True
         self.table[config.topic_name] = config
+        self._note_retention(config.topic_name, config)
         self._entries_changed((config.topic_name,))
 
     def delete(self, topic: str) -> bool:
@@ -278,6 +282,7 @@ class TopicTable(Table):
                 self.table.pop(name, None)
             else:
                 self.table[name] = config
+                self._note_retention(name, config)
         self.version, self.copied = version, copied
 
     def load_mappings(self, data: bytes | None) -> None:
@@ -307,6 +312,8 @@ class TopicTable(Table):
         self.touched.update(changed, self.table.keys() - table.keys())
         self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
         self.had_mappings |= bool(mappings)
+        for name in changed:
+            self._note_retention(name, table[name])
         self.version, self.copied = found.data_version, copied
         self._changed(list(changed))
 
@@ -324,6 +331,10 @@ class TopicTable(Table):
         self.system = frozenset(topic.topic_name for topic in topics)
         for config in topics:
             self.table.setdefault(config.topic_name, config)
+
+    def _note_retention(self, name: str, config: TopicConfig) -> None:
+        if config.attributes and (RESERVE_TIME in config.attributes or UNTIL_READ in config.attributes):
+            self.with_retention[name] = None
 
     def _entries_changed(self, names: Collection[str]) -> None:
         self._next(names)

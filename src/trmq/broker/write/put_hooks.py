@@ -156,7 +156,7 @@ class RealTopics:
     def was_deleted(self, message: StoredMessage) -> bool:
         """Whether the message's topic was deleted since it was stored. Ask before it is copied: the copy lies behind the deletion."""
         topic = message.properties.get(REAL_TOPIC, "")
-        if topic.startswith(RETRY_PREFIX) and self._deleted.covers(message.properties.get(RETRY_TOPIC, topic), message.phy_offset):
+        if topic.startswith(RETRY_PREFIX) and self._deleted.drops_retry(message.properties.get(RETRY_TOPIC, topic), message.phy_offset):
             return True
         return self._deleted.covers(topic, message.phy_offset)
 

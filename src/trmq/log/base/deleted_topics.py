@@ -3,7 +3,7 @@
     {"deletedTopics": {"orders": 1234567, "@billing": 1234999}}
 
 Records of `orders` below that offset belong to the deleted topic, so no queue is built from them. `@billing` is a consumer group whose
-offsets were deleted.
+offsets were deleted. The records of `!orders` were purged, and those of `<orders` are older than its `reserve.time`: they keep their units.
 """
 
 from __future__ import annotations

@@ -99,8 +99,13 @@ def deletable(config: StoreConfig, ages_ms: Sequence[int | None], level: Pressur
     """How many of the oldest segments to delete. `ages_ms` has the ages of all but the last segment, oldest first, None if unknown."""
     if level is Pressure.FORCE:
         return min(len(ages_ms), config.delete_batch_max)
+    return count_expired(config, ages_ms[: config.delete_batch_max])
+
+
+def count_expired(config: StoreConfig, ages_ms: Sequence[int | None]) -> int:
+    """How many of the oldest segments have expired."""
     count = 0
-    for age in ages_ms[: config.delete_batch_max]:
+    for age in ages_ms:
         if age is None or age < config.reserve_ms:
             break
         count += 1

@@ -42,10 +42,11 @@ class LostUnit(Unreadable):
 
 
 class QueueIndex:
-    """One queue. `min_offset` is the first unit that may be asked for, `max_offset` the next one to be appended.
+    """One queue. `min_offset` is the first message that consumers get, `max_offset` the next one to be appended. The units begin at
+    `stored_from`, which is lower if the records below log offset `hidden_below` are hidden. A truncation may need their units again.
 
-    Both decrease only in `truncate` and when the topic is created again. `end_phy` is the exclusive log end of the last indexed record. No
-    unit points below `corrected_phy`. Call `recover` first to read the files.
+    These offsets decrease only in `truncate` and when the topic is created again. `end_phy` is the exclusive log end of the last indexed
+    record. No unit points below `corrected_phy`. Call `recover` first to read the files.
 
     Every operation depends on the border between the units in files and the units in memory.
     """
@@ -60,8 +61,8 @@ class QueueIndex:
         on_dirty: Callable[[QueueIndex], None] | None = None,
     ) -> None:
         self.folder = folder
-        self.min_offset = self.max_offset = 0
-        self.end_phy = self.corrected_phy = 0
+        self.stored_from = self.min_offset = self.max_offset = 0
+        self.end_phy = self.corrected_phy = self.hidden_below = 0
         self.new_folders: set[str] = set()
         """Folders in which a name was created or removed. The caller takes them and syncs them after the files."""
         self._disk = disk
@@ -97,11 +98,13 @@ class QueueIndex:
         self._tail += _pack(phy, size, tags)
         self.max_offset = queue_offset + 1
         self.end_phy = phy + size
+        if phy < self.hidden_below:  # a slave may learn of a purge before it has the records
+            self.min_offset = self.max_offset
         return True
 
     def extend(self, queue_offset: int, phy: int, end: int, units: bytes) -> None:
         """Add the units of consecutive messages whose records lie in [phy, end) of the log, by the rules of `append`."""
-        if queue_offset != self.max_offset or phy < self.end_phy:
+        if queue_offset != self.max_offset or phy < self.end_phy or phy < self.hidden_below:
             for number, (at, size, tags) in enumerate(UNIT.iter_unpack(units)):
                 self.append(queue_offset + number, at, size, tags)
             return
@@ -120,14 +123,14 @@ class QueueIndex:
         if queue_offset >= self.max_offset:
             if not behind:
                 return False  # the deleted topic's queue was longer than this one
-            if self.min_offset == self.max_offset:
+            if self.stored_from == self.max_offset:
                 return None  # nothing below is retained: a queue may start in the middle
             raise CorruptIndex(
                 f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}; {REMEDY}"
             )
-        if queue_offset < self.min_offset and not behind:
+        if queue_offset < self.stored_from and not behind:
             return True
-        there = self._phy(queue_offset) if queue_offset >= self.min_offset else -1
+        there = self._phy(queue_offset) if queue_offset >= self.stored_from else -1
         if there >= phy:
             return there == phy
         raise CorruptIndex(
@@ -145,15 +148,15 @@ class QueueIndex:
             self._rest_unknown = False
         self._tail.clear()
         self._fill_from = fill_from if fill_from < queue_offset else None
-        self._base = self.min_offset = self.max_offset = queue_offset
+        self._base = self.stored_from = self.min_offset = self.max_offset = queue_offset
 
     # --- read
 
     def units(self, offset: int, count: int) -> Buffer:
-        """The raw units [offset, offset + count), as far as they exist in [min_offset, max_offset). Use at once: the bytes may be
+        """The raw units [offset, offset + count), as far as they exist in [stored_from, max_offset). Use at once: the bytes may be
         a view of the file."""
         end = min(offset + count, self.max_offset)
-        if offset < self.min_offset or offset >= end:
+        if offset < self.stored_from or offset >= end:
             return b""
         base = self._base
         if offset >= base:
@@ -173,12 +176,12 @@ class QueueIndex:
         return b"".join(parts)
 
     def units_in_memory(self, offset: int, count: int) -> bytes:
-        """Like `units`, but empty if the first is only in a file."""
+        """Like `units`, but empty if the first is only in a file, or hidden."""
         at = (offset - self._base) * UNIT_SIZE
         return bytes(self._tail[at : at + count * UNIT_SIZE]) if at >= 0 and offset >= self.min_offset else b""
 
     def unit(self, offset: int) -> tuple[int, int, int] | None:
-        """(phy_offset, size, tags_code) of one unit, or None outside [min_offset, max_offset). Raises `Unreadable`."""
+        """(phy_offset, size, tags_code) of one unit, or None outside [stored_from, max_offset). Raises `Unreadable`."""
         raw = self.units(offset, 1)
         if raw[8:12] == bytes(4):
             raise LostUnit(self.folder, offset)
@@ -283,7 +286,7 @@ class QueueIndex:
             self.end_phy = self._before_tail[1]
         else:
             self.end_phy = last[0] + last[1] if (last := self.unit(end - 1)) else phy
-        self.max_offset = end
+        self.min_offset, self.max_offset = min(self.min_offset, end), end
         del self._tail[max(0, end - self._base) * UNIT_SIZE :]
         if end < max(self._base, self._tried_end):
             self._base = self._tried_end = min(end, self._base)
@@ -300,27 +303,35 @@ class QueueIndex:
         self._touched()
 
     def correct_min(self, min_phy: int) -> None:
-        """Raise `min_offset` to the first unit at or after log offset `min_phy`, and remove the files below it. An emptied queue keeps its
-        numbering and its last file."""
+        """Let the queue begin with the first unit at or after log offset `min_phy`, and remove the files below it. An emptied queue keeps
+        its numbering and its last file."""
         if min_phy > self.corrected_phy:
-            self.min_offset = first_true(self.min_offset, self.max_offset, lambda i: not expired(self, i, min_phy))
-            self.corrected_phy = min_phy
-            while len(self._starts) > 1 and self._starts[1] <= self.min_offset:
+            self.stored_from = first_true(self.stored_from, self.max_offset, lambda i: not expired(self, i, min_phy))
+            self.min_offset, self.corrected_phy = max(self.min_offset, self.stored_from), min_phy
+            while len(self._starts) > 1 and self._starts[1] <= self.stored_from:
                 self._remove_file(self._starts[0])
         if self.new_folders:
             self._touched()
 
+    def hide_below(self, phy: int) -> None:
+        """Raise `min_offset` beyond the records below log offset `phy`, also those that come later. It changes no file, and shows nothing
+        again."""
+        if phy > self.hidden_below:
+            first = self.max_offset if self.end_phy <= phy else self.min_offset
+            self.min_offset = first_true(first, self.max_offset, lambda i: not expired(self, i, phy))
+        self.hidden_below = phy
+
     def find(self, phy: int) -> int:
         """The first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
-        return first_true(self._base if self._only_in_tail(phy) else self.min_offset, self.max_offset, lambda i: self._phy(i) >= phy)
+        return first_true(self._base if self._only_in_tail(phy) else self.stored_from, self.max_offset, lambda i: self._phy(i) >= phy)
 
     def _only_in_tail(self, phy: int) -> bool:
         """True if the files have units, and all of them are known to end at or below log offset `phy`."""
-        return bool(self._tail) and self.min_offset < self._base == self._before_tail[0] and self._before_tail[1] <= phy
+        return bool(self._tail) and self.stored_from < self._base == self._before_tail[0] and self._before_tail[1] <= phy
 
     def holds_below(self, offset: int, phy: int) -> bool:
         """Whether all units below `offset` are there, and point below log offset `phy`. Reads one of them."""
-        return offset <= self.min_offset or (offset <= self.max_offset and self._phy(offset - 1) < phy)
+        return offset <= self.stored_from or (offset <= self.max_offset and self._phy(offset - 1) < phy)
 
     def remove_all(self) -> None:
         """Remove every file and the folder; the queue is empty and starts at 0 again."""
@@ -338,12 +349,12 @@ class QueueIndex:
         for known in (self._starts, self._unsynced, self.new_folders, self._tail):
             known.clear()
         self._fill_from = None
-        self._base = self.min_offset = self.max_offset = self.end_phy = 0
+        self._base = self.stored_from = self.min_offset = self.max_offset = self.end_phy = 0
 
     def begin_at(self, queue_offset: int) -> None:
         """Let an empty queue continue at `queue_offset`, as if all its messages had expired. The next `write_back` writes this."""
         self._remove_files(0)
-        self._base = self.min_offset = self.max_offset = queue_offset
+        self._base = self.stored_from = self.min_offset = self.max_offset = queue_offset
         self._fill_from = queue_offset // self._per_file * self._per_file
         self._fill_alone = True
         self._touched()
@@ -368,8 +379,8 @@ class QueueIndex:
             end = first + len(few) // UNIT_SIZE
             self._base, self._tail = first, few
         self.max_offset = end
-        self.min_offset = first
-        self.min_offset = first_true(first, min(end, first + self._per_file), lambda i: self.units(i, 1) != DUMMY)
+        self.stored_from = first
+        self.stored_from = self.min_offset = first_true(first, min(end, first + self._per_file), lambda i: self.units(i, 1) != DUMMY)
         self._rest_unknown = True
         self._remove_files(end // self._per_file * self._per_file + 1)
         last = self.unit(end - 1)
@@ -487,7 +498,7 @@ def expired(queue: QueueIndex, offset: int, min_phy: int) -> bool:
     """Whether a unit points below `min_phy`. For one that is lost, or may be in part as it follows such a one, a later one answers."""
     step = 1
     while offset < queue.max_offset:
-        first = max(offset - 1, queue.min_offset)
+        first = max(offset - 1, queue.stored_from)
         raw = bytes(queue.units(first, offset + 1 - first))
         if valid_prefix(raw) > offset - first:
             return int.from_bytes(raw[-UNIT_SIZE:][:8], "big") < min_phy

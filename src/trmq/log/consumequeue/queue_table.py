@@ -42,6 +42,8 @@ class QueueIndexSet:
         self._clean = True
         self.min_phy = 0
         """The log's start. A queue drops the units below it when it is opened. An open queue needs `correct_min`."""
+        self.hidden_below: Callable[[str], int] = lambda topic: 0
+        """The log offset below which a topic's messages are hidden. When it changes, an open queue needs `hide`."""
         self.check_end: Callable[[QueueIndex, str, int], None] | None = None
         """Checks a queue when it is opened, if its end was not recorded: see `end_check`."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
@@ -66,6 +68,7 @@ class QueueIndexSet:
             queue.recover(clean=self._clean, min_phy=self.min_phy, below=below, counter=counter)
             if self.check_end is not None and key not in self._expected:
                 self.check_end(queue, topic, queue_id)
+            queue.hide_below(self.hidden_below(topic))
             self._compare(queue, key)
             self._closed.pop(key, None)
             self._open[key] = queue
@@ -77,12 +80,12 @@ class QueueIndexSet:
         self._expected_at = min_phy
 
     def _compare(self, queue: QueueIndex, key: tuple[str, int]) -> None:
-        low, high = self._expected.get(key, (queue.min_offset, queue.max_offset))
-        if queue.max_offset == high and (queue.min_offset <= low or self.min_phy != self._expected_at):
+        low, high = self._expected.get(key, (queue.stored_from, queue.max_offset))
+        if queue.max_offset == high and (queue.stored_from <= low or self.min_phy != self._expected_at):
             self._expected.pop(key, None)
             return
         raise CorruptIndex(
-            f"queue {queue.folder}: its files hold queue offsets {queue.min_offset} to {queue.max_offset} (exclusive) but held {low} to "
+            f"queue {queue.folder}: its files hold queue offsets {queue.stored_from} to {queue.max_offset} (exclusive) but held {low} to "
             f"{high} when the store was closed, so they were cut or removed since; {REMEDY}"
         )
 
@@ -94,20 +97,21 @@ class QueueIndexSet:
     def ends(self) -> dict[tuple[str, int], tuple[int, int]]:
         """(min offset, max offset) by (topic, queue id). Unopened queues have the values of the last stop."""
         found = {key: self._expected[key] for key in self._closed if key in self._expected}
-        found.update((key, (queue.min_offset, queue.max_offset)) for key, queue in self._open.items() if queue.max_offset)
+        found.update((key, (queue.stored_from, queue.max_offset)) for key, queue in self._open.items() if queue.max_offset)
         return found
 
     def begin_of(self, key: tuple[str, int]) -> int:
         """One queue's min offset as in `ends`, or 0 if it is unknown."""
         queue = self._open.get(key)
         if queue is not None:
-            return queue.min_offset
+            return queue.stored_from
         return self._expected[key][0] if key in self._closed and key in self._expected else 0
 
     def get_or_create(self, topic: str, queue_id: int) -> QueueIndex:
         queue = self._open.get((topic, queue_id)) or self.get(topic, queue_id)
         if queue is None:
             queue = self._open[topic, queue_id] = self._make(topic, queue_id)
+            queue.hide_below(self.hidden_below(topic))
         return queue
 
     def resume(self, topic: str, queue_id: int, queue_offset: int, below: int) -> QueueIndex:
@@ -195,6 +199,14 @@ class QueueIndexSet:
         queue = self.get(topic, queue_id)
         if queue is not None:
             queue.correct_min(self.min_phy)
+
+    def open_of(self, topics: Container[str]) -> list[tuple[str, int]]:
+        return [key for key in self._open if key[0] in topics]
+
+    def hide(self, topic: str, queue_id: int) -> None:
+        """Let an open queue follow `hidden_below`. Reads a little of it. Raises one of `UNUSABLE`."""
+        if (queue := self._open.get((topic, queue_id))) is not None:
+            queue.hide_below(self.hidden_below(topic))
 
     def end_phy(self) -> int:
         """The end (exclusive) of the last record that any queue points to. Opens every queue."""

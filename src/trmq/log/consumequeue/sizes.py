@@ -33,7 +33,7 @@ def queue_bytes(
     """The bytes of the records from log offset `min_phy` on, by at most `runs` runs of units. Raises `Unreadable`."""
     first = index.min_offset
     if index.corrected_phy < min_phy:  # retention has removed a log file, and has not come to this queue yet
-        first = yield from read_in_steps(disk, partial(index.find, min_phy))
+        first = max(first, (yield from read_in_steps(disk, partial(index.find, min_phy))))
     count = index.max_offset - first
     is_estimate = count > runs * RUN_UNITS
     if is_estimate:  # each run lies in the middle of its share of the queue

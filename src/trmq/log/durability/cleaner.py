@@ -27,7 +27,7 @@ from trmq.log.base.clock import SlowestClock
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config_file import load_json_text, persist
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.retention import DiskVerdict, Pressure, deletable, pressure
+from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deletable, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import segment_name
 from trmq.log.durability.durability import Durability
@@ -47,6 +47,8 @@ class Cleaner:
     def __init__(self, host: Host, durability: Durability) -> None:
         self.needs: list[Callable[[], int]] = []
         """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
+        self.held_from: Callable[[], Awaitable[int]] | None = None
+        """Returns the lowest log offset that the retention of a single topic needs. From there on, no segment counts as expired."""
         self.kept_from: Callable[[int], Awaitable[int]] | None = None
         """Gets the log offset below which a round wants to remove segments. Returns the lowest one that must stay even on a full disk."""
         self.may_remove: Callable[[int], Awaitable[bool]] | None = None
@@ -54,6 +56,7 @@ class Cleaner:
         self.may_force: Callable[[], Awaitable[bool]] | None = None
         """Asked first, if only the full disk allows the removal."""
         self.before_round: Callable[[], Awaitable[None]] | None = None
+        self.after_round: Callable[[], Awaitable[None]] | None = None
         self.level = Pressure.NONE
         """How full the disk was in the last round."""
         self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
@@ -89,6 +92,9 @@ class Cleaner:
                 await self.before_round()
             with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
                 await self.expire()
+            if self.after_round is not None:
+                with suppress(DiskFull):
+                    await self.after_round()
             if trio.current_time() >= self._noted_s + NOTE_S:
                 with suppress(DiskFull):
                     await self.note_clock()
@@ -117,9 +123,19 @@ class Cleaner:
     async def expire(self, *, any_hour: bool = False) -> int:
         """Run one round now. The wall clock gives the hour of the day, and the `SlowestClock` gives the ages."""
         due = any_hour or self._is_hour(self._host.wall_ms())
+        return await self.clean(self.now_ms(self._store.config.reserve_ms), at_once=False, due=due)
+
+    def now_ms(self, kept_ms: int) -> int:
+        """The time that decides whether a message is older than `kept_ms`."""
         now = trio.current_time()
         self._clock.look(self._host.wall_ms(), now)
-        return await self.clean(self._clock.now_ms(now, self._store.config.reserve_ms / 1000), at_once=False, due=due)
+        return self._clock.now_ms(now, kept_ms / 1000)
+
+    async def expired_end(self) -> int:
+        """The end of the segments that are older than the store's own time, whoever holds them."""
+        store = self._store
+        ages = await self._segment_ages(self.now_ms(store.config.reserve_ms))
+        return store.min_phy + count_expired(store.config, ages) * store.log.segment_size
 
     def _is_hour(self, wall_ms: int) -> bool:
         return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
@@ -139,7 +155,7 @@ class Cleaner:
             return 0
         truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
         ages, planned_by = await self._segment_ages(now_ms), self._store.config
-        expired = deletable(planned_by, ages, Pressure.EXPIRED)
+        expired = await self._not_held(deletable(planned_by, ages, Pressure.EXPIRED))
         spare = 0 if forced and not (expired and self.may_force) else min(expired, await self._unneeded())
         count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
         if count and self.kept_from is not None:  # a full disk may need only one segment
@@ -154,6 +170,8 @@ class Cleaner:
                 break
             if not (at_once or self.may_remove is None or await self.may_remove(self._store.log.segments[0].end)):
                 break
+            if gone < expired and not at_once and not await self._not_held(1):  # a rule has changed, or this slave became the master
+                break
             if self._store.config != planned_by:  # an operator has just raised the retention, for example
                 break
             if not await self._remove_oldest(truncations, forced=forced):
@@ -165,6 +183,13 @@ class Cleaner:
                 await self.on_removed(start, max(0, gone - expired))
             await self.follow_min()
         return gone
+
+    async def _not_held(self, count: int) -> int:
+        """How many of the oldest `count` segments no topic holds."""
+        if not count or self.held_from is None:
+            return count
+        held_from = await self.held_from()
+        return sum(segment.end <= held_from for segment in self._store.log.segments[:count])
 
     async def _still_forced(self) -> bool:
         return self.may_force is None or (await self.may_force() and self._pressure().level is Pressure.FORCE)

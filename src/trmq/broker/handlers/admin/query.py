@@ -31,10 +31,11 @@ UNITS_MAX = 10_000
 def view_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """The record at a physical offset, as it is stored."""
     header = command.header(ViewMessage)
-    if header.checked and not broker.guard.limits(command) and broker.store.is_damaged(header.offset):  # any topic may be there
+    compares_logs = bool(header.checked) and not broker.guard.limits(command)  # a slave asks, and any topic may be there
+    if compares_logs and broker.store.is_damaged(header.offset):
         remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
-    view = permitted_record(broker, conn, command, header.offset, "Get", "Sub")
+    view = permitted_record(broker, conn, command, header.offset, "Get", "Sub", also_hidden=compares_logs)
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {header.offset}", ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, body=view)
@@ -50,9 +51,10 @@ def query_message(broker: BrokerState, conn: Connection, command: Command) -> An
     key = header.key
     if header.index_type == "T" and not key.startswith("T#"):
         key = f"T#{key}"  # 5.4 asks for a tag by an index type of its own
-    begin = partial(
-        broker.store.search, header.topic, key, min(count, broker.config.max_msgs_num_batch), header.begin_timestamp, header.end_timestamp
-    )
+
+    def begin() -> KeySearch:
+        most, times_ms = min(count, broker.config.max_msgs_num_batch), (header.begin_timestamp, header.end_timestamp)
+        return broker.store.search(header.topic, key, most, *times_ms, broker.deleted.hidden_below(header.topic))
 
     def answer(search: KeySearch) -> bytes:
         fields = QueryMessageResponse(*broker.store.indexed())

@@ -30,7 +30,7 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts()
     table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
-    table |= broker.guard.report() | broker.log_start.report()
+    table |= broker.guard.report() | broker.log_start.report() | broker.retention.report()
     for feature in broker.features:
         table |= feature.report()
     if broker.failover is not None:

@@ -45,11 +45,14 @@ from trmq.wire.headers.admin import (
     GetTopicStatsInfo,
 )
 from trmq.wire.names import check_topic, is_system_topic
+from trmq.wire.retention import RetentionRule
 
 QUEUES_MAX = 65_535
 PERM_MAX = 15
 FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
 VERSION_CHARS_MAX = 1_000
+BEFORE_ALL_MS = 1
+"""A group that began at this time starts with the first message. 0 would mean an unknown time."""
 DELETIONS_MAX = 10_000
 """Names in one request. Each is noted in the table of deletions, and other deletions wait meanwhile."""
 
@@ -100,6 +103,9 @@ def _update(broker: BrokerState, config: TopicConfig) -> None:
     if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
         broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
     broker.topics.update(config)
+    for group in RetentionRule.of(config.attributes).groups:
+        if broker.offsets.since_ms(group, config.topic_name) is None:  # it would start at the end, and skip what was kept for it
+            broker.offsets.begin(group, config.topic_name, BEFORE_ALL_MS)
 
 
 def answer_when_published(broker: BrokerState, command: Command) -> Job:
@@ -134,7 +140,7 @@ def check_config(broker: BrokerState, config: TopicConfig) -> None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     if (known := broker.topics.get(topic)) is not None:
         attributes.check_fixed(known.attributes, config.attributes)
-    attributes.check_policy(config)
+    attributes.check_policy(config, static=topic in broker.topics.mappings)
 
 
 def reserved(broker: BrokerState, topic: str) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Container, Generator
 from functools import partial
 from typing import Any
 
+from trmq.broker.retention.holding import Holder
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS, TOPIC_PUT_NUMS, TOPIC_PUT_SIZE
 from trmq.broker.tables.topics import width
@@ -17,10 +18,12 @@ from trmq.log.consumequeue.sizes import queue_bytes
 from trmq.pacing import Pace
 from trmq.remoting import Connection, HandlerSteps
 from trmq.wire.bodies import encode_in_steps
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.fastjson import Steps
 from trmq.wire.names import is_system_group
+from trmq.wire.retention import RetentionRule
 from trmq.wire.topic_numbers import GetTopicNumbers, TopicNumbers, TopicNumbersPage
 
 PAGE_TOPICS, PAGE_QUEUES, PAGE_GROUPS = 1_000, 4_000, 20_000
@@ -47,10 +50,17 @@ def topic_numbers(broker: BrokerState, conn: Connection, command: Command) -> Ha
         numbers.in_per_s = broker.stats.minute_rate(TOPIC_PUT_NUMS, name)
         numbers.bytes_in_per_s = broker.stats.minute_rate(TOPIC_PUT_SIZE, name)
         numbers.out_per_s, numbers.groups = out_rates[name], list(groups[name])
-        queues, named, last = queues + numbers.queues, named + len(numbers.groups), name
+        _add_retention(broker, config, numbers)
+        queues, named, last = queues + numbers.queues, named + len(numbers.groups) + len(numbers.until_read), name
         if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(page)))
+
+
+def _add_retention(broker: BrokerState, config: TopicConfig, numbers: TopicNumbers) -> None:
+    rule, held = RetentionRule.of(config.attributes), broker.retention.held
+    numbers.keep_hours, numbers.until_read = rule.hours, list(rule.groups)
+    numbers.held_bytes = {group: held[holder] for group in ("", *rule.groups) if (holder := Holder(config.topic_name, group)) in held}
 
 
 def _first_names(broker: BrokerState, after: str, count: int) -> Steps[list[str]]:

@@ -1,0 +1,73 @@
+"""TRMQ_PURGE_TOPIC: hides all messages that a topic has now. Its queues keep their numbering, and its groups their offsets."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import deletion
+from trmq.broker.tables.attributes import takes_retention
+from trmq.broker.tables.topics import width
+from trmq.errors import RemoteProtocolError
+from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
+from trmq.remoting import Answer, Connection, Job
+from trmq.signals import paced
+from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.retention import PurgeTopic, PurgeTopicResponse
+
+from .topic import reserved
+
+COPIED_S = 3.0
+"""How long a purge waits for the slaves of a manual group."""
+
+
+def purge_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    topic = command.header(PurgeTopic).topic
+    if (config := broker.topics.get(topic)) is None:
+        raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
+    if reserved(broker, topic):
+        raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
+    if not takes_retention(config) or topic in broker.topics.mappings:
+        remark = f"{topic} is a compaction, lite or static topic, which cannot be purged: delete it and create it again"
+        raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+    return Job(partial(_purge, broker, command, config))
+
+
+async def _purge(broker: BrokerState, command: Command, config: TopicConfig) -> bytes:
+    if broker.changes is not None:
+        await broker.changes.check()
+    before = await _first_offsets(broker, config)
+    broker.deleted.note(deletion.PURGED + config.topic_name, broker.store.max_phy)
+    await broker.retention.hide()
+    messages = max(0, await _first_offsets(broker, config) - before)
+    if broker.changes is None:
+        await broker.metadata.confirmed()
+        await _copied(broker)
+    else:  # the answer waits for the commit of the record, and the slaves should serve no purged message after it
+        await broker.replication.slaves_know()
+    return encode_response(command, ResponseCode.SUCCESS, PurgeTopicResponse(messages))
+
+
+async def _first_offsets(broker: BrokerState, config: TopicConfig) -> int:
+    """Their sum."""
+    total = 0
+    async for queue_id in paced(range(width(config))):
+        with suppress(*UNUSABLE):
+            index = await loaded(broker.host.disk, partial(broker.store.queue, config.topic_name, queue_id))
+            total += 0 if index is None else index.min_offset
+    return total
+
+
+async def _copied(broker: BrokerState) -> None:
+    """A purge needs as many copies as a send does. Raises `RemoteProtocolError`."""
+    replication = broker.replication
+    needed = replication.policy.size() - 1 if replication.policy.sync else 0
+    if await replication.tables_copied((deletion.PATH,), COPIED_S) < needed:
+        remark = (
+            "the purge is in effect, but a slave has not confirmed it, so a failover may undo it: repeat it when trmq's slaves are back"
+        )
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
