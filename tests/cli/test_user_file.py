@@ -14,7 +14,7 @@ from process.server import Finished
 from trmq import cli
 from trmq.broker.access.policy import Entry, Need, Policy
 from trmq.broker.access.users import User
-from trmq.cli.tools.user_plan import plan, users_of
+from trmq.cli.definitions.user_plan import plan, users_of
 from trmq.client.admin.access import by_broker_group
 
 pytestmark = pytest.mark.slow
@@ -83,7 +83,7 @@ def test_a_user_loses_what_the_file_lacks_and_its_exceptions_go_last(user, apply
         ('"z": {"policies": [{"resource": "orders", "actions": ["Pub"]}]}', "user 'z': resource is 'orders'"),
         ('"z": {"policies": [{"resource": "Topic:orders ", "actions": ["Pub"], "decision": "Deny"}]}', "has a space"),
         ('"z": {"policies": [{"resource": "*", "actions": ["Pub"]}, {"resource": "*", "actions": ["Sub"]}]}', "two entries"),
-        ("", "is not JSON"),
+        (",", "is not JSON"),
     ],
 )
 def test_a_mistake_at_the_end_of_the_file_prevents_every_change(user, apply, last, said):

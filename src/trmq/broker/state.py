@@ -131,8 +131,8 @@ class BrokerState:
             raise ConfigError(problem)
         self.host = server_host(host, config, config.ha_trusted_ips)
         self.zone = zone
-        self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 else None
-        """For the gRPC proxy of this process."""
+        self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 or config.definitions_file else None
+        """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile."""
         self.budget: Budget[Connection] | None = None
         """The limits for connections and buffers, if they are shared with other servers in this process."""
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())

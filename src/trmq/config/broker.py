@@ -63,6 +63,8 @@ class BrokerConfig(ServerConfig):
     region_id: str = f.text("DefaultRegion", "region stamped on messages for tracing")
     trace_on: bool = f.flag(True, "tell producers that tracing is on")
     config_black_list: str = f.text("configBlackList;brokerConfigPath", "keys no admin command may change, separated by ';'")
+    definitions_file: str = f.path("", "topics, groups and users that a master of `trmq serve` creates or changes at its start")
+    definitions_passwords_file: str = f.path("", 'the passwords for those users: {"NAME": "PASSWORD"}')
     # --- gRPC
     grpc_server_port: int = f.whole(-1, "port for gRPC clients; 0 takes a free one; -1: none, or 8081 for `trmq proxy`", -1, 65535)
     grpc_auto_create_topic: bool = f.flag(False, "with autoCreateTopicEnable, each topic that a gRPC client names is created")
@@ -301,9 +303,13 @@ class BrokerConfig(ServerConfig):
         return f.parse_credentials(self.inner_client_authentication_credentials, INNER_USER)
 
     @property
+    def first_user(self) -> Credentials | None:
+        return f.parse_credentials(self.init_authentication_user, FIRST_USER)
+
+    @property
     def access_problem(self) -> str | None:
         """The error text if the keys of access control would protect less than they seem to (ref:features#A5), else None."""
-        first, inner = f.parse_credentials(self.init_authentication_user, FIRST_USER), self.inner_credentials
+        first, inner = self.first_user, self.inner_credentials
         if not self.authentication_enabled:
             if self.authorization_enabled or self.signature_nonce_required or first is not None:
                 keys = "authorizationEnabled, signatureNonceRequired and initAuthenticationUser"

@@ -30,12 +30,14 @@ from .broker_settings import broker_settings, with_linked_log
 from .garbage import collect_old, expect_objects, settle_memory
 from .monitoring import Monitoring
 from .own_console import OwnConsole, own_console, run_console
+from .own_definitions import own_definitions
 from .own_namesrv import own_name_server, start_name_server
 from .own_relay import own_relay, relay_line
 from .running import grpc_line, report_keys, run_until_signal
 from .server_options import WITH_NAMESRV
 
 if TYPE_CHECKING:
+    from trmq.cli.definitions.at_start import StartFile
     from trmq.grpc.proxy import Proxy
 
 REGISTERED_S = 2.0
@@ -45,16 +47,17 @@ REGISTERED_S = 2.0
 def serve(options: Namespace) -> int:
     loaded = broker_settings(options.config, options.flags)
     namesrv_port = own_name_server(loaded, options.namesrv_port)
+    run = partial(_serve, loaded, namesrv_port, own_definitions(loaded.config))
     if options.supervised:
         from .siblings import Siblings
 
         siblings = Siblings()
-        return run_until_signal(partial(_serve, loaded, namesrv_port, options.supervised, siblings.serve), options, siblings.received)
+        return run_until_signal(partial(run, options.supervised, siblings.serve), options, siblings.received)
     refuse_to_hide_groups(loaded.config, 1)
     console = own_console(options, loaded.config, namesrv_port)
     report_keys(loaded)
     drains = not options.end_with  # a parent stops all its nodes, and does not wait long
-    return run_until_signal(partial(_serve, loaded, namesrv_port, None, None, drains=drains, console=console), options)
+    return run_until_signal(partial(run, None, None, drains=drains, console=console), options)
 
 
 async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, proxy: Proxy | None, drains: bool) -> None:
@@ -69,6 +72,7 @@ async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, p
 async def _serve(
     loaded: Loaded[BrokerConfig],
     namesrv_port: int | None,
+    definitions: StartFile | None,
     supervised: str | None,
     beside: Callable[[Broker], Awaitable[None]] | None,
     stop: trio.Event,
@@ -103,6 +107,10 @@ async def _serve(
             _, port = await inner.start(broker.run)
             with trio.move_on_after(REGISTERED_S):  # a first send needs the route
                 await broker.registration.answered.wait()
+            if definitions is not None and config.elects:
+                inner.start_soon(definitions.apply_if_elected, broker)
+            elif definitions is not None and not broker.is_slave:  # a script may send as soon as it reads the boot line
+                await definitions.apply(broker)
             proxy_lines = [] if proxy is None else [grpc_line(await inner.start(proxy.run))]
             proxy_lines += [] if relay is None else [relay_line(await inner.start(relay.run))]
             _say_broker(broker.config, port, folder, proxy_lines)
@@ -116,7 +124,7 @@ async def _serve(
 
 
 def _proxy_of(broker: Broker) -> Proxy | None:
-    if broker.local_port is None:
+    if broker.config.grpc_server_port < 0:
         return None
     from trmq.grpc.proxy import Proxy
 

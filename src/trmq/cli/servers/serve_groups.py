@@ -1,7 +1,7 @@
 """`trmq serve --groups N`: runs a broker process for each of N groups, so that one command uses N cores.
 
 This process supervises them, writes their log, and runs the name server unless the user names one, and the proxy for remoting
-clients. It imports no broker code. Group 1 is the broker of a plain `trmq serve`, with its name, ports and store.
+clients. It imports broker code only to check definitions. Group 1 is the broker of a plain `trmq serve`, with its name, ports and store.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from .broker_settings import broker_settings
 from .garbage import settle_memory
 from .nodes import PORT_STEP, NodePlan
 from .own_console import OwnConsole, own_console, run_console
+from .own_definitions import own_definitions
 from .own_namesrv import own_name_server, start_name_server
 from .own_relay import own_relay, relay_line
 from .running import report_keys, run_until_signal
@@ -48,6 +49,7 @@ def serve_groups(options: Namespace) -> int:
     refuse_conflicts(loaded, options, count)
     namesrv_port = own_name_server(loaded, options.namesrv_port)
     refuse_to_hide_groups(loaded.config, count)
+    own_definitions(loaded.config)  # each broker applies them itself
     console = own_console(options, loaded.config, namesrv_port)
     report_keys(loaded)
     groups = Groups(loaded.config, options, count)

@@ -69,6 +69,7 @@ SERVERS = {
         Option("--config -c FILE", "An Apache broker.conf, unchanged.", type=Path),
         Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: start one in this process.", "namesrvAddr"),
         Option("--store FOLDER", f"Folder of the store. Default: {DEFAULT_STORE}.", "storePathRootDir", Path),
+        Option("--definitions FILE", "Topics, groups and users that a master creates or changes at its start.", "definitionsFile", Path),
         Option("--groups N", "Run N broker groups, each in a process of its own, to use N cores. auto: one for each core."),
         Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLE_WORDS),
         Option("--flush", "Answer a send before (async) or after (sync) it is on disk.", "flushDiskType", choices=FLUSHES),

@@ -1,4 +1,4 @@
-"""`trmq cluster list`."""
+"""`trmq cluster list`, and the names of the other commands of `trmq cluster`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,10 @@ from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import TrmqError
 from trmq.survey.reports import is_read_only, traffic
+
+from .cluster_definitions import apply_cluster as apply_cluster
+from .cluster_definitions import diff_cluster as diff_cluster
+from .cluster_definitions import export_cluster as export_cluster
 
 
 def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -> int:

@@ -15,6 +15,7 @@ from trmq.cli.base.options import Format, Settings
 from trmq.cli.base.output import Output, show
 from trmq.cli.servers.broker_settings import broker_settings, log_elsewhere
 from trmq.cli.servers.controller import new_controller
+from trmq.cli.servers.own_definitions import own_definitions
 from trmq.cli.servers.own_namesrv import own_name_server
 from trmq.cli.servers.running import report_keys
 from trmq.config import BrokerConfig, Loaded, NamesrvConfig, load_namesrv, pairs, read_updates, updated, updates
@@ -67,6 +68,7 @@ def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> 
     if isinstance(config := loaded.config, BrokerConfig):
         own_name_server(loaded, None)
         log_elsewhere(config)
+        own_definitions(config)
         broker = Broker(RealHost(store_of(config)), config)
         broker.check_keys()
         loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, *filter(None, [broker.config.election_warning])))

@@ -15,7 +15,6 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin.access import by_broker_group
 from trmq.errors import ConfigError
-from trmq.plain_text import inert
 
 BrokerGroup = Annotated[str | None, Parameter(name=["--broker", "-b"], help="Only this broker group (brokerName).")]
 
@@ -130,8 +129,8 @@ def export_user(*, broker: BrokerGroup = None, cluster: str | None = None, names
 
     Example: trmq user export > users.json
     """
-    from .user_file import encode_users  # imported late: these need much of the broker
-    from .user_plan import merged, users_of
+    from trmq.cli.definitions.user_file import encode_users  # imported late: these need much of the broker
+    from trmq.cli.definitions.user_plan import merged, users_of
 
     async def work(mq: Client) -> None:
         groups = await by_broker_group(mq.admin.access, cluster, broker)
@@ -165,8 +164,8 @@ def apply_user(
     dry_run
         Print the changes, and make none.
     """
-    from .user_file import read_passwords, read_users
-    from .user_plan import Step, plan, users_of
+    from trmq.cli.definitions.user_file import read_passwords, read_users
+    from trmq.cli.definitions.user_plan import Step, plan, run_steps, users_of
 
     wanted, secrets = read_users(file), read_passwords(passwords) if passwords else {}
 
@@ -174,14 +173,6 @@ def apply_user(
         steps: list[Step] = []
         for group, access in (await by_broker_group(mq.admin.access, cluster, broker)).items():
             steps += plan(access, group, await users_of(access), wanted, secrets)
-        done = len(steps) if dry_run else 0
-        try:
-            for step in steps[done:]:
-                await step.run()
-                done += 1
-        finally:  # a closed output must not stop the changes half way
-            for step in steps[:done]:
-                print(inert(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
-        print(f"{done} change{'s' * (done != 1)} {'would be made' if dry_run else 'made'}")
+        await run_steps(steps, dry_run=dry_run)
 
     return with_client(work, namesrv)

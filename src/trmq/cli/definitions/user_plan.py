@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -10,6 +11,7 @@ from trmq.broker.access.policy import Entry
 from trmq.broker.access.users import User
 from trmq.client.admin.access import Access
 from trmq.errors import ConfigError
+from trmq.plain_text import inert
 from trmq.wire.bodies.access import SUBJECT_PREFIX, AclInfo, PolicyInfo
 from trmq.wire.codes import RequestCode
 
@@ -19,6 +21,19 @@ from .user_file import Users
 class Step(NamedTuple):
     text: str
     run: Callable[[], Awaitable[None]]
+
+
+async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
+    """Run the steps, and print those that were done."""
+    done = len(steps) if dry_run else 0
+    try:
+        for step in steps[done:]:
+            await step.run()
+            done += 1
+    finally:  # a closed output must not stop the changes half way
+        for step in steps[:done]:
+            print(inert(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
+    print(f"{done} change{'s' * (done != 1)} {'would be made' if dry_run else 'made'}")
 
 
 async def users_of(access: Access) -> Users:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import json
-import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import attrs
 import msgspec
@@ -14,9 +13,10 @@ import msgspec
 from trmq.broker.access.policy import Entry, checked_entry
 from trmq.broker.access.users import TOO_LARGE, USER_BYTES_MAX, User
 from trmq.broker.handlers.admin.access import NAME, PASSWORD_BYTES_MAX
-from trmq.errors import ConfigError, RemoteProtocolError
-from trmq.structuring import explain, make_converter
+from trmq.errors import ConfigError
 from trmq.wire.bodies.access import PolicyEntryInfo
+
+from .document import Document
 
 Users = Mapping[str, User]
 
@@ -37,29 +37,29 @@ class WrittenUser:
     policies: list[WrittenEntry] = attrs.Factory(list)
 
 
-@attrs.frozen
-class UserFile:
-    users: dict[str, WrittenUser]
-
-
-def encode_users(users: Users) -> str:
+def written_users(users: Users) -> dict[str, dict[str, Any]]:
     def written(entry: Entry) -> WrittenEntry:
         return WrittenEntry(entry.resource, [*entry.actions], "Allow" if entry.allows else "Deny", [*entry.source_ips], entry.is_default)
 
-    file = UserFile({name: WrittenUser(user.is_super, user.enabled, [*map(written, user.entries)]) for name, user in sorted(users.items())})
-    return json.dumps(attrs.asdict(file), indent=2)
+    return {name: attrs.asdict(WrittenUser(one.is_super, one.enabled, [*map(written, one.entries)])) for name, one in sorted(users.items())}
+
+
+def encode_users(users: Users) -> str:
+    return json.dumps({"users": written_users(users)}, indent=2)
 
 
 def read_users(path: Path) -> Users:
     """Raises `ConfigError`."""
-    data = _read_json(path)
-    try:
-        file = make_converter(forbid_extra_keys=True).structure(data, UserFile)
-    except (ExceptionGroup, ValueError) as error:
-        raise ConfigError(f"{path}: {explain(error)}; `trmq user export` shows the form") from None
+    document = Document(path)
+    if "users" not in document.members((), ("users",)):
+        raise ConfigError(f"{document.name} lacks the key users: `trmq user export` shows the form")
+    return users_in(document)
+
+
+def users_in(document: Document) -> Users:
     users = {}
-    for name, written in file.users.items():
-        with _at(f"{path}, user {name[:128]!r}"):
+    for name, written in document.read(("users",), dict[str, WrittenUser]).items():
+        with document.at(("users", name), f"user {name[:128]!r}"):
             users[name] = _checked(name, written)
     return users
 
@@ -82,41 +82,10 @@ def _checked(name: str, written: WrittenUser) -> User:
 
 def read_passwords(path: Path) -> dict[str, str]:
     """Raises `ConfigError`, which never shows a password."""
-    if not isinstance(data := _read_json(path), dict):
-        raise ConfigError(f'{path} is no JSON object: write it as {{"NAME": "PASSWORD"}}')
+    document = Document(path)
+    if not isinstance(data := document.data, dict):
+        raise ConfigError(f'{document.name} is no JSON object: write it as {{"NAME": "PASSWORD"}}')
     for name, password in data.items():
         if not (isinstance(password, str) and password.strip() and len(password.encode()) <= PASSWORD_BYTES_MAX):
-            raise ConfigError(f"{path}: the password of {name[:128]!r} must be text in quotes, with 1 to {PASSWORD_BYTES_MAX} bytes")
+            raise document.error((name,), f"the password of {name[:128]!r} must be text in quotes, with 1 to {PASSWORD_BYTES_MAX} bytes")
     return data
-
-
-def _read_json(path: Path) -> object:
-    try:
-        with _at(str(path)):
-            text = sys.stdin.buffer.read() if str(path) == "-" else path.expanduser().read_bytes()
-            data = json.loads(text, object_pairs_hook=_each_once)
-        json.dumps(data, ensure_ascii=False).encode()  # half a surrogate pair is valid JSON, but no text
-        return data
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from None
-    except UnicodeError:
-        raise ConfigError(f"{path} is neither UTF-8 nor UTF-16: save it as UTF-8") from None
-    except (ValueError, RecursionError) as error:
-        raise ConfigError(f"{path} is not JSON: {error}") from None
-
-
-def _each_once(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    found = {}
-    for name, value in pairs:
-        if name in found:
-            raise ConfigError(f"{name[:128]!r} is given twice: remove one")
-        found[name] = value
-    return found
-
-
-@contextmanager
-def _at(place: str) -> Iterator[None]:
-    try:
-        yield
-    except (ConfigError, RemoteProtocolError) as error:
-        raise ConfigError(f"{place}: {error}") from None

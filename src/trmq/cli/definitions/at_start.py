@@ -1,0 +1,67 @@
+"""`trmq serve --definitions`: the broker applies the file to itself, as a client on its local port."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from trmq.broker.state import BrokerState
+from trmq.client import connect
+from trmq.client.admin.results import BrokerInfo
+from trmq.client.core.routes import MASTER
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError, TrmqError
+
+from .file import read_definitions
+from .masters import read_master
+from .plan import Plan, check_attributes
+from .settings import GROUP, TOPIC, config_of
+from .user_file import read_passwords
+
+logger = logging.getLogger("trmq.cli")
+
+
+class StartFile:
+    """Reads and checks the files, and raises `ConfigError`."""
+
+    def __init__(self, config: BrokerConfig) -> None:
+        self._file = file = read_definitions(Path(config.definitions_file))
+        self._passwords = read_passwords(Path(config.definitions_passwords_file)) if config.definitions_passwords_file else {}
+        for kind in TOPIC, GROUP:
+            for name, one in file.sections.get(kind.section, {}).items():
+                with file.document.at((kind.section, name, "attributes"), f"{kind.word} {name}"):
+                    for own in ({}, *one.per_broker.values()):
+                        check_attributes(config_of(kind, name, one.settings | own, None), None)
+        configured = {one.access_key for one in (config.inner_credentials, config.first_user) if one is not None}
+        for name in file.users:
+            if not config.authentication_enabled:
+                raise file.document.error(("users",), "users need authenticationEnabled=true: set that, or remove them from the file")
+            if name not in self._passwords and name not in configured:
+                remedy = f'set definitionsPasswordsFile to a file with {{"{name}": "PASSWORD"}}'
+                raise file.document.error(("users", name), f"a new store would lack the user {name}, which needs a password: {remedy}")
+
+    async def apply_if_elected(self, broker: BrokerState) -> None:
+        """Only the first master that this broker knows applies the file. After a later failover, it would undo newer changes."""
+        while broker.is_slave:
+            await broker.rounds.began.wait()
+        if broker.failover is not None and broker.failover.elections == 1:
+            await self.apply(broker)
+
+    async def apply(self, broker: BrokerState) -> None:
+        """The broker serves already. So an error is logged, and does not stop it."""
+        config, name = broker.config, self._file.document.name
+        assert broker.local_port is not None
+        itself = BrokerInfo(config.broker_cluster_name, config.broker_name, MASTER, broker.public_address)
+        async with connect(config.namesrv_addr, host=broker.local_port.host(broker.host), credentials=config.inner_credentials) as mq:
+            try:
+                plan = Plan(mq, self._file, [await read_master(mq, [itself])])
+                await plan.add_changes(self._passwords)
+                if plan.hiding is not None:
+                    raise plan.hiding
+                for step in plan.steps:
+                    await step.run()
+            except TrmqError as error:
+                outcome = "not applied" if isinstance(error, ConfigError) else "not applied completely, so run `trmq cluster apply`"
+                logger.error("the definitions are %s: %s", outcome, error)
+            else:
+                logger.info("the definitions of %s are applied, with %d changes", name, len(plan.steps))

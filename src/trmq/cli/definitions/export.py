@@ -1,0 +1,38 @@
+"""The definitions of a cluster as the text of a file."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from trmq.errors import RemoteRefused
+from trmq.plain_text import inert
+from trmq.wire.codes import ResponseCode
+
+from .file import encode_definitions
+from .masters import Master
+from .settings import GROUP, TOPIC, Settings, settings_of
+from .user_file import Users
+from .user_plan import merged, users_of
+
+
+async def exported(masters: Sequence[Master]) -> str:
+    """Says on standard error what it leaves out."""
+    found: dict[str, dict[str, dict[str, Settings]]] = {TOPIC.section: {}, GROUP.section: {}}
+    for kind in TOPIC, GROUP:
+        for master in masters:
+            for name, config in master.sections[kind.section].items():
+                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, config)
+    if static := sorted({topic for master in masters for topic in master.static_topics}):
+        print(inert(f"static topics are left out: {', '.join(static)}"), file=sys.stderr)
+    users = merged({master.name: await _users(master) for master in masters})
+    return encode_definitions(found, [master.name for master in masters], users)
+
+
+async def _users(master: Master) -> Users:
+    try:
+        return await users_of(master.access)
+    except RemoteRefused as error:
+        if error.code == ResponseCode.NO_PERMISSION:  # with any other code, the broker has no access control
+            print(inert(f"the users of {master.name} are left out: {error.remark}"), file=sys.stderr)
+        return {}

@@ -1,0 +1,123 @@
+"""Reads and writes the file of definitions."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from trmq.client.admin.admin import DELAY_S_MAX
+from trmq.client.admin.tables import STATE_PREFIX, is_users_topic
+from trmq.errors import ConfigError
+from trmq.wire.names import check_group, check_topic, is_system_group
+from trmq.wire.retry_policy import check_policy
+
+from .document import Document, Place
+from .settings import GROUP, TOPIC, Kind, Settings
+from .user_file import Users, users_in, written_users
+
+ONLY_ON, PER_BROKER = "only_on", "per_broker"
+
+
+class Definition(NamedTuple):
+    """Of one topic or consumer group. `only_on` and `per_broker` name broker groups."""
+
+    settings: Settings
+    only_on: list[str] | None
+    per_broker: dict[str, Settings]
+
+    def on(self, broker: str) -> Settings | None:
+        """None if it does not belong on this broker group."""
+        return self.settings | self.per_broker.get(broker, {}) if self.only_on is None or broker in self.only_on else None
+
+
+class Definitions(NamedTuple):
+    document: Document
+    sections: dict[str, dict[str, Definition]]
+    """"topics" and "groups", if the file has them."""
+    users: Users
+
+
+def read_definitions(path: Path) -> Definitions:
+    """Checks all that does not depend on the brokers. Raises `ConfigError`."""
+    document = Document(path)
+    present = document.members((), (TOPIC.section, GROUP.section, "users"))
+    sections = {
+        kind.section: {name: _definition(document, kind, name) for name in document.read((kind.section,), dict[str, Any])}
+        for kind in (TOPIC, GROUP)
+        if kind.section in present
+    }
+    return Definitions(document, sections, users_in(document) if "users" in present else {})
+
+
+def _definition(document: Document, kind: Kind, name: str) -> Definition:
+    place = kind.section, name
+    if (complaint := check_topic(name) if kind is TOPIC else check_group(name)) is not None:
+        raise document.error(place, complaint)
+    if not is_users_topic(name, "", "") if kind is TOPIC else is_system_group(name):
+        raise belongs_to_brokers(document, kind, name)
+    settings = _settings(document, kind, place, ONLY_ON, PER_BROKER)
+    only_on = document.read((*place, ONLY_ON), list[str]) if settings.pop(ONLY_ON, None) is not None else None
+    if only_on == []:
+        raise document.error((*place, ONLY_ON), f"{kind.word} {name}: {ONLY_ON} is empty: name a broker group, or remove it")
+    brokers = document.read((*place, PER_BROKER), dict[str, Any]) if settings.pop(PER_BROKER, None) is not None else {}
+    found = Definition(settings, only_on, {broker: _settings(document, kind, (*place, PER_BROKER, broker)) for broker in brokers})
+    for broker in brokers:
+        if found.on(broker) is None:
+            raise document.error((*place, PER_BROKER, broker), f"{kind.word} {name}: {broker[:128]!r} is not in {ONLY_ON}: add it there")
+    for one in (settings, *(settings | own for own in found.per_broker.values())):
+        if one.get("retry_delays") is not None and one.get("retry_policy") is not None:
+            raise document.error(place, f"group {name} has both retry_delays and retry_policy: remove one")
+    return found
+
+
+def belongs_to_brokers(document: Document, kind: Kind, name: str) -> ConfigError:
+    return document.error((kind.section, name), f"the brokers make and keep the {kind.word} {name} themselves: remove it from the file")
+
+
+def _settings(document: Document, kind: Kind, place: Place, *further: str) -> Settings:
+    found = document.members(place, (*kind.settings, *further))
+    for key, value in found.items():
+        if key in kind.settings and value is not None:
+            values = kind.settings[key].values
+            document.read((*place, key), int if isinstance(values, range) else Literal[values] if isinstance(values, tuple) else values)
+            with document.at((*place, key), f"{kind.word} {place[1]}"):
+                _check_value(key, value, values)
+    return found
+
+
+def _check_value(key: str, value: Any, values: object) -> None:
+    if isinstance(values, range) and value not in values:
+        raise ConfigError(f"{key} is {str(value)[:60]}: give a number from {values.start} to {values.stop - 1}")
+    if key == "retry_delays" and not all(0 <= seconds <= DELAY_S_MAX for seconds in value):
+        raise ConfigError(f"give retry_delays in seconds, from 0 to {DELAY_S_MAX}")
+    if key == "retry_policy" and (problem := check_policy(value)) is not None:
+        raise ConfigError(f"retry_policy is not valid: {problem}")
+    for name, text in value.items() if key == "attributes" else ():
+        if name.startswith(STATE_PREFIX):
+            raise ConfigError(f"the attribute {name[:128]} is a state of one broker group, and no definition: remove it")
+        if name.startswith(("+", "-")) or "," in str(text):
+            raise ConfigError(f"write the attribute {name[:128]!r} without + or - before its name, and without a comma in its value")
+
+
+def encode_definitions(found: Mapping[str, Mapping[str, Mapping[str, Settings]]], brokers: Collection[str], users: Users) -> str:
+    """`found`: section -> name -> broker group -> settings. Each entry gets one line, which suits version control."""
+    sections = {section: {name: _written(on, brokers) for name, on in sorted(entries.items())} for section, entries in found.items()}
+    parts = []
+    for section, entries in (sections | ({"users": written_users(users)} if users else {})).items():
+        lines = ",\n".join(f"    {json.dumps(name)}: {json.dumps(entry)}" for name, entry in entries.items())
+        parts.append(f'  "{section}": {{\n{lines}\n  }}' if lines else f'  "{section}": {{}}')
+    return "{\n" + ",\n".join(parts) + "\n}"
+
+
+def _written(on: Mapping[str, Settings], brokers: Collection[str]) -> Settings:
+    """The settings that most broker groups have, and how the others differ. There, null stands for the default."""
+    common: Settings = json.loads(Counter(map(json.dumps, on.values())).most_common(1)[0][0])
+    differences = {
+        broker: {key: own.get(key) for key in common | own if own.get(key) != common.get(key)}
+        for broker, own in on.items()
+        if own != common
+    }
+    return common | ({ONLY_ON: sorted(on)} if len(on) < len(brokers) else {}) | ({PER_BROKER: differences} if differences else {})

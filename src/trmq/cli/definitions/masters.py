@@ -1,0 +1,74 @@
+"""Reads what the master of each broker group has of topics and consumer groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from trmq.client import Client
+from trmq.client.admin.access import Access
+from trmq.client.admin.results import BrokerInfo
+from trmq.client.admin.tables import BrokerTables, is_users_topic
+from trmq.client.core.broker_groups import without_master
+from trmq.client.core.routes import MASTER
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
+from trmq.survey.reports import release
+from trmq.wire.names import is_system_group
+
+from .settings import GROUP, TOPIC, Config
+
+
+class Master(NamedTuple):
+    name: str
+    """Of its broker group."""
+    release: str
+    tables: BrokerTables
+    access: Access
+    sections: dict[str, dict[str, Config]]
+    """Its "topics" and "groups", without the broker's own."""
+    own_topics: set[str]
+    static_topics: set[str]
+
+
+async def read_masters(mq: Client, cluster: str | None, only: str | None) -> list[Master]:
+    """Of all broker groups, or of the group `only`. Raises `ConnectionLost` if one has no master, and `ConfigError` if there is none."""
+    listed = await mq.admin.cluster()
+    known, _ = await mq.admin.name_servers.groups()  # with those whose brokers are all down
+    clusters = {name: group.cluster for name, group in known.items()} | {one.broker_name: one.cluster for one in listed}
+    names = sorted(name for name, own in clusters.items() if cluster in (None, own) and only in (None, name))
+    if not names:
+        place = f"{f' in group {only!r}' if only else ''}{f' in cluster {cluster!r}' if cluster else ''}"
+        raise ConfigError(f"no broker is registered{place}: `trmq cluster list` shows the brokers")
+    if missing := sorted(set(names) - {one.broker_name for one in listed if one.broker_id == MASTER}):
+        remedy = "wait for it, choose another group with --broker, or run `trmq ha retire` if it is gone for good"
+        raise ConnectionLost(f"nothing was changed: {without_master(missing)}; {remedy}", definite=True)
+    return [await read_master(mq, [one for one in listed if one.broker_name == name]) for name in names]
+
+
+async def read_master(mq: Client, members: Sequence[BrokerInfo]) -> Master:
+    """`members` are the brokers of one group, the master first."""
+
+    async def brokers() -> Sequence[BrokerInfo]:
+        return members
+
+    master, instance = members[0], mq.admin._instance
+    name, tables = master.broker_name, BrokerTables(instance, master.address)
+    with naming(f"broker group {name}"):
+        runtime, topics, groups = await mq.admin.broker_runtime(master.address), await tables.topics(), await tables.groups()
+    own = {topic for topic in topics.topic_config_table if not is_users_topic(topic, name, master.cluster)}
+    static = set(topics.topic_queue_mapping_detail_map or ())
+    sections: dict[str, dict[str, Config]] = {
+        TOPIC.section: {topic: one for topic, one in topics.topic_config_table.items() if topic not in own and topic not in static},
+        GROUP.section: {group: one for group, one in groups.subscription_group_table.items() if not is_system_group(group)},
+    }
+    return Master(name, release(runtime), tables, Access(instance, brokers, one_group=True), sections, own, static)
+
+
+@contextmanager
+def naming(subject: str) -> Iterator[None]:
+    """Adds the subject to a broker's refusal."""
+    try:
+        yield
+    except RemoteRefused as error:
+        raise RemoteRefused(error.code, f"{subject}: {error.remark}") from None

@@ -1,0 +1,119 @@
+"""`trmq cluster export`, `diff` and `apply`. They import their work late, because it needs much of the broker."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trmq.cli.base.exit_codes import EXIT_DIFFERENT
+from trmq.cli.base.options import NameServer
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.errors import ConfigError
+from trmq.plain_text import inert
+
+from .user import BrokerGroup
+
+File = Annotated[Path, Parameter(allow_leading_hyphen=True, help="JSON as `trmq cluster export` prints it, or - for standard input.")]
+
+
+def export_cluster(*, broker: BrokerGroup = None, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Print the topics, consumer groups and users as JSON, for `trmq cluster apply`. It has no passwords, offsets or messages.
+
+    Example: trmq cluster export > definitions.json
+    """
+    from trmq.cli.definitions.export import exported
+    from trmq.cli.definitions.masters import read_masters
+
+    async def work(mq: Client) -> None:
+        print(await exported(await read_masters(mq, cluster, broker)))
+
+    return with_client(work, namesrv)
+
+
+def diff_cluster(
+    file: File, /, *, delete: bool = False, broker: BrokerGroup = None, cluster: str | None = None, namesrv: NameServer = None
+) -> int:
+    """Print what `trmq cluster apply` would change. The exit code is 0 if that is nothing, and 4 otherwise.
+
+    Example: trmq cluster diff definitions.json
+
+    Parameters
+    ----------
+    delete
+        Topics and groups that the file lacks count as differences.
+    """
+    return _run(file, None, dry_run=True, delete=delete, shrink=True, broker=broker, cluster=cluster, namesrv=namesrv)
+
+
+def apply_cluster(
+    file: File,
+    /,
+    *,
+    passwords: Annotated[Path | None, Parameter(allow_leading_hyphen=True)] = None,
+    delete: bool = False,
+    shrink: bool = False,
+    broker: BrokerGroup = None,
+    cluster: str | None = None,
+    namesrv: NameServer = None,
+) -> int:
+    """Create and change topics, consumer groups and users as a file says. A setting that the file omits gets its default.
+
+    The whole file is checked before the first change. If a broker then refuses a change or fails, run the command again.
+
+    Example: trmq cluster apply definitions.json
+
+    Parameters
+    ----------
+    passwords
+        A JSON file, or -, with {"NAME": "PASSWORD"} for each user that must be created.
+    delete
+        Delete the topics and groups that the file lacks, with their messages and offsets.
+    shrink
+        Remove queues even if they hold messages.
+    """
+    return _run(file, passwords, dry_run=False, delete=delete, shrink=shrink, broker=broker, cluster=cluster, namesrv=namesrv)
+
+
+def _run(
+    path: Path,
+    passwords: Path | None,
+    *,
+    dry_run: bool,
+    delete: bool,
+    shrink: bool,
+    broker: str | None,
+    cluster: str | None,
+    namesrv: str | None,
+) -> int:
+    from trmq.cli.definitions.file import read_definitions
+    from trmq.cli.definitions.masters import read_masters
+    from trmq.cli.definitions.plan import Plan
+    from trmq.cli.definitions.user_file import read_passwords
+    from trmq.cli.definitions.user_plan import run_steps
+
+    if delete and broker is not None:
+        raise ConfigError("--delete removes topics from all broker groups, because name servers forget them whole: leave --broker out")
+    file = read_definitions(path)
+    secrets = read_passwords(passwords) if passwords else dict.fromkeys(file.users if dry_run else (), "")
+
+    async def work(mq: Client) -> int:
+        plan = Plan(mq, file, await read_masters(mq, cluster, broker))
+        if broker is None:
+            plan.check_broker_names()
+        await plan.add_changes(secrets)
+        if plan.hiding is not None and not shrink:
+            raise plan.hiding
+        if delete:
+            plan.add_deletions(cluster)
+        else:
+            plan.note_further()
+        for note in plan.notes:
+            print(inert(note), file=sys.stderr)
+        await run_steps(plan.steps, dry_run=dry_run)
+        return EXIT_DIFFERENT if dry_run and plan.steps else 0
+
+    return with_client(work, namesrv)
