@@ -1,0 +1,90 @@
+"""Requests 5002 and 5003 delete several topics or groups as the single requests do, or none."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from broker.harness import Client, running
+from broker.pair import OK, pair
+from broker.secured import DENIED, ROOT, SECURED, member, signing
+from failover.group import group
+from trmq.broker.handlers.admin.topic import DELETIONS_MAX
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.group import DeleteGroupList
+from trmq.wire.bodies.route import DeleteTopicList
+from trmq.wire.codes import RequestCode as Code
+from trmq.wire.codes import ResponseCode
+
+TOPICS, GROUPS = ("A", "B", "C"), ("a", "b", "c")
+
+
+async def fill(client: Client) -> None:
+    for name in GROUPS:
+        await client.heartbeat(name)
+    for topic in TOPICS:
+        assert (await client.send(topic)).code == OK
+        for name in GROUPS:
+            await client.commit(name, topic, 0, 1)
+
+
+async def delete_topics(client: Client, *names: str) -> int:
+    return (await client.ask(Code.DELETE_TOPIC_IN_BROKER_LIST, None, encode_body(DeleteTopicList([*names])))).code
+
+
+async def delete_groups(client: Client, *names: str, clean: bool = True) -> int:
+    return (await client.ask(Code.DELETE_SUBSCRIPTION_GROUP_LIST, None, encode_body(DeleteGroupList([*names], clean)))).code
+
+
+async def test_the_slave_has_the_deletions_at_the_answer(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        client, master, slave = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
+        await fill(client)
+        master.topics.create("%RETRY%a+B", 1)
+        await trio.sleep(12)
+        assert len(slave.offsets.table) == 9
+        assert [await delete_topics(client, "A", "B", "A", "unknown"), await delete_groups(client, "a", "b")] == [OK, OK]
+        for broker in master, slave:
+            assert [name for name in (*TOPICS, "%RETRY%a+B") if name in broker.topics] == ["C"]
+            assert ({topic for topic, _ in broker.store.queues()}, broker.offsets.table) == ({"C"}, {"C@c": {0: 1}})
+        assert await delete_groups(client, "c", clean=False) == OK
+        assert (master.groups.table.keys() & GROUPS, master.offsets.table) == (set(), {"C@c": {0: 1}})
+
+
+async def test_the_next_elected_master_has_the_deletions(autojump_clock: MockClock, seed: int) -> None:
+    async with group("vote", seed=seed) as made:
+        old = await made.master()
+        await fill(client := await made.client(old))
+        assert [await delete_topics(client, "A", "B"), await delete_groups(client, "a", "b")] == [OK, OK]
+        made.crash(old)
+        new = made[await made.master()]
+        assert (new.topics.table.keys() & TOPICS, new.groups.table.keys() & GROUPS, [*new.offsets.table]) == ({"C"}, {"c"}, ["C@c"])
+
+
+async def test_one_wrong_name_deletes_nothing(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        await fill(client := await lab.client())
+        many = [f"n{number}" for number in range(DELETIONS_MAX)]
+        codes = [await delete_topics(client, *names) for names in ((), ("A", "TBW102"), ("A", " "), ("A", "a/b"), ("A", *many))]
+        codes += [await delete_groups(client, *names) for names in ((), ("a", " "), ("a", *many))]
+        assert set(codes) == {ResponseCode.INVALID_PARAMETER}
+        assert ("A" in lab.broker.topics, "a" in lab.broker.groups.table) == (True, True)
+
+
+async def test_each_name_needs_the_right_and_is_in_the_audit_log(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "trmq.audit")
+    async with running(**SECURED) as lab:
+        await fill(await signing(lab, ROOT))
+        rights = "Topic:A Delete", "Topic:B Delete", "Topic:C Create Update", "Group:a Delete", "Group:b Delete", "Group:c Sub"
+        shop = await member(lab, "shop", *rights)
+        assert [await delete_topics(shop, *TOPICS), await delete_groups(shop, *GROUPS)] == [DENIED, DENIED]
+        assert len(lab.broker.offsets.table) == 9
+        assert [await delete_topics(shop, "A", "B"), await delete_groups(shop, "a", "b")] == [OK, OK]
+        lines = [record.getMessage() for record in caplog.records if record.name == "trmq.audit"][-2:]
+        assert [line.partition("result=")[2] for line in lines] == [
+            'SUCCESS topics="2: A, B"',
+            'SUCCESS groups="2: a, b" cleanOffset="true"',
+        ]
