@@ -47,7 +47,7 @@ from .watch import LivenessWatch
 
 log = logging.getLogger(__name__)
 
-FAQ = "https://rocketmq.apache.org/docs/bestPractice/06FAQ"
+FAQ = "https://rocketmq.apache.org/docs/faq/"
 AT_ONCE = frozenset({RequestCode.GET_ROUTEINFO_BY_TOPIC, RequestCode.BROKER_HEARTBEAT})
 """Requests that do not run in steps. They are frequent, and cheap at any table size."""
 CHANGES: dict[int, tuple[str, ...]] = {
