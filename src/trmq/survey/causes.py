@@ -6,7 +6,8 @@ The commands and the console judge the states of all broker groups together. A b
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -14,6 +15,7 @@ import attrs
 
 from trmq.message import RETRY_PREFIX
 from trmq.wire.group_state import GroupState, MemberState, QueueState, TopicState
+from trmq.wire.limits import TURN_S
 
 STUCK_MS = 60_000
 """A healthy offset can stand for 35 s: a pull that its filter gives nothing is held for 30 s, and the commit follows within 5 s."""
@@ -21,8 +23,12 @@ TURNS_MIN = 3
 """A slow group takes its queues in turn. One stands still only after it has missed this many turns."""
 STORM_FAILURES_MIN, STORM_SHARE = 20, 0.5
 """Of the deliveries in a minute."""
+AT_LIMIT = 0.8
+"""A group that finishes this share of its rate limit is slowed by the limit, and not by its handlers."""
 NAMED_MAX = 3
 """Members in one sentence, and findings of one cause."""
+YEAR_10000_MS = 253_402_300_800_000
+"""A pause with a later end lasts until it is resumed."""
 ONE_OFF_PREFIX = "trmq_consume"
 """Of the groups that `trmq consume` makes when it is given none. Nobody waits for them."""
 
@@ -30,6 +36,7 @@ ONE_OFF_PREFIX = "trmq_consume"
 class Cause(StrEnum):
     """In the order in which they are shown."""
 
+    PAUSED = "paused"
     REFUSED = "refused"
     NO_MEMBER = "no_member"
     DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
@@ -38,6 +45,7 @@ class Cause(StrEnum):
     QUEUE_WITHOUT_OWNER = "queue_without_owner"
     RETRY_STORM = "retry_storm"
     TOO_SLOW = "too_slow"
+    LIMITED = "limited"
     MORE_MEMBERS_THAN_QUEUES = "more_members_than_queues"
 
 
@@ -94,6 +102,8 @@ class Group:
         self.age_ms = max([0, *(place.queue.age_ms for place in self.places)])
         self.pops = any(state.pops for state in states) or any(place.queue.is_popped for place in self.places)
         self.broadcasts = any(state.broadcasts for state in states)
+        self.rate_limits = {state.broker: state.rate_limit for state in states if state.rate_limit}
+        self.pauses = {state.broker: state.paused_until_ms for state in states if state.paused_until_ms}
 
     def standing(self) -> list[Place]:
         """The queues that do not advance although they have work, the oldest first."""
@@ -106,7 +116,10 @@ class Group:
             """A slow member takes its queues in turn. One that advances in none of them has no such excuse, however quiet the group is."""
             return turns_ms if queue.is_popped or not queue.owner or queue.owner in at_work else STUCK_MS
 
-        found = (place for place in lagging if _stands_still(place, patience_ms(place.queue)))
+        # Under a rate limit, the queues take turns at their broker. The wait for a turn is nobody's fault.
+        in_line = Counter(place.broker for place in lagging)
+        waits_ms = {broker: TURNS_MIN * 1000 * in_line[broker] * max(TURN_S, 1 / rate) for broker, rate in self.rate_limits.items()}
+        found = (place for place in lagging if _stands_still(place, patience_ms(place.queue) + waits_ms.get(place.broker, 0)))
         return sorted(found, key=lambda place: -place.queue.age_ms)
 
 
@@ -147,9 +160,47 @@ def findings(group: Group) -> list[Finding]:
         found += _retry_storm(group)
         found += _too_slow(group, standing)
         found += _idle_members(group)
-    if group.name.startswith(ONE_OFF_PREFIX):
+    found = [*_paused(group), *found, *_limited(group)]
+    if group.name.startswith(ONE_OFF_PREFIX) or len(group.pauses) == len(group.states):  # nobody waits for it
         return [attrs.evolve(finding, stuck=False) for finding in found]
     return found
+
+
+def _paused(group: Group) -> Iterator[Finding]:
+    if not group.pauses:
+        return
+    last_ms = max(group.pauses.values())
+    until_ms, only = None if last_ms >= YEAR_10000_MS else last_ms, _only(group, group.pauses)
+    end = "" if until_ms is None else f" until {datetime.fromtimestamp(until_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    text = f"It is paused{end}{f', but only at {only}' if only else ''}, and its lag is {group.lag:,}."
+    remedy = f"To end the pause{' earlier' if end else ''}, run `trmq group resume {group.name}`."
+    yield Finding(Cause.PAUSED, False, text, remedy, {"until_ms": until_ms, "only": only, "lag": group.lag})
+
+
+def _limited(group: Group) -> Iterator[Finding]:
+    if not (rates := group.rate_limits):
+        return
+    rate, only = max(rates.values()), _only(group, rates)
+    if only or len(set(rates.values())) > 1:
+        where = ", ".join(f"{rate:,} at {broker}" for broker, rate in sorted(rates.items()))
+        text = f"It is limited to these messages a second: {where}{', and not elsewhere' if only else ''}."
+    else:
+        where = ""
+        text = f"It is limited to {_count(rate, 'message', 'messages')} a second{' at each broker group' if len(rates) > 1 else ''}."
+    new = sum(place.in_per_s for state in group.states if state.rate_limit for place in state.topics)
+    falls_behind = bool(group.lag) and new > sum(rates.values()) and any(map(_is_at_limit, group.states))
+    text += f" {_rate(new)} arrive, so it never catches up." if falls_behind else ""
+    remedy = f"To change that, run `trmq group limit {group.name} RATE`, or give none as the rate."
+    yield Finding(Cause.LIMITED, False, text, remedy, {"rate": rate, "where": where, "in_per_s": new if falls_behind else None})
+
+
+def _is_at_limit(state: GroupState) -> bool:
+    return 0 < AT_LIMIT * state.rate_limit <= sum(topic.done_per_s for topic in state.topics)
+
+
+def _only(group: Group, brokers: Collection[str]) -> str:
+    """These broker groups as text, or nothing if they are all."""
+    return ", ".join(sorted(brokers)) if len(brokers) < len(group.states) else ""
 
 
 def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
@@ -274,10 +325,12 @@ def _retry_storm(group: Group) -> Iterator[Finding]:
 def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
     """A queue is behind if a message has waited long for its first delivery, or for its turn in a consumer's cache."""
     stands = {place.key for place in standing}
+    held_back = {state.broker for state in group.states if state.paused_until_ms or _is_at_limit(state)}
     behind = [
         place
         for place in group.places
         if place.key not in stands
+        and place.broker not in held_back
         and place.topic.done_per_s
         and (place.queue.has_moved or place.queue.is_popped)
         and not place.topic.topic.startswith(RETRY_PREFIX)

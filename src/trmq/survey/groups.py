@@ -72,6 +72,8 @@ async def group_view(mq: Client, name: str, topic: str | None = None) -> dict[st
     owned = Counter(place.queue.owner for place in places if not place.topic.topic.startswith(RETRY_PREFIX))
     return _summary(group) | {
         "waiting_retries": group.waiting_retries,
+        "rate_limit": max(group.rate_limits.values(), default=None),
+        "paused": bool(group.pauses),
         "unknown": _unknown(group),
         "queues": [_queue_row(place) | {"stuck": place.key in stuck} for place in places],
         "members": [_member_row(member) | {"queues": owned[client]} for client, member in sorted(group.members.items())],

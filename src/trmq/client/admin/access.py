@@ -19,6 +19,8 @@ from trmq.wire.bodies import Body, decode_body, encode_body
 from trmq.wire.bodies.access import ACTIONS, KINDS, REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo
 from trmq.wire.codes import RequestCode
 
+from .limits import NO_LIMITS_THERE, checked_rate
+
 logger = logging.getLogger("trmq.client")
 
 T = TypeVar("T")
@@ -39,11 +41,12 @@ class ListedBroker(Protocol):
 
 @attrs.frozen(order=True)
 class User:
-    """A Super user may do everything."""
+    """A Super user may do everything. `send_rate` is its limit in messages a second, or 0."""
 
     name: str
     is_super: bool
     enabled: bool
+    send_rate: int = 0
 
 
 @attrs.frozen(order=True)
@@ -70,13 +73,14 @@ class Access:
     ...         await access.deny("shop", "Topic:orders-old", "All")
     ...         await access.revoke("shop", "Topic:orders-old")
     ...         await access.update_user("shop", enabled=False)
-    ...         print([(user.name, user.enabled) for user in await access.users()])
+    ...         await access.limit_user("shop", 1000)
+    ...         print([(user.name, user.enabled, user.send_rate) for user in await access.users()])
     ...         print([(one.resource, one.actions) for one in await access.permissions("shop")])
     ...         await access.delete_user("shop")
     >>> root = '{"accessKey":"root","secretKey":"secret-1"}'
     >>> with trmq.testing.broker(authenticationEnabled=True, innerClientAuthenticationCredentials=root) as broker:
     ...     trio.run(main, broker.namesrv)
-    [('root', True), ('shop', False)]
+    [('root', True, 0), ('shop', False, 1000)]
     [('Topic:orders-*', ('Pub',))]
     """
 
@@ -102,6 +106,21 @@ class Access:
         info = UserInfo(password, None if enabled is None else "enable" if enabled else "disable", _type(is_super), name)
         await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
 
+    async def limit_user(self, name: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
+        """Let the user send `rate` messages a second at each broker group, and return their names. None removes the limit.
+
+        Raises `ConfigError` if a broker has ignored the limit, as Apache's does."""
+        info = UserInfo(username=name, trmq_send_rate=checked_rate(rate) or 0)
+        await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
+        masters, unable = [one for one in await self._brokers(cluster) if one.broker_id == MASTER], []
+        for master in masters if rate else ():
+            answer = await self._instance.ask(master.address, RequestCode.AUTH_GET_USER, {"username": name})
+            if not answer.body or decode_body(answer.body, UserInfo).trmq_send_rate is None:
+                unable.append(master.broker_name)
+        if unable:
+            raise ConfigError(f"user {name} is not limited at {', '.join(unable)}: {NO_LIMITS_THERE}")
+        return [master.broker_name for master in masters]
+
     async def delete_user(self, name: str, *, cluster: str | None = None) -> None:
         """Delete a user with its policies."""
         await self._change(cluster, RequestCode.AUTH_DELETE_USER, {"username": name})
@@ -109,7 +128,9 @@ class Access:
     async def users(self, *, cluster: str | None = None) -> list[User]:
         """The users of all masters. A user appears twice if two broker groups disagree about it."""
         found = await self._read(cluster, RequestCode.AUTH_LIST_USER, {}, list[UserInfo])
-        return sorted({User(one.username or "", one.user_type == "Super", one.user_status != "disable") for one in found})
+        return sorted(
+            {User(one.username or "", one.user_type == "Super", one.user_status != "disable", one.trmq_send_rate or 0) for one in found}
+        )
 
     async def allow(
         self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = (), default: bool = False, cluster: str | None = None

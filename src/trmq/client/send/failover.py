@@ -73,6 +73,10 @@ class SendTries:
         self._used -= 1
         self.left = max(1, self._limit - self._used)
 
+    def limited(self) -> None:
+        """The last try does not count: a rate limit has refused it, and the send has paused since."""
+        self.queue_moved()
+
     def queue_removed(self) -> None:
         """The refused queue no longer exists, so the send goes on. A sharding key gets a second try, because it has a new queue."""
         self._limit = max(self._limit, 2)

@@ -57,7 +57,8 @@ class GroupSender(Sender):
         if send.stored is not None and (send.stored.status is SendStatus.SEND_OK or not self.retry_not_ok):
             return True
         code = send.problem.code if isinstance(send.problem, RemoteRefused) else None
-        return code is not None and code != ResponseCode.NOT_LEADER_FOR_QUEUE and judge_send(code) is Verdict.REFUSED
+        passes = code in (ResponseCode.NOT_LEADER_FOR_QUEUE, ResponseCode.FLOW_CONTROL)
+        return code is not None and not passes and judge_send(code) is Verdict.REFUSED
 
     async def _stay(self, send: Send, queue: MessageQueue, until: float) -> None:
         """Repeat the send at `queue`. Each try is a send to a fixed queue, and its outcome becomes that of `send`."""

@@ -23,6 +23,7 @@ from trmq.client.values.retry import Verdict, judge_send
 from trmq.errors import RemoteRefused, SendFailed
 from trmq.message import MessageQueue
 from trmq.signals import Broadcast, Signal
+from trmq.wire.codes import ResponseCode
 
 from .batch_send import send_together
 from .receipts import Receipt, about_to_raise
@@ -309,7 +310,8 @@ def _is_refused(error: Exception | None) -> bool:
     """Whether a broker has refused the request for its content, and no try has stored it."""
     if not isinstance(error, SendFailed) or error.unknown:
         return False
-    return isinstance(error.__cause__, RemoteRefused) and judge_send(error.__cause__.code) is Verdict.REFUSED
+    cause = error.__cause__
+    return isinstance(cause, RemoteRefused) and cause.code != ResponseCode.FLOW_CONTROL and judge_send(cause.code) is Verdict.REFUSED
 
 
 def _own(error: Exception, entry: Entry, *, sent: bool) -> Exception:

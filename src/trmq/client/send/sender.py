@@ -9,6 +9,8 @@ only with `sendLatencyFaultEnable`. Connecting never uses up the time of later t
 nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting. A send also
 waits while its last master is handing over.
 
+A send that a rate limit refuses (FLOW_CONTROL) has stored nothing. It is tried again after a pause, until its `timeout`.
+
 `Window` limits the sends in flight to each broker. The other sends wait in line, and that wait does not count for their `timeout`.
 """
 
@@ -51,6 +53,10 @@ SEND_TIMEOUT = 3.0
 CLOSED = "this producer is closed: send inside its `async with`"
 ONEWAY_S = 1.0
 """Seconds that a one-way message waits for a blocked connection. Then it goes to another broker; it is not sent twice."""
+LIMITED_FIRST_S, LIMITED_MAX_S = 0.02, 0.5
+"""The pause after a refusal by a rate limit doubles each time."""
+LAST_TRY_S = 0.2
+"""No such try begins with less time, because a timeout would leave its outcome unknown."""
 OFF_LOOP = 64 << 10
 """Longer bodies are compressed in a thread, because they would block the loop for a millisecond or more."""
 
@@ -71,6 +77,7 @@ class Send:
     """The body as it is sent, and its sysFlag. A send compresses it only when its turn has come."""
     waited: bool = False
     """The send has waited for a window before."""
+    pause_s: float = LIMITED_FIRST_S
     problem: TrmqError | None = None
     stored: SendResult | None = None
 
@@ -270,11 +277,20 @@ class Sender:
                 conn.state[HANDS_OVER] = True
             if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
                 send.tries.master_changed()
+        elif answer.code == ResponseCode.FLOW_CONTROL:
+            await self._wait_for_rate(send)
         elif answer.code == ResponseCode.NOT_LEADER_FOR_QUEUE:
             await self.routes.follow_leader(target)
             send.tries.queue_moved()
         elif send.queue is None and answer.code == ResponseCode.INVALID_PARAMETER and await self.routes.queue_is_gone(target, self.timeout):
             send.tries.queue_removed()
+
+    async def _wait_for_rate(self, send: Send) -> None:
+        """The pauses vary, so that sends that were refused together do not return together."""
+        if (left := send.deadline - LAST_TRY_S - trio.current_time()) > 0:
+            await trio.sleep(min(left, send.pause_s * self.instance.host.random.uniform(0.5, 1.0)))
+            send.pause_s = min(2 * send.pause_s, LIMITED_MAX_S)
+            send.tries.limited()
 
     async def _waited_for_successor(self, send: Send, answer: Command) -> bool:
         """A hand-over lasts longer than all tries of a send. So a send that can go nowhere else waits for its end."""

@@ -14,6 +14,7 @@ from trmq.remoting.meter import RequestMeter
 
 from .clients import client_points
 from .lag import Lag
+from .limits import limit_points
 from .replication import problem_of, replication_points, why_not_master
 from .storage import DiskForecast, storage_points
 from .traffic import feature_points, table_points, traffic_points
@@ -59,6 +60,7 @@ class BrokerSource:
         yield from replication_points(broker)
         yield from storage_points(broker, self._forecast)
         yield from client_points(broker)
+        yield from limit_points(broker)
         if not broker.is_slave:  # else a sum over the group would count them again
             yield from feature_points(broker)
             yield from self._lag.points()

@@ -1,0 +1,126 @@
+"""Rate limits and pauses: `trmq group limit`, `pause` and `resume`, `trmq topic limit`, and `trmq user limit`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trmq.cli.base.options import NameServer
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.errors import ConfigError
+from trmq.plain_text import inert
+from trmq.wire.limits import RATES
+
+UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+
+def _rate(text: str) -> int | None:
+    if text == "none":
+        return None
+    if not re.fullmatch("[0-9]{1,10}", text) or int(text) not in RATES:
+        raise ConfigError(f"{text!r} is not a rate: give a whole number of messages a second, from 1 to {RATES[-1]:,}, or the word none")
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd])", text)
+    if found is None or not float(found[1]):
+        raise ConfigError(f"--for {text!r} is not a duration: give a number above 0 with the unit s, m, h or d, such as 10m")
+    return float(found[1]) * UNITS_S[found[2]]
+
+
+def _say_rate(who: str, verb: str, rate: int | None, brokers: Sequence[str]) -> None:
+    if rate is None:
+        print(f"{inert(who)} has no rate limit")
+        return
+    total = f" at each of {len(brokers)} broker groups, so up to {rate * len(brokers):,} in all" if len(brokers) > 1 else ""
+    print(f"{inert(who)} {verb} at most {rate:,} message{'s' * (rate != 1)} a second{total}")
+
+
+def limit_group(group: str, rate: str, *, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Limit the messages that a group gets. Its consumers wait, and see no error.
+
+    Example: trmq group limit billing 100
+
+    Parameters
+    ----------
+    rate
+        Messages a second for all members together, at each broker group. The word none removes the limit.
+    """
+    per_s = _rate(rate)
+
+    async def work(mq: Client) -> None:
+        _say_rate(f"group {group}", "gets", per_s, await mq.admin.limit_group(group, per_s, cluster=cluster))
+
+    return with_client(work, namesrv)
+
+
+def pause_group(
+    group: str, *, duration: Annotated[str | None, Parameter(name="--for")] = None, cluster: str | None = None, namesrv: NameServer = None
+) -> int:
+    """Give a group no messages for a while. Its consumers wait, and see no error. They still finish what they have fetched.
+
+    Example: trmq group pause billing --for 10m
+
+    Parameters
+    ----------
+    duration
+        The pause ends by itself after this time: 30s, 10m, 2h or 1d. [default: until `trmq group resume`]
+    """
+    seconds = None if duration is None else _seconds(duration)
+
+    async def work(mq: Client) -> None:
+        await mq.admin.pause_group(group, seconds=seconds, cluster=cluster)
+        print(inert(f"group {group} is paused " + (f"for {duration}" if duration else f"until `trmq group resume {group}`")))
+
+    return with_client(work, namesrv)
+
+
+def resume_group(group: str, *, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """End the pause of a group. Its rate limit stays."""
+
+    async def work(mq: Client) -> None:
+        await mq.admin.resume_group(group, cluster=cluster)
+        print(f"group {inert(group)} is not paused")
+
+    return with_client(work, namesrv)
+
+
+def limit_topic(topic: str, rate: str, *, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Limit the messages that producers send to a topic. A send above the rate is refused with code 215 (gRPC: 42900).
+
+    Example: trmq topic limit orders 5000
+
+    Parameters
+    ----------
+    rate
+        Messages a second of all producers together, at each broker group. The word none removes the limit.
+    """
+    per_s = _rate(rate)
+
+    async def work(mq: Client) -> None:
+        _say_rate(f"topic {topic}", "takes", per_s, await mq.admin.limit_topic(topic, per_s, cluster=cluster))
+
+    return with_client(work, namesrv)
+
+
+def limit_user(user: str, rate: str, *, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Limit the messages that a user sends, to all topics together. A send above the rate is refused with code 215 (gRPC: 42900).
+
+    Example: trmq user limit shop 1000
+
+    Parameters
+    ----------
+    rate
+        Messages a second of all the user's producers together, at each broker group. The word none removes the limit.
+    """
+    per_s = _rate(rate)
+
+    async def work(mq: Client) -> None:
+        _say_rate(f"user {user}", "sends", per_s, await mq.admin.access.limit_user(user, per_s, cluster=cluster))
+
+    return with_client(work, namesrv)

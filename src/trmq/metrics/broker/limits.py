@@ -1,0 +1,33 @@
+"""The rate limits and pauses that are set, and how often they have applied. A topic, user or group without one has no series."""
+
+from __future__ import annotations
+
+from trmq.broker.state import BrokerState
+from trmq.metrics.family import Family, Points
+from trmq.wire.limits import SEND_RATE, number_of
+
+GROUP_RATE = Family("gauge", "trmq_consumer_group_rate_limit", "Messages a second that the group may get here", "consumer_group")
+PAUSED = Family("gauge", "trmq_consumer_group_paused", "1 while the group is paused", "consumer_group")
+HELD = Family("counter", "trmq_consumer_group_held_back_total", "Pulls and pops that a limit or a pause has held", "consumer_group")
+SEND_RATES = Family("gauge", "trmq_send_rate_limit", "Messages a second that a topic takes or a user sends here", "kind name")
+REFUSED = Family("counter", "trmq_sends_refused_by_limit_total", "Sends that this limit has refused", "kind name")
+
+
+def limit_points(broker: BrokerState) -> Points:
+    for group in list(broker.throttles.table):
+        if (throttle := broker.throttles.get(group)) is not None:
+            yield (GROUP_RATE, (group,), throttle.limit.rate) if throttle.limit.rate else None
+            yield (PAUSED, (group,), 1) if throttle.is_paused else None
+            yield HELD, (group,), throttle.waits
+    for config in list(broker.topics.table.values()):
+        yield from _of_sends(broker, "topic", config.topic_name, number_of(config.attributes, SEND_RATE))
+    for user, rate in broker.users.send_rates.copy().items():
+        yield from _of_sends(broker, "user", user, rate)
+
+
+def _of_sends(broker: BrokerState, kind: str, name: str, rate: int) -> Points:
+    if rate:
+        yield SEND_RATES, (kind, name), rate
+        yield REFUSED, (kind, name), broker.send_limits.refused(kind, name)
+    else:
+        yield None
