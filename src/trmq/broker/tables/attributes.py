@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
-from trmq.wire import lite, retention
+from trmq.wire import limits, lite, retention
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
@@ -27,6 +27,7 @@ TOPIC_VALUES: dict[str, Values] = {
     retention.RESERVE_TIME: None,  # `check_policy` checks these two
     retention.UNTIL_READ: None,
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
+    limits.SEND_RATE: limits.RATES,
 }
 """The supported topic attributes and their allowed values (None: any)."""
 FIXED = {QUEUE_TYPE: "SimpleCQ", "cleanup.policy": "DELETE"}
@@ -40,6 +41,8 @@ GROUP_VALUES: dict[str, Values] = {
     lite.RESET_ON_UNSUBSCRIBE: BOOLEAN,
     "lite.sub.client.quota": range(-1, 1 << 63),  # Apache's proxy applies it
     "lite.sub.client.max.event.cnt": range(10, 1 << 63),  # no event is dropped here, whatever it says
+    limits.CONSUME_RATE: limits.RATES,
+    limits.PAUSED_UNTIL: limits.PAUSE_ENDS,
 }
 
 

@@ -60,7 +60,8 @@ async def set_of_group(instance: Instance, groups: Groups, settings: Mapping[str
             return None
         changes = {f"-{name}": ""} if value is None else {f"+{name}": str(value)}
         body = fastjson.dumps({**before, "attributes": changes}, quoted_keys=True)
-        await instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body, timeout=CHANGE_S)
+        if warning := (await instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body, timeout=CHANGE_S)).remark:
+            logger.warning("%s: %s", address, warning)
         stored: str | None = ((await read(address) or {}).get("attributes") or {}).get(name)
         return stored
 

@@ -9,7 +9,7 @@ import msgspec
 
 from trmq.broker.access.policy import on_group
 from trmq.broker.state import BrokerState
-from trmq.broker.tables import attributes, offsets
+from trmq.broker.tables import attributes, groups, offsets
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.offset_keys import of_group
 from trmq.errors import RemoteProtocolError
@@ -29,11 +29,13 @@ from trmq.wire.headers.admin import (
     GetSubscriptionGroupConfig,
     UpdateGroupForbidden,
 )
+from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
 from trmq.wire.pop import LIMITS_ATTEMPTS
 from trmq.wire.retry_policy import check_policy
 
+from .replicated import replicated
 from .topic import QUEUES_MAX, names_to_delete, page
 
 REPEATED_BYTES_MAX = 16 * 1024
@@ -46,8 +48,15 @@ CONTAINERS_MAX = 100_000
 
 def update_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     _check_containers(command.body)
-    broker.groups.update(_checked(broker, conn, command, (yield from decode_in_steps(command.body, SubscriptionGroupConfig))))
-    return encode_response(command, ResponseCode.SUCCESS)
+    asked = yield from decode_in_steps(command.body, SubscriptionGroupConfig)
+    broker.groups.update(_checked(broker, conn, command, asked))
+
+    async def when_safe() -> bytes:
+        """An operator who has paused a group relies on it, also if the master fails a moment later."""
+        return encode_response(command, ResponseCode.SUCCESS, remark=await replicated(broker, groups.PATH))
+
+    sets_limit = any(name.lstrip("+-") in (CONSUME_RATE, PAUSED_UNTIL) for name in asked.attributes)
+    return Job(when_safe) if sets_limit else encode_response(command, ResponseCode.SUCCESS)
 
 
 def update_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
