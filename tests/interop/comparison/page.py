@@ -46,8 +46,8 @@ These fields cannot be equal, and are masked. So a wrong time or rate would pass
 | --- | --- |
 {masks}
 
-Both systems run with `slaveReadEnable=true`, whose defaults differ. They also run with `autoCreateSubscriptionGroup=false`. Otherwise
-Apache's broker {release} creates a group again, with default settings, while `deleteSubGroup` deletes it.
+Both systems run with `slaveReadEnable=true`, whose defaults differ. They also run with `autoCreateSubscriptionGroup=false`, so that no
+command creates a group as a side effect.
 """
 
 

@@ -25,7 +25,7 @@ SETTINGS: dict[str, Any] = {
     "traceTopicEnable": "true",
     "innerClientAuthenticationCredentials": json.dumps({"accessKey": "brokers", "secretKey": "secret-of-the-brokers"}),
     "slaveReadEnable": "true",
-    "autoCreateSubscriptionGroup": "false",  # otherwise Apache 5.5.0 creates a group again while it deletes it
+    "autoCreateSubscriptionGroup": "false",  # Apache creates a group when a command only looks it up
     "authenticationMetadataProvider": f"{AUTH}.authentication.provider.LocalAuthenticationMetadataProvider",
     "authorizationMetadataProvider": f"{AUTH}.authorization.provider.LocalAuthorizationMetadataProvider",
 }
