@@ -52,7 +52,8 @@ class Throttle:
         self.waits = 0
         """The requests that had to wait for a turn, or for the end of a pause."""
         self._bucket: Bucket | None = None
-        self._line: list[tuple[int, Hold[Connection]]] = []  # a heap; it may have holds that have ended
+        self._line: list[tuple[int, int, Hold[Connection]]] = []
+        """A heap by place. It may have holds that have ended, also with the same place as their client's next request."""
         self._sweep_at = SWEEP_MIN
         self._kept: OrderedDict[Reader, KeptPlace] = OrderedDict()
         self._alarm_at = math.inf
@@ -104,9 +105,9 @@ class Throttle:
             hold.place = next(self._places) if kept is None else kept.place
             self.waits += 1
         self._driver.holds.park(hold)
-        heapq.heappush(self._line, (hold.place, hold))
+        heapq.heappush(self._line, (hold.place, next(self._places), hold))
         if len(self._line) > self._sweep_at:  # nobody leaves the front of a paused group's line
-            self._line = sorted(entry for entry in self._line if entry[1].alive)
+            self._line = sorted(entry for entry in self._line if entry[2].alive)
             self._sweep_at = SWEEP_MIN + 2 * len(self._line)
         self._set_alarm()
 
@@ -125,9 +126,9 @@ class Throttle:
             self._kept[reader] = KeptPlace(hold.place, now + PLACE_KEPT_S)
 
     def _first(self) -> Hold[Connection] | None:
-        while self._line and not self._line[0][1].alive:
+        while self._line and not self._line[0][2].alive:
             heapq.heappop(self._line)
-        return self._line[0][1] if self._line else None
+        return self._line[0][2] if self._line else None
 
     def _opens_at(self) -> float:
         if self.is_paused:
