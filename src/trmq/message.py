@@ -54,6 +54,7 @@ TIMER_PROPERTIES = frozenset(
 DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: the error of the handler's last try, or why a typed consumer refused it
 DEAD_LETTER_ID = "DEAD_LETTER_ID"  # trmq's own: the dead letter of which this message is a copy
 DEAD_LETTER_AGAIN = "DEAD_LETTER_AGAIN"  # trmq's own: tells a wanted further copy from a duplicate
+MOVED_FROM = "TRMQ_MOVED_FROM"  # trmq's own: the timer or dead letter of a drained broker group of which this message is a copy
 CHECKER = "TRMQ_CHECKER"  # trmq's own: a hash of the name of the checker of a producer without a group
 KEY_SEPARATOR = " "
 KEYS_MAX = 1_000
@@ -98,6 +99,8 @@ REPLY_TOPIC_SUFFIX = "_REPLY_TOPIC"
 # --- agreements between brokers and clients
 INHERIT, WRITE, READ = 1, 2, 4
 """The bits of a topic's `perm`. INHERIT: the topic may be a template for new topics."""
+SENDS_PAUSED = "trmq.state.sends.paused"
+"""An attribute of a topic whose `perm` lacks WRITE only for a while. Its routes keep the queues for sends."""
 UNIT, UNIT_SUBSCRIPTION = 1, 2
 """The unit-mode bits of a topic's sysFlag."""
 DELAY_LEVELS_MS = tuple(1000 * s for s in (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200))

@@ -43,7 +43,9 @@ async def test_a_group_that_is_wholly_down_is_a_problem_until_it_returns_or_is_f
             await forget_group(mq, "b")
         lab.brokers["b"].stop()
         assert (await problems(mq))["b"]
-        await forget_group(mq, "b")
+        with pytest.raises(ConfigError, match="was not drained"):
+            await forget_group(mq, "b")
+        await forget_group(mq, "b", force=True)
         assert await problems(mq) == {"a": []}
 
 

@@ -39,11 +39,11 @@ class Send(NamedTuple):
         return int(self.detail[8:16], 16)
 
 
-def program(client: str) -> list[str]:
+def program(client: str, main: str = "Application") -> list[str]:
     """Builds it, so call this first with the machine's network."""
     if client == "go":
         return [str(jvm.go_program("application"))]
-    return ["java", "-Xmx256m", *jvm.QUICK, "-cp", jvm.application_class_path(older=client == "java-4"), "Application"]
+    return ["java", "-Xmx256m", *jvm.QUICK, "-cp", jvm.application_class_path(older=client == "java-4"), main]
 
 
 def create_topics(name: str, port: int, ip: str) -> None:
@@ -55,13 +55,15 @@ def create_topics(name: str, port: int, ip: str) -> None:
 class Application:
     """`sends` are by way, in the order of their ends. `received` has the time of each key's first delivery, in that order."""
 
+    main = "Application"
+
     def __init__(self, client: str, name: str, name_server: str, home: Path, *, prefix: Sequence[str] = ()) -> None:
         self.name, self.ways = name, ("sync", "async") if client == "go" else ("sync", "async", "selector")
         self.sends: defaultdict[str, list[Send]] = defaultdict(list)
         self.received: dict[str, int] = {}
         self.redelivered = 0
         home.mkdir(parents=True)
-        command = program(client)
+        command = program(client, self.main)
         command[1:1] = [f"-Duser.home={home}"] * (client != "go")
         with open(home / "lines", "wb") as lines:
             environment = os.environ | {"HOME": str(home), "ROCKETMQ_GO_LOG_LEVEL": "error"}

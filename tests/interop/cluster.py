@@ -206,7 +206,7 @@ class ServerProcess:
 
 
 class Broker(ServerProcess):
-    """A broker of `kind` "apache" or "trmq" with a store of its own. Changes of `settings` apply at the next start."""
+    """A broker of `kind` "apache", "apache4" or "trmq" with a store of its own. Changes of `settings` apply at the next start."""
 
     def __init__(self, kind: str, folder: Path, settings: dict[str, Any], store: Path | None = None, java: list[str] | None = None) -> None:
         self.kind, self.settings, self.store = kind, settings, store or folder / "store"
@@ -264,7 +264,7 @@ class Group:
 
     def add(self, name: str, kind: str = "", store: Path | None = None, **settings: Any) -> Broker:
         """A broker that is not started yet; its folder is `name`."""
-        if (kind or self.kind) == "apache":
+        if (kind or self.kind) != "trmq":
             skip_on_a_full_disk(self.folder)
             if self.jvm_options is JVM_SMALL:  # a benchmark measures Apache as it comes
                 settings = APACHE_AT_REST | self.settings | settings
@@ -367,11 +367,17 @@ def command(kind: str, part: str, conf: Path, home: Path, java: list[str] | None
     """How a name server or broker is started. Only Apache's needs `java`, the options of its JVM."""
     if kind == "trmq":
         return [sys.executable, "-m", "trmq", "namesrv" if part == "namesrv" else "serve", "-c", str(conf)]
-    return ["java", *(java or JVM_SMALL[part]), f"-Duser.home={home}", "-cp", f"{jvm.jars()}/*", MAIN[part], "-c", str(conf)]
+    options = [*(java or JVM_SMALL[part]), f"-Duser.home={home}"]
+    if kind == "apache":
+        return ["java", *options, "-cp", f"{jvm.jars()}/*", MAIN[part], "-c", str(conf)]
+    (home / "conf").mkdir(parents=True, exist_ok=True)
+    shutil.copy(jvm.HERE / "java4" / "logback.xml", home / "conf" / f"logback_{part}.xml")
+    options += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.nio", "sun.nio.ch", "jdk.internal.ref")]
+    return ["java", *options, "-cp", f"{jvm.older_server_jars()}/*", MAIN[part], "-c", str(conf)]
 
 
 def environment(kind: str, home: Path) -> dict[str, str]:
-    return {"ROCKETMQ_HOME": str(home)} if kind == "apache" else {}
+    return {"ROCKETMQ_HOME": str(home)} if kind != "trmq" else {}
 
 
 def commit_log_end(port: int, ip: str = LOOPBACK) -> int:

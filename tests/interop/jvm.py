@@ -17,6 +17,7 @@ CACHE = HERE.parent.parent / ".cache" / "interop"
 USUAL, OLDER, GRPC = "5.5.1", "4.9.8", "5.2.2"
 VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
 """The release of Apache's servers, client and tools."""
+OLDER_SERVERS = "4.9.7"
 SPRING = "2.3.1"
 LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
@@ -51,6 +52,11 @@ def application_class_path(*, older: bool) -> str:
     """The program of `application/`, and the client of release 4 or the usual one."""
     version, library = (OLDER, _resolved(HERE / "java4", OLDER, CACHE / f"client-{OLDER}")) if older else (VERSION, jars())
     return f"{_compiled(HERE / 'application', library, CACHE / f'application-{version}')}:{library}/*"
+
+
+def older_server_jars() -> Path:
+    """The name server and the broker of release 4."""
+    return _resolved(HERE / "java4", OLDER_SERVERS, CACHE / f"servers-{OLDER_SERVERS}", "-Pservers")
 
 
 def go_program(folder: str = ".") -> Path:

@@ -77,10 +77,12 @@ ARROWS["console"] = VALUES | WAITING | {"client", "survey", "plain_text"}
 ARROWS["cli"] |= {"survey", "console"}
 ARROWS["relay"] = VALUES | WAITING | {"wire", "remoting", "tls", "route", "client"}
 ARROWS["cli"] |= {"relay"}
+ARROWS["moving"] = VALUES | {"wire", "client"}
+ARROWS["cli"] |= {"moving"}
 ARROWS["remoting"] |= {"tls"}
 ARROWS = {room: arrows | {"kernel", "installation"} for room, arrows in ARROWS.items()} | {"kernel": set(), "installation": set()}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
-SHELL_ROOMS |= {"testing", "tls", "grpc", "metrics", "survey", "console"}
+SHELL_ROOMS |= {"testing", "tls", "grpc", "metrics", "survey", "console", "moving"}
 SHELL_MODULES = {
     "trio_asyncio.py",
     "controller/service.py",

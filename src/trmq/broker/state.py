@@ -95,7 +95,7 @@ from .tables.offset_writer import OffsetWriter
 from .tables.offsets import OffsetTable
 from .tables.spare_offsets import make_room
 from .tables.table import Tables
-from .tables.topics import TopicTable
+from .tables.topics import REGISTERED_KEYS, TopicTable
 from .tables.updates import UpdateTable
 from .timers.service import TimerService
 from .transactions.service import Transactions
@@ -298,7 +298,7 @@ class BrokerState:
         self.use_config(config)
         self.config_version = next_version(self.config_version, self.now_ms())
         self.groups.auto_create = config.auto_create_subscription_group
-        if (config.broker_permission, config.auto_create_topic_enable) != (former.broker_permission, former.auto_create_topic_enable):
+        if any(getattr(config, key) != getattr(former, key) for key in REGISTERED_KEYS):
             self.topics.reconfigure(config)
         if config.namesrv_addr != former.namesrv_addr:
             self.registration.use_name_servers(config.namesrv_addresses)

@@ -60,6 +60,7 @@ class BrokerConfig(ServerConfig):
     register_name_server_period: int = f.whole(30_000, "ms between registrations (limited to the range 10,000 to 60,000)", 1)
     register_broker_timeout_mills: int = f.whole(24_000, "ms a registration may take", 1)
     broker_permission: int = f.whole(READ | WRITE, "4 readable, 2 writable, 6 both", 0, 15)
+    announce_writable: bool = f.flag(True, "false: the routes send no producer here, but sends are accepted; `trmq cluster drain` sets it")
     region_id: str = f.text("DefaultRegion", "region stamped on messages for tracing")
     trace_on: bool = f.flag(True, "tell producers that tracing is on")
     config_black_list: str = f.text("configBlackList;brokerConfigPath", "keys no admin command may change, separated by ';'")

@@ -30,6 +30,7 @@ PATH = "trmq/updated-config.json"
 GROUP_KEYS = frozenset(
     {
         "brokerPermission",
+        "announceWritable",
         "autoCreateTopicEnable",
         "autoCreateSubscriptionGroup",
         "notifyConsumerIdsChangedEnable",

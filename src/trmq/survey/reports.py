@@ -70,6 +70,11 @@ def is_denial(error: BaseException) -> bool:
     return isinstance(error, RemoteRefused) and error.code == ResponseCode.NO_PERMISSION
 
 
+def is_draining(config: Mapping[str, str]) -> bool:
+    """Whether a trmq broker has left the producers' routes, but still takes their sends."""
+    return config.get("announceWritable") == "false" and not is_read_only(config)
+
+
 def is_read_only(config: Mapping[str, str]) -> bool:
     """Whether brokerPermission forbids sends."""
     permission = config.get("brokerPermission", "")

@@ -1,4 +1,4 @@
-"""The recall handle: the text with which a producer cancels a timer message.
+"""The recall handle: the text with which a producer cancels a timer message. A recall cancels the timers that were stored before it.
 
 Source: ref:features#2.4; `RecallMessageHandle`.
 """
@@ -7,6 +7,11 @@ from __future__ import annotations
 
 from base64 import b64decode, urlsafe_b64encode
 from typing import NamedTuple
+
+from trmq.message import TIMER_ROLL_TIMES, StoredMessage
+
+FIRST_OFFSET = "TRMQ_TIMER_FIRST"
+"""In the copy of a timer or recall that was rolled out of an old log file: the queue offset of the original."""
 
 
 class RecallHandle(NamedTuple):
@@ -28,3 +33,11 @@ class RecallHandle(NamedTuple):
             return cls(topic, broker_name, int(at_ms) - 1, unique_key) if version == "v1" and unique_key else None
         except ValueError:
             return None
+
+
+def first_offset(message: StoredMessage) -> int | None:
+    """The queue offset before the first roll. None if the copy does not say it, as Apache's do not."""
+    if TIMER_ROLL_TIMES not in message.properties:
+        return message.queue_offset
+    text = message.properties.get(FIRST_OFFSET, "")
+    return int(text) if text.isdecimal() and len(text) < 19 else None

@@ -10,12 +10,12 @@ from broker.harness import BrokerRig, running
 from broker.pair import pair
 from broker.stopping import does_not_serve, stops
 from broker.timed import after, later, messages, recall
-from trmq.broker.timers.pending import FIRST_OFFSET
 from trmq.broker.timers.queue import TimerQueue
 from trmq.broker.timers.worker import BATCH_BYTES
 from trmq.sim.disk import SimFile
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode
+from trmq.wire.recall import FIRST_OFFSET
 
 LOG = f"commitlog/{0:020d}"
 

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from trmq.broker.base.census import recall_mark
 from trmq.broker.state import BrokerState
-from trmq.broker.timers.pending import first_offset
 from trmq.broker.transactions import half
 from trmq.broker.transactions.ledger import State
 from trmq.errors import CorruptRecord
@@ -34,6 +33,7 @@ from trmq.message import (
 from trmq.record import decode_record
 from trmq.remoting import Wait
 from trmq.wire.fate import Detour, DetourState
+from trmq.wire.recall import first_offset
 
 T = TypeVar("T")
 Work: TypeAlias = Generator[Any, None, T]

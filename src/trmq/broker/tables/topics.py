@@ -39,6 +39,7 @@ from trmq.message import (
     ROCKSDB_TOPICS,
     SCHEDULE_TOPIC,
     SELF_TEST_TOPIC,
+    SENDS_PAUSED,
     TIMER_TOPIC,
     WRITE,
 )
@@ -58,6 +59,8 @@ PATH = "config/topics.json"
 CHANGES_PATH = "trmq/topic-changes.json"
 SMALL_TABLE = 200
 """A table of so many topics costs no more than its fsync."""
+REGISTERED_KEYS = "broker_permission", "announce_writable", "auto_create_topic_enable"
+"""A change of these settings changes the registration."""
 
 
 class Copied(Body):
@@ -256,13 +259,14 @@ class TopicTable(Table):
         self._next(list(self.table))
 
     def registration(self, topics: Iterable[str] | None = None) -> TopicConfigSerializeWrapper:
-        """The registration body for all topics or for some. brokerPermission masks the permissions of each topic."""
+        """The registration body for all topics or for some. brokerPermission and announceWritable mask each topic's permissions."""
         names = self.table if topics is None else [name for name in topics if name in self.table]
-        mask = self._config.broker_permission | INHERIT
+        mask = (self._config.broker_permission | INHERIT) & ~(0 if self._config.announce_writable else WRITE)
         table = {}
         for name in names:
             config = self.table[name]
-            table[name] = config if config.perm & mask == config.perm else msgspec.structs.replace(config, perm=config.perm & mask)
+            perm = (config.perm | WRITE if SENDS_PAUSED in config.attributes else config.perm) & mask
+            table[name] = config if perm == config.perm else msgspec.structs.replace(config, perm=perm)
         static = {name: mapping.info() for name, mapping in self.mappings.items() if name in table}
         return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version, topic_queue_mapping_info_map=static)
 

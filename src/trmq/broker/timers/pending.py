@@ -12,7 +12,8 @@ from math import inf
 
 from trmq.broker.base.census import Part
 from trmq.log.base.timer_code import CODE_MIN, KIND_BITS, KIND_MASK, RECALL, SLOT_MS_MAX
-from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_ROLL_TIMES, TIMER_TOPIC, UNIQ_KEY, StoredMessage
+from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, TIMER_TOPIC, UNIQ_KEY, StoredMessage
+from trmq.wire.recall import first_offset
 
 from .admission import QUEUE
 from .clock import ClockSegment, ClockSegments
@@ -21,8 +22,6 @@ from .progress import Done, Progress
 
 CANCELS_FOR_MS = 2 * SLOT_MS_MAX
 """A recall is listed one slot before its own time. Its timers are due within this time from there."""
-FIRST_OFFSET = "TRMQ_TIMER_FIRST"
-"""In a rolled copy: the queue offset of the original."""
 
 
 class Pending:
@@ -148,14 +147,6 @@ class Pending:
 
 def _offsets(agendas: list[TimerHeap], number: int, end: int) -> list[int]:
     return [offset for agenda in agendas for offset in agenda.offsets(number) if offset < end]
-
-
-def first_offset(message: StoredMessage) -> int | None:
-    """The queue offset before the first roll. None if the copy does not say it, as Apache's do not."""
-    if TIMER_ROLL_TIMES not in message.properties:
-        return message.queue_offset
-    text = message.properties.get(FIRST_OFFSET, "")
-    return int(text) if text.isdecimal() and len(text) < 19 else None
 
 
 def _out_ms(message: StoredMessage) -> int:

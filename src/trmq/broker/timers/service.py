@@ -26,10 +26,11 @@ from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_OUT_MS, TIMER
 from trmq.record import record_size
 from trmq.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
+from trmq.wire.recall import FIRST_OFFSET
 
 from .admission import QUEUE, slot_ms, timer_draft
 from .clock import ClockSegments
-from .pending import FIRST_OFFSET, Pending
+from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue
 from .wheel import Checkpoint
 from .worker import TimerSink, Worker, steady_ms

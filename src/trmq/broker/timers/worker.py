@@ -24,11 +24,12 @@ from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
+from trmq.wire.recall import FIRST_OFFSET, first_offset
 
 from .admission import QUEUE
 from .clock import ClockSegment
 from .heap import TimerHeap
-from .pending import CANCELS_FOR_MS, FIRST_OFFSET, Pending, first_offset
+from .pending import CANCELS_FOR_MS, Pending
 from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, decoded, owe
 
 logger = logging.getLogger("trmq.broker")

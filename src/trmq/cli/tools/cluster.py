@@ -10,11 +10,13 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import TrmqError
-from trmq.survey.reports import is_read_only, traffic
+from trmq.survey.reports import is_draining, is_read_only, traffic
 
 from .cluster_definitions import apply_cluster as apply_cluster
 from .cluster_definitions import diff_cluster as diff_cluster
 from .cluster_definitions import export_cluster as export_cluster
+from .cluster_moves import add_cluster as add_cluster
+from .cluster_moves import drain_cluster as drain_cluster
 
 
 def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -> int:
@@ -26,12 +28,13 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
             row: dict[str, Any] = {"cluster": info.cluster, "broker": info.broker_name, "id": info.broker_id, "address": info.address}
             try:
                 row |= traffic(await mq.admin.broker_runtime(info.address)) | {"state": "up"}
-                row["read_only"] = is_read_only(await mq.admin.broker_config(info.address))
+                config = await mq.admin.broker_config(info.address)
+                row |= {"read_only": is_read_only(config), "draining": is_draining(config)}
             except TrmqError as error:
-                row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT), "read_only": False}
+                row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT), "read_only": False, "draining": False}
             if output is Output.table:
                 del row["version"]  # people would take the protocol's version for the broker's
-                row["state"] += ", read-only" * row.pop("read_only")
+                row["state"] += ", read-only" * row.pop("read_only") + ", draining" * row.pop("draining")
             rows.append(row)
         show(rows, output, empty="no broker is registered")
 

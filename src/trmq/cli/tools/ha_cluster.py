@@ -6,10 +6,11 @@ from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.errors import ConfigError
+from trmq.moving.marks import has_mark, remove_mark
 from trmq.survey.cluster import name_server_problems
 
 
-def retire_ha(broker: str, /, *, namesrv: NameServer = None) -> int:
+def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None) -> int:
     """Let the name servers forget a broker group that is gone.
 
     Example: trmq ha retire a
@@ -18,18 +19,20 @@ def retire_ha(broker: str, /, *, namesrv: NameServer = None) -> int:
     ----------
     broker
         The broker group (brokerName). All its brokers must be down.
+    force
+        Also if `trmq cluster drain` has not finished. The messages that the group still has are then given up.
     """
 
     async def work(mq: Client) -> int:
-        await forget_group(mq, broker)
+        await forget_group(mq, broker, force=force)
         print(f"the name servers have forgotten the group {broker}")
         return 0
 
     return with_client(work, namesrv)
 
 
-async def forget_group(mq: Client, name: str) -> None:
-    """Raises `ConfigError` unless the group is down."""
+async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
+    """Raises `ConfigError` unless the group is down, and was drained."""
     known, errors = await mq.admin.name_servers.groups()
     if errors:
         raise ConfigError(f"nothing was changed: {name_server_problems(errors)[0]}")
@@ -37,4 +40,10 @@ async def forget_group(mq: Client, name: str) -> None:
         raise ConfigError(f"no name server knows a broker group {name}")
     if known[name].broker_addrs:
         raise ConfigError(f"brokers of {name} are running: stop them first")
+    if not force and not await has_mark(mq.admin._instance, name):
+        raise ConfigError(
+            f"{name} was not drained, so it may still have unread messages, timers or open transactions: "
+            f"start it and run `trmq cluster drain {name}`, or give them up with --force"
+        )
     await mq.admin.name_servers.forget(known[name])
+    await remove_mark(mq.admin._instance, name)

@@ -6,13 +6,14 @@ It uses only requests that Apache 4.9, Apache 5 and trmq all have. Source: ref:p
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from trmq.client.core.instance import Instance
 from trmq.errors import RemoteRefused
 from trmq.message import AUTO_CREATE_TOPIC, DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
+from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import ConsumerOffsetWrapper, SubscriptionGroupConfig, SubscriptionGroupWrapper
 from trmq.wire.bodies.route import TopicConfig, TopicConfigSerializeWrapper
@@ -26,6 +27,13 @@ TABLE_S = 15.0
 Entry = TypeVar("Entry", TopicConfig, SubscriptionGroupConfig)
 Offsets = dict[tuple[str, str], dict[int, int]]
 """(topic, consumer group) -> queue id -> offset."""
+
+
+class Connections(NamedTuple):
+    """The consumers of a group that are connected, and the topics that they subscribe to."""
+
+    client_ids: list[str]
+    topics: list[str]
 
 
 class BrokerTables:
@@ -75,15 +83,16 @@ class BrokerTables:
         place = {"consumerGroup": group, "topic": topic, "queueId": str(queue_id)}
         await self._ask(RequestCode.UPDATE_CONSUMER_OFFSET, place | {"commitOffset": str(offset)})
 
-    async def is_online(self, group: str) -> bool:
-        """Whether a consumer of the group is connected."""
+    async def connections(self, group: str) -> Connections:
         try:
-            await self._ask(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group})
+            told = fastjson.loads(await self._ask(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group}))
         except RemoteRefused as error:
             if error.code != ResponseCode.CONSUMER_NOT_ONLINE:
                 raise
-            return False
-        return True
+            told = {}
+        return Connections(
+            sorted(str(one["clientId"]) for one in told.get("connectionSet") or ()), list(told.get("subscriptionTable") or ())
+        )
 
 
 def attribute_changes(before: Mapping[str, str], wanted: Mapping[str, str], without: Collection[str] = ()) -> dict[str, str]:

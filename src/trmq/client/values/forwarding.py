@@ -19,7 +19,7 @@ CONTROL = frozenset(
     {*STAMPS, names.DELAY, names.TRACE_ON, names.REAL_TOPIC, names.REAL_QID, names.MIN_OFFSET, names.MAX_OFFSET, "CONSUME_START_TIME"}
     | {names.TRAN_MSG, names.PRODUCER_GROUP, TRANSACTION_ID, CHECK_TIMES, CHECK_IMMUNITY, names.CHECKER, *RELEASED}
     | {names.POP_CK, "1ST_POP_TIME", names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
-    | {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
+    | {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN, names.MOVED_FROM}
     | OF_APACHES_BROKER
 )
 RESERVED = frozenset({names.KEYS, names.TAGS, names.WAIT, names.DELAY, names.UNIQ_KEY, names.SHARDING_KEY})

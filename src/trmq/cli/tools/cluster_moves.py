@@ -1,0 +1,112 @@
+"""`trmq cluster add` and `trmq cluster drain`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from shutil import get_terminal_size
+from typing import Literal
+
+import trio
+
+from trmq.cli.base.options import NameServer
+from trmq.cli.base.progress import progress_line
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.errors import ConfigError
+from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
+from trmq.moving.drain import MOVE_AFTER_S
+from trmq.moving.session import ROUTES_S
+from trmq.plain_text import inert
+
+BAR = 20
+LOGGED_S = 10.0
+"""Without a terminal, the status is printed this often."""
+
+
+def add_cluster(
+    broker: str, /, *, like: str | None = None, ordered: Ordered | None = None, route_seconds: float = ROUTES_S, namesrv: NameServer = None
+) -> int:
+    """Give a new, running broker group the topics, consumer groups and offsets of the others, and then its share of the sends.
+
+    Example: trmq cluster add b
+
+    Parameters
+    ----------
+    broker
+        The new broker group (brokerName).
+    like
+        Give it the topics of this group. Otherwise it gets those that all other groups of its cluster have.
+    ordered
+        For ordered topics: pause their sends to keep the order, ignore the order, or leave them to a later drain.
+    route_seconds
+        How long your clients may keep an old route.
+    """
+    return _run(lambda session: add_group(session, broker, like=like, ordered=ordered), route_seconds, namesrv)
+
+
+def drain_cluster(
+    *brokers: str,
+    undo: bool = False,
+    ordered: Literal["pause", "ignore"] | None = None,
+    move_timers_after: float = MOVE_AFTER_S,
+    force: bool = False,
+    route_seconds: float = ROUTES_S,
+    namesrv: NameServer = None,
+) -> int:
+    """Send no more messages to some broker groups, and wait until they can be stopped. Repeat the command to resume it.
+
+    Example: trmq cluster drain a
+    Example: trmq cluster drain a --undo
+
+    Parameters
+    ----------
+    brokers
+        The broker groups (brokerName), trmq's or Apache's.
+    undo
+        Let them take sends again.
+    ordered
+        For ordered topics: pause their sends to keep the order, or ignore the order.
+    move_timers_after
+        Timers that are due later than in so many seconds move to other groups, and cannot be recalled then. The others are waited for.
+    force
+        Go on although the groups have static, compaction or lite topics, or keep messages in RocksDB.
+    route_seconds
+        How long your clients may keep an old route.
+    """
+    if not (names := list(dict.fromkeys(brokers))):
+        raise ConfigError("name the broker group to drain: `trmq cluster list` shows them")
+    choice = None if ordered is None else Ordered(ordered)
+    if undo:
+        return _run(lambda session: undo_drain(session, names, choice), route_seconds, namesrv)
+    return _run(lambda session: drain_groups(session, names, DrainOptions(choice, move_timers_after, force)), route_seconds, namesrv)
+
+
+def _run(work: Callable[[Session], Awaitable[None]], route_seconds: float, namesrv: str | None) -> int:
+    if not 0 < route_seconds <= 3600:
+        raise ConfigError(f"--route-seconds is {route_seconds:g}: give more than 0 and at most 3600; Java's clients need {ROUTES_S:g}")
+
+    async def run(mq: Client) -> None:
+        with progress_line() as show:
+            await work(Session(mq, Progress(show), route_seconds))
+
+    return with_client(run, namesrv)
+
+
+class Progress:
+    """A bar on a terminal, and a line now and then in a log."""
+
+    def __init__(self, show: Callable[[str], None]) -> None:
+        self._show, self._logged_at = show, -LOGGED_S
+
+    def say(self, text: str) -> None:
+        self._show("")
+        print(inert(text), flush=True)
+
+    def status(self, text: str, done: float | None = None) -> None:
+        bar = "" if done is None else f"[{'#' * int(done * BAR):<{BAR}}] "
+        if sys.stderr.isatty():
+            self._show(inert(bar + " ".join(text.split()))[: get_terminal_size().columns - 1])
+        elif abs(trio.current_time() - self._logged_at) >= LOGGED_S:
+            self._logged_at = trio.current_time()
+            print(inert(bar + text), file=sys.stderr, flush=True)

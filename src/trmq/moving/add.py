@@ -1,0 +1,175 @@
+"""Gives a new broker group the definitions and offsets of the others, and then its share of the sends.
+
+Its topics are read-only at first. So consumers find the new queues before producers do. That matters most to a broadcasting consumer: it
+keeps its own offsets, and begins at the end of a queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+from trmq.client.admin.tables import definition
+from trmq.client.core.parallel import ask_together
+from trmq.errors import ConfigError, RemoteRefused
+from trmq.message import WRITE
+from trmq.wire import fastjson
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.access import UserInfo
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.names import is_system_group, retry_topic
+
+from .broker_group import BrokerGroup
+from .order import Ordered
+from .routes import RouteChange, change_routes, check_order, never_written
+from .session import Groups, Session, listed
+
+REBALANCE_SHARE = 0.6
+"""A Java consumer takes the queues of a new route at its next rebalance, within 20 s. This is that time as a share of `routes_s`."""
+SEEN_BY_CLIENTS = (
+    *("maxMessageSize", "messageDelayLevel", "enablePropertyFilter", "timerMaxDelaySec", "traceTopicEnable"),
+    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "authenticationEnabled", "fileReservedTime"),
+)
+"""With another value of these keys, applications see the new group behave differently."""
+
+
+async def add_group(session: Session, name: str, *, like: str | None = None, ordered: Ordered | None = None) -> None:
+    """The group gets the topics that all other groups of its cluster have, or those of the group `like`.
+
+    Raises `ConfigError` before any change. After another error, repeat the call."""
+    await session.check_names([name, *filter(None, [like])])
+    groups = await session.groups()
+    names, models = list(groups), [model.name for model in _models(groups, name, like)]
+
+    async def plan(groups: Groups) -> RouteChange:
+        new, wanted = groups[name], _topics_of([groups[model] for model in models])
+        writable = [topic for topic, config in wanted.items() if config.perm & WRITE]
+        homes = {topic for topic in writable if topic not in new.topics} | await never_written(new, writable)
+        return RouteChange({name: homes}, opened=[name])
+
+    async def prepare() -> bool:
+        """Returns whether a consumer of the changing topics runs."""
+        groups = await session.groups(names)
+        new, others = groups[name], [groups[model] for model in models]
+        changing = (await plan(groups)).topics(groups)
+        await _copy_definitions(new, others)
+        return bool(changing) and await _has_running_consumers(others)
+
+    await _check_users(groups[name], [groups[model] for model in models])
+    in_order = await check_order(groups, await plan(groups), ordered)
+    _tell_differences(session, groups[name], [groups[model] for model in models])
+    if await session.patiently(prepare):
+        await session.wait(session.routes_s * (1 + REBALANCE_SHARE), "consumers find the new queues")
+        await session.patiently(prepare)  # a failover may have lost a definition meanwhile
+    await change_routes(session, names, plan, in_order, ordered)
+    new = (await session.patiently(lambda: session.groups([name])))[name]
+    if ordered is Ordered.later and in_order:
+        session.report.say(f"{name} takes no sends of {listed(in_order)} until their present groups are drained")
+    session.report.say(f"{name} takes sends of {sum(map(new.takes, new.users_topics)):,} topics")
+
+
+def _models(groups: Groups, name: str, like: str | None) -> list[BrokerGroup]:
+    if like == name:
+        raise ConfigError(f"--like must name another group than {name}")
+    if like is not None:
+        return [groups[like]]
+    cluster = groups[name].cluster
+    others = [one for one in groups.values() if one.name != name and one.cluster == cluster]
+    if not others:
+        raise ConfigError(f"{name} is the only group of the cluster {cluster}: check its brokerClusterName, or name another with --like")
+    in_use = [one for one in others if one.users_topics]  # another new group is no model
+    return [one for one in in_use if one.is_open] or in_use or others
+
+
+def _topics_of(models: Sequence[BrokerGroup]) -> dict[str, TopicConfig]:
+    """The ordinary topics that all `models` have, each as the first that takes its sends has it."""
+    found = {}
+    for topic in sorted(models[0].users_topics):
+        if all(topic in model.topics and topic not in model.static_topics for model in models):
+            home = next((model for model in models if model.takes(topic)), models[0])
+            config = definition(home.topics[topic])
+            found[topic] = msgspec.structs.replace(config, perm=config.perm | WRITE) if home.takes(topic) else config
+    return found
+
+
+async def _copy_definitions(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+    """A topic that the new group has stays as it is. A consumer group does not: a heartbeat may have made it with the defaults."""
+    wanted: dict[str, SubscriptionGroupConfig] = {}
+    forbidden: dict[str, dict[str, int]] = {}
+    for model in reversed(models):
+        table = await model.tables.groups()
+        wanted |= {name: definition(config) for name, config in table.subscription_group_table.items() if not is_system_group(name)}
+        forbidden |= table.forbidden_table
+    present = (await new.tables.groups()).subscription_group_table
+
+    async def copy_group(name: str) -> None:
+        if name not in present or definition(present[name]) != wanted[name]:
+            with new.naming(f"the consumer group {name}"):
+                await new.tables.write_group(wanted[name], present.get(name))
+
+    topics = {topic: msgspec.structs.replace(config, perm=config.perm & ~WRITE) for topic, config in _topics_of(models).items()}
+    # While Apache's broker is drained, it refuses failed messages. Their consumers then send them to the retry topic of another group.
+    topics |= {topic: definition(model.topics[topic]) for model in models for topic in map(retry_topic, wanted) if topic in model.topics}
+    await ask_together([config for topic, config in topics.items() if topic not in new.topics], new.write_topic)
+    await ask_together(wanted, copy_group)
+    for group, topic in ((group, topic) for group, marks in forbidden.items() for topic, mark in marks.items() if mark):
+        if group in wanted and topic in new.topics:
+            await new.ask(RequestCode.UPDATE_AND_GET_GROUP_FORBIDDEN, {"group": group, "topic": topic, "readable": "false"})
+    for model in models:
+        await _copy_request_modes(new, model)
+
+
+async def _copy_request_modes(new: BrokerGroup, model: BrokerGroup) -> None:
+    """Whether a group pops or pulls a topic, where brokers assign the queues. Apache 4 has no such table."""
+    try:
+        table = fastjson.loads((await model.ask(RequestCode.GET_ALL_MESSAGE_REQUEST_MODE)).body).get("messageRequestModeMap") or {}
+    except RemoteRefused as error:
+        if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+            raise
+        return
+    for mode in (mode for topic, modes in table.items() if topic in new.topics for mode in modes.values()):
+        await new.ask(RequestCode.SET_MESSAGE_REQUEST_MODE, {}, fastjson.dumps(mode, quoted_keys=True))
+
+
+async def _has_running_consumers(models: Sequence[BrokerGroup]) -> bool:
+    """A broadcasting group has no offsets, so this asks about every group."""
+    for model in models:
+        for group in (await model.tables.groups()).subscription_group_table:
+            if not is_system_group(group) and (await model.tables.connections(group)).client_ids:
+                return True
+    return False
+
+
+async def _check_users(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+    """No broker tells a password, so users cannot be copied. Without them, the new group would refuse the applications."""
+    if new.config.get("authenticationEnabled") != "true":
+        return
+    present = await _users(new)
+    for model in models:
+        if model.config.get("authenticationEnabled") == "true" and (missing := await _users(model) - present):
+            raise ConfigError(
+                f"nothing was changed: {new.name} lacks the users {listed(missing)}; run `trmq user export -b {model.name} > users.json` "
+                f"and `trmq user apply users.json -b {new.name} --passwords FILE`"
+            )
+
+
+async def _users(broker: BrokerGroup) -> set[str]:
+    body = (await broker.ask(RequestCode.AUTH_LIST_USER)).body
+    return {user.username or "" for user in decode_body(body, list[UserInfo])} if body else set()
+
+
+def _tell_differences(session: Session, new: BrokerGroup, models: Collection[BrokerGroup]) -> None:
+    for key in SEEN_BY_CLIENTS:
+        for model in models:
+            if key in new.config and model.config.get(key, new.config[key]) != new.config[key]:
+                session.report.say(f"warning: {key} is {new.config[key]} in {new.name}, but {model.config[key]} in {model.name}")
+                break
+    everywhere = _topics_of(list(models))
+    static = {topic for model in models for topic in model.static_topics}
+    if partly := {topic for model in models for topic in model.users_topics} - everywhere.keys() - new.topics.keys() - static:
+        session.report.say(f"{new.name} does not get {listed(partly)}, which only some groups have: --like GROUP adds those of that group")
+    if static:
+        session.report.say(f"{new.name} does not get the static topics {listed(static)}: use `mqadmin remappingStaticTopic`")

@@ -1,0 +1,223 @@
+"""Takes broker groups out of the producers' routes, and empties them.
+
+A group is drained when it holds nothing for applications, and none of its queues has grown for as long as clients keep a route. The
+second part finds a client that still sends. It also makes up for counts that are not taken at one moment: a message that passes from the
+timers to its topic between two of them makes a queue grow.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from functools import partial
+
+import attrs
+import trio
+
+from trmq.errors import ConfigError, TrmqError
+from trmq.message import CHECK_MAX_TOPIC, TIMER_TOPIC
+
+from .broker_group import BrokerGroup, Spans
+from .dead_letters import move_dead_letters, unmoved
+from .marks import set_mark
+from .order import Ordered
+from .readers import readers_of
+from .remains import DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
+from .routes import RouteChange, change_routes, check_order, never_written
+from .session import LOOK_S, Groups, Session, listed
+from .timers import PendingTimers
+
+MOVE_AFTER_S, MOVE_AFTER_MIN_S = 60.0, 10.0
+"""A recall must arrive before its timer is due, so near timers stay."""
+WRITTEN_S = 5.0
+"""The status names the topics that grew within this time."""
+
+
+@attrs.frozen
+class DrainOptions:
+    """Timers that are due within `move_timers_after_s` are waited for. `force` goes on although the drain cannot vouch for some topics."""
+
+    ordered: Ordered | None = None
+    move_timers_after_s: float = MOVE_AFTER_S
+    force: bool = False
+
+
+async def drain_groups(session: Session, drained: Sequence[str], options: DrainOptions) -> None:
+    """Returns when the groups can be stopped. Raises `ConfigError` before any change. After another error, repeat the call."""
+    if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
+        raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
+    await session.check_names(drained)
+    groups = await session.groups()
+    for name in () if options.force else drained:
+        await _check_countable(groups[name])
+    plan = partial(_plan, drained)
+    in_order = await check_order(groups, await plan(groups), options.ordered)
+    await change_routes(session, list(groups), plan, in_order, options.ordered)
+    session.report.say(f"the routes send no producer to {listed(drained)} any more")
+    await Drain(session, drained, options).run()
+
+
+async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | None = None) -> None:
+    """The groups take sends again. What was moved stays where it is."""
+
+    async def plan(groups: Groups) -> RouteChange:
+        return RouteChange(opened=names)
+
+    await session.check_names(names)
+    groups = await session.groups()
+    await change_routes(session, list(groups), plan, await check_order(groups, await plan(groups), ordered), ordered)
+    session.report.say(f"the routes send producers to {listed(names)} again")
+
+
+async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
+    """Each topic that takes sends must keep a queue for them. `add --ordered later` may have prepared one."""
+    change, new_homes = RouteChange(closed=drained), dict[str, set[str]]()
+    for name in drained:
+        homeless = {topic for topic in groups[name].users_topics if groups[name].takes(topic) and not change.takers(groups, topic)}
+        homeless -= groups[name].static_topics
+        for other in _others(groups, drained):
+            new_homes.setdefault(other.name, set()).update(await never_written(other, homeless))
+        if homeless := homeless.difference(*new_homes.values()):
+            raise ConfigError(
+                f"nothing was changed: no other broker group takes sends of {listed(homeless)}; "
+                f"run `trmq cluster add OTHER --like {name}` first"
+            )
+    if not _others(groups, drained):
+        raise ConfigError("nothing was changed: no other broker group takes sends; start one, and run `trmq cluster add` for it")
+    return attrs.evolve(change, new_homes=new_homes)
+
+
+def _others(groups: Groups, drained: Collection[str]) -> list[BrokerGroup]:
+    """The groups that stay, those of the same cluster first."""
+    clusters = {groups[name].cluster for name in drained}
+    return sorted((one for one in groups.values() if one.is_open and one.name not in drained), key=lambda one: one.cluster not in clusters)
+
+
+async def _check_countable(broker: BrokerGroup) -> None:
+    """Raises `ConfigError` if the group has messages that a lag of 0 says nothing about."""
+    own = broker.users_topics
+    compacted = [topic for topic, config in own.items() if config.attributes.get("cleanup.policy") == "COMPACTION"]
+    lite = [topic for topic, config in own.items() if config.attributes.get("message.type") == "LITE"]
+    used = {topic for (topic, _), span in (await broker.spans([*compacted, *lite])).items() if span.stop}
+    keys = [key for key in ("popConsumerKVServiceEnable", "timerRocksDBEnable", "transRocksDBEnable") if broker.config.get(key) == "true"]
+    for found, problem in (
+        (broker.static_topics, "has queues of the static topics {}: move them with `mqadmin remappingStaticTopic`"),
+        (used.intersection(compacted), "has the latest values of the compaction topics {}: send them again after the drain"),
+        (used.intersection(lite), "cannot count the lag of the lite topics {}: see that their consumers have read them"),
+        (keys, "does not show what it keeps in RocksDB ({}): wait until that is delivered"),
+    ):
+        if found:
+            raise ConfigError(f"nothing was changed: {broker.name} {problem.format(listed(found))}, and give --force")
+
+
+@attrs.define
+class Watch:
+    """What the looks at one master have seen. `grew_at` has the time of each topic's last growth."""
+
+    master: tuple[str, str]
+    began_at: float
+    timers: PendingTimers = attrs.Factory(PendingTimers)
+    spans: Spans | None = None
+    grew_at: dict[str, float] = attrs.Factory(dict)
+
+    def see(self, spans: Spans) -> None:
+        for (topic, queue_id), span in spans.items():
+            if self.spans is not None and span.stop != self.spans.get((topic, queue_id), range(0)).stop:
+                self.grew_at[topic] = trio.current_time()
+        self.spans = spans
+
+    @property
+    def quiet_since(self) -> float:
+        return max([self.began_at, *self.grew_at.values()])
+
+
+class Drain:
+    """Looks at the groups again and again, and moves what would not leave by itself."""
+
+    def __init__(self, session: Session, names: Sequence[str], options: DrainOptions) -> None:
+        self._session, self._names, self._options = session, names, options
+        self._watches: dict[str, Watch] = {}
+        self._moved = Counter[str]()
+        self._most = 1
+
+    async def run(self) -> None:
+        session = self._session
+        while True:
+            began_at = trio.current_time()
+            is_drained = await session.patiently(self._look)
+            # A send may arrive just before the group refuses them, so one more look follows.
+            if is_drained and not await session.patiently(self._refuse_sends):
+                break
+            await trio.sleep(max(LOOK_S, min(trio.current_time() - began_at, session.routes_s / 4)))
+        await session.patiently(self._conclude)
+
+    async def _look(self) -> bool:
+        """Returns whether all groups are drained."""
+        groups, remains = await self._session.groups(self._names), Remains()
+        for name in self._names:
+            remains += await self._look_at(groups[name], _others(groups, self._names))
+        now, total = trio.current_time(), remains.counts.total()
+        quiet_left_s = max(watch.quiet_since for watch in self._watches.values()) + self._session.routes_s - now
+        written = {topic for watch in self._watches.values() for topic, at in watch.grew_at.items() if now - at < WRITTEN_S}
+        parts = [str(remains)] if total else []
+        parts += [f"still written: {listed(written, 3)}" if written else f"waiting for late sends: {max(0, quiet_left_s):.0f} s"]
+        parts += [watch.timers.obstacle for watch in self._watches.values() if watch.timers.obstacle]
+        self._most = max(self._most, total)
+        self._session.report.status("; ".join(parts), 1 - total / self._most)
+        return not total and quiet_left_s <= 0
+
+    async def _look_at(self, source: BrokerGroup, others: Sequence[BrokerGroup]) -> Remains:
+        session = self._session
+        master = source.tables.address, (await session.admin.broker_runtime(source.tables.address)).get("bootTimestamp", "")
+        watch = self._watches.get(source.name)
+        # An earlier master may have taken the setting with it, or this one may have been down when it was made.
+        await source.withdraw_routes()
+        if watch is None or watch.master != master or source.is_open:
+            watch = self._watches[source.name] = Watch(master, trio.current_time())
+        watch.see(spans := await watched_queues(source))
+        homes = {topic: [one for one in others if one.takes(topic)] for topic in source.users_topics}
+        try:
+            await watch.timers.scan(source, spans[TIMER_TOPIC, 0], lambda left: session.report.status(f"reading timers: {left:,} to go"))
+            await watch.timers.move(source, homes, self._far_ms, partial(self._count_moved, TIMERS))
+        except TrmqError:
+            del self._watches[source.name]  # the same master may return with a shorter log
+            raise
+        if others:
+            await move_dead_letters(source, others[0], await unmoved(source, spans), partial(self._count_moved, DEAD_LETTERS))
+        remains = await remains_of(source, spans, watch.timers.by_topic())
+        remains.counts[DEAD_LETTERS] = sum(map(len, (await unmoved(source, spans)).values()))
+        return remains
+
+    def _far_ms(self) -> float:
+        return self._session.instance.host.wall_ms() + self._options.move_timers_after_s * 1000
+
+    def _count_moved(self, kind: str, count: int) -> None:
+        self._moved[kind] += count
+        self._session.report.status(f"moving {kind}: {self._moved[kind]:,}")
+
+    async def _refuse_sends(self) -> bool:
+        """Returns whether a group took sends until now."""
+        groups = await self._session.groups(self._names)
+        return any([await groups[name].refuse_sends() for name in self._names])
+
+    async def _conclude(self) -> None:
+        groups, lines = await self._session.groups(self._names), []
+        for name in self._names:
+            lines += await _left_behind(groups[name], self._watches[name].spans or {})
+            await set_mark(self._session.instance, name)
+        if self._moved[TIMERS]:
+            lines.append(f"moved {self._moved[TIMERS]:,} timers; their recall handles cancel them no more")
+        if self._moved[DEAD_LETTERS]:
+            lines.append(f"moved {self._moved[DEAD_LETTERS]:,} dead letters")
+        for line in [*lines, *(f"{name} is drained: stop its brokers, and run `trmq ha retire {name}`" for name in self._names)]:
+            self._session.report.say(line)
+
+
+async def _left_behind(broker: BrokerGroup, spans: Spans) -> list[str]:
+    """Sentences about messages that nobody waits for, as far as the broker knows."""
+    found, own, readers = [], broker.users_topics, await readers_of([broker])
+    if unread := {topic for (topic, _), span in spans.items() if span and topic in own and topic not in readers}:
+        found.append(f"warning: no consumer group has an offset in {listed(unread)}; their messages stay in {broker.name}")
+    if given_up := await broker.span(CHECK_MAX_TOPIC, 0):
+        found.append(f"warning: {len(given_up):,} transactions that had too many checks stay in {broker.name}, in {CHECK_MAX_TOPIC}")
+    return found

@@ -1,0 +1,128 @@
+"""Finds the topics that are consumed in order, and pauses their sends while their queues change.
+
+A producer maps a sharding key to one of the queues in its route. With other queues the key moves, and its new messages can overtake the
+old ones. During a pause the brokers refuse the topic's sends, **but the routes already show the new queues**. So each producer has the new
+route when the pause ends, and it does not matter that the broker groups end it one after another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from enum import StrEnum
+
+import msgspec
+import trio
+
+from trmq.client.core.parallel import ask_together
+from trmq.errors import ConfigError, RemoteRefused, RequestTimeout
+from trmq.message import SENDS_PAUSED, WRITE
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode
+
+from .broker_group import BrokerGroup, Spans
+from .readers import lags_of, readers_of
+from .session import LOOK_S, Groups, Session, listed
+
+
+class Ordered(StrEnum):
+    """What to do with ordered topics. `later` leaves them closed in a new group; the drain of their present groups opens them."""
+
+    pause = "pause"
+    ignore = "ignore"
+    later = "later"
+
+
+async def ordered_topics(groups: Groups, topics: Collection[str]) -> set[str]:
+    """Those of `topics` that are marked as ordered, or that a group consumes in order. A stopped group shows that only in its settings."""
+    found: set[str] = set()
+    for broker in groups.values():
+        own = broker.topics.keys() & topics
+        found |= {topic for topic in own if broker.topics[topic].order or broker.topics[topic].attributes.get("message.type") == "FIFO"}
+        readers = await readers_of([broker])
+        orderly = await _orderly_groups(broker, {group for topic in own - found for group in readers.get(topic, ())})
+        found |= {topic for topic in own if orderly & readers.get(topic, set())}
+    return found
+
+
+async def _orderly_groups(broker: BrokerGroup, names: Collection[str]) -> set[str]:
+    settings = (await broker.tables.groups()).subscription_group_table
+    found = {name for name in names if name in settings and settings[name].consume_message_orderly}
+
+    async def ask_a_member(group: str) -> None:
+        for client_id in (await broker.tables.connections(group)).client_ids[:1]:
+            with suppress(RemoteRefused, RequestTimeout):  # not every client reports its state
+                fields = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}
+                told = fastjson.loads((await broker.ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields)).body)
+                if (told.get("properties") or {}).get("PROP_CONSUMEORDERLY") == "true":
+                    found.add(group)
+
+    await ask_together(set(names) - found, ask_a_member)
+    return found
+
+
+async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[BrokerGroup]) -> None:
+    """Raises `ConfigError` if a pause would not keep the order, or would not end. `takers` get sends of these topics afterwards."""
+    if others := {broker.name for broker in takers if not broker.separates_routes}:
+        raise ConfigError(
+            f"nothing was changed: only trmq's present release can pause sends, and {listed(others)} would take some of {listed(topics)}; "
+            "add trmq's groups with --ordered later, then drain all others in one command with --ordered pause"
+        )
+    for broker in groups.values():
+        for topic, readers in sorted((await readers_of([broker])).items()):
+            for group in sorted(readers) if topic in topics and broker.takes(topic) and broker.is_open else ():
+                if not (await broker.tables.connections(group)).client_ids:
+                    raise ConfigError(
+                        f"nothing was changed: the pause of {topic} would last until the stopped group {group} has read it; "
+                        "start that group, or delete it"
+                    )
+
+
+async def pause(broker: BrokerGroup, topic: str) -> None:
+    config = broker.topics[topic]
+    if SENDS_PAUSED not in config.attributes:
+        marked = config.attributes | {SENDS_PAUSED: "true"}
+        await broker.write_topic(msgspec.structs.replace(config, perm=config.perm & ~WRITE, attributes=marked))
+
+
+def paused_topics(groups: Groups) -> set[str]:
+    return {topic for broker in groups.values() for topic, config in broker.topics.items() if SENDS_PAUSED in config.attributes}
+
+
+async def end_pause(session: Session, names: Collection[str], *, at_once: bool) -> None:
+    """End the pause when the producers have the new routes, and the consumers have finished what was sent by the old ones.
+
+    `names` are the broker groups that have such topics. Also ends the pause of an interrupted command."""
+    if not (topics := paused_topics(await session.patiently(lambda: session.groups(names)))):
+        return
+    if not at_once:
+        session.report.say(f"sends to {listed(topics)} are paused; if you interrupt this command, they stay so until you repeat it")
+        await session.wait(session.routes_s, "producers fetch the new routes")
+        await _wait_for_readers(session, names, topics)
+
+    async def resume() -> None:
+        for broker in (await session.groups(names)).values():
+            for topic in paused_topics({broker.name: broker}):
+                await broker.permit(topic, WRITE)
+
+    await session.patiently(resume)
+    session.report.say(f"sends to {listed(topics)} go on")
+
+
+async def _wait_for_readers(session: Session, names: Collection[str], topics: Collection[str]) -> None:
+    """Only what is stored by now counts: timers go on to deliver into these topics, and have no order."""
+    ends: dict[str, Spans] = {}
+
+    async def behind() -> set[str]:
+        found: set[str] = set()
+        groups = await session.groups(names)
+        for broker in (groups[name] for name in names):
+            if broker.name not in ends:
+                ends[broker.name] = await broker.spans(topics)
+            spans = ends[broker.name]
+            found |= {lag.group for lag in await lags_of(broker, spans) if lag.offset < spans.get((lag.topic, lag.queue_id), range(0)).stop}
+        return found
+
+    while late := await session.patiently(behind):
+        session.report.status(f"sends are paused until {listed(late)} finished the older messages")
+        await trio.sleep(LOOK_S)

@@ -1,0 +1,98 @@
+"""`RouteChange`: changes where producers send. Add, drain and undo are each one such change."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+
+import attrs
+
+from trmq.errors import ConfigError
+from trmq.message import WRITE
+
+from . import order
+from .broker_group import BrokerGroup
+from .marks import remove_mark
+from .order import Ordered
+from .readers import give_offsets, readers_of
+from .session import Groups, Session, listed
+
+
+@attrs.frozen
+class RouteChange:
+    """`new_homes` has the topics that a broker group is to take sends of. `opened` and `closed` name whole groups."""
+
+    new_homes: Mapping[str, Collection[str]] = attrs.Factory(dict)
+    opened: Collection[str] = ()
+    closed: Collection[str] = ()
+
+    def topics(self, groups: Groups) -> set[str]:
+        """The topics whose queues would change."""
+        turned = [groups[name] for name in self.opened if not groups[name].is_open]
+        turned += [groups[name] for name in self.closed if groups[name].is_open]
+        whole = {topic for broker in turned for topic in broker.users_topics if broker.takes(topic)}
+        return whole.union(*self.new_homes.values())
+
+    def takers(self, groups: Groups, topic: str) -> list[BrokerGroup]:
+        """The groups that get the topic's sends afterwards. Those that get some already come first."""
+        open_then = [one for name, one in groups.items() if name not in self.closed and (one.is_open or name in self.opened)]
+        found = [one for one in open_then if one.takes(topic) or topic in self.new_homes.get(one.name, ())]
+        return sorted(found, key=lambda one: not (one.is_open and one.takes(topic)))
+
+    def without(self, topics: Collection[str]) -> RouteChange:
+        return attrs.evolve(self, new_homes={name: set(own) - set(topics) for name, own in self.new_homes.items()})
+
+
+Plan = Callable[[Groups], Awaitable[RouteChange]]
+"""What is still to change. It may raise `ConfigError`."""
+
+
+async def check_order(groups: Groups, change: RouteChange, choice: Ordered | None) -> set[str]:
+    """The ordered topics that the change touches. Raises `ConfigError` unless `choice` says what to do with them, and can be done."""
+    ordered = await order.ordered_topics(groups, change.topics(groups))
+    can_wait = not ordered & change.without(ordered).topics(groups) and not change.closed
+    if ordered and (choice is None or (choice is Ordered.later and not can_wait)):
+        later = ", `--ordered later` leaves these topics where they are" if can_wait else ""
+        raise ConfigError(
+            f"nothing was changed: sharding keys of the ordered topics {listed(ordered)} would move to other queues, where new messages "
+            f"can overtake old ones; `--ordered pause` keeps the order by refusing their sends for about a minute{later}, "
+            "and `--ordered ignore` goes on without a pause"
+        )
+    if ordered and choice is Ordered.pause:
+        await order.check_pause(groups, ordered, [taker for topic in ordered for taker in change.takers(groups, topic)])
+    return ordered
+
+
+async def change_routes(session: Session, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None) -> None:
+    """`names` are all broker groups of the cluster, and `ordered` is the result of `check_order`."""
+
+    async def step() -> None:
+        groups = await session.groups(names)
+        change = await plan(groups)
+        if choice is Ordered.later:
+            change = change.without(ordered)
+        readers = await readers_of(groups.values())
+        for name in {*change.new_homes, *change.opened}:
+            closed = groups[name].users_topics if not groups[name].is_open else change.new_homes.get(name, ())
+            await give_offsets(groups[name], closed, readers)
+        if choice is Ordered.pause:
+            for topic in sorted(change.topics(groups).intersection(ordered)):
+                for taker in change.takers(groups, topic):
+                    await order.pause(taker, topic)
+            change = change.without(ordered)
+        for name, topics in change.new_homes.items():  # first open, then close: a topic always has a queue for sends
+            for topic in sorted(topics):
+                await groups[name].permit(topic, WRITE)
+        for name in change.opened:
+            await remove_mark(session.instance, name)
+            await groups[name].open()
+        for name in change.closed:
+            await groups[name].withdraw_routes()
+
+    await session.patiently(step)
+    await order.end_pause(session, names, at_once=choice is Ordered.ignore)
+
+
+async def never_written(broker: BrokerGroup, topics: Collection[str]) -> set[str]:
+    """Those of `topics` that `add` has made read-only in this group, and not opened yet. An operator's read-only topic has messages."""
+    closed = [topic for topic in topics if topic in broker.topics and broker.topics[topic].write_queue_nums and not broker.takes(topic)]
+    return set(closed) - {topic for (topic, _), span in (await broker.spans(closed)).items() if span.stop}

@@ -1,0 +1,92 @@
+"""`Session`: what all steps of one command share. It finds the broker groups, and repeats a step that a failover has interrupted."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Protocol, TypeVar
+
+import trio
+
+from trmq.client import Client
+from trmq.client.core.broker_groups import without_master
+from trmq.client.core.parallel import NO_ANSWER, ask_each
+from trmq.client.core.routes import MASTER
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
+from trmq.wire.codes import ResponseCode
+
+from .broker_group import BrokerGroup
+
+T = TypeVar("T")
+ROUTES_S = 35.0
+"""Java's and Go's clients ask for their routes every 30 s."""
+LOOK_S = 1.0
+GIVE_UP_S = 120.0
+"""A step that fails for this long ends the command."""
+FINAL = frozenset(
+    {ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER, ResponseCode.MESSAGE_ILLEGAL, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
+)
+"""A broker would give these refusals again."""
+Groups = Mapping[str, BrokerGroup]
+
+
+class Reporter(Protocol):
+    def say(self, text: str) -> None:
+        """A line that stays."""
+
+    def status(self, text: str, done: float | None = None) -> None:
+        """What the command waits for. It replaces the former status. `done` lies between 0 and 1."""
+
+
+class Session:
+    """`routes_s` is how long clients may keep an old route."""
+
+    def __init__(self, mq: Client, report: Reporter, routes_s: float = ROUTES_S) -> None:
+        self.admin, self.instance, self.report, self.routes_s = mq.admin, mq.admin._instance, report, routes_s
+
+    async def groups(self, needed: Collection[str] | None = None) -> dict[str, BrokerGroup]:
+        """The broker groups whose masters answer. Raises `ConnectionLost` if one of `needed` does not; None needs all."""
+        members = await self.admin._broker_groups()
+        needed = list(members) if needed is None else needed
+        if missing := [name for name in needed if MASTER not in members.get(name, {})]:
+            raise ConnectionLost(without_master(missing), definite=True)
+        with_master = [name for name in sorted(members) if MASTER in members[name]]
+        found, failures = await ask_each(with_master, lambda name: BrokerGroup.read(self.admin, name, members[name]))
+        for name in needed:
+            if name in failures:
+                raise failures[name]
+        return found
+
+    async def check_names(self, names: Collection[str]) -> None:
+        known = await self.admin._broker_groups()
+        for name in names:
+            if name not in known:
+                raise ConfigError(f"no broker of a group {name} is registered: the running groups are {', '.join(sorted(known))}")
+
+    async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Repeat `step` while it fails as it would in a failover. It must find the masters anew each time."""
+        give_up_at = None
+        while True:
+            try:
+                return await step()
+            except (*NO_ANSWER, RemoteRefused) as error:
+                give_up_at = give_up_at or trio.current_time() + GIVE_UP_S
+                if is_final(error) or trio.current_time() > give_up_at:
+                    raise
+                self.report.status(f"trying again: {error}")
+            await trio.sleep(LOOK_S)
+
+    async def wait(self, seconds: float, why: str) -> None:
+        end = trio.current_time() + seconds
+        while (left := end - trio.current_time()) > 0:
+            self.report.status(f"{why}: {left:.0f} s", 1 - left / seconds)
+            await trio.sleep(min(LOOK_S, left))
+
+
+def is_final(error: TrmqError) -> bool:
+    return isinstance(error, RemoteRefused) and error.code in FINAL
+
+
+def listed(names: Collection[str], most: int = 8) -> str:
+    """Some names for a sentence."""
+    more = f" and {len(names) - most:,} more" if len(names) > most else ""
+    return ", ".join(sorted(names)[:most]) + more
