@@ -83,6 +83,17 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
           runbook: docs/monitoring.md#alerts
+      - alert: TrmqRetentionHeld
+        expr: >-
+          max by (namespace, trmq_release, cluster, node_id, topic, consumer_group)
+          (trmq_retention_held_bytes and ignoring (topic, consumer_group) trmq_disk_used_ratio > trmq_disk_limit_ratio - 0.2)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end }}Topic {{ $labels.topic }} keeps {{ $value | humanize1024 }}B of expired
+            files on {{ $labels.node_id }}{{ with $labels.consumer_group }}, until group {{ . }} has read it{{ end }}.
+          runbook: docs/monitoring.md#alerts
       - alert: TrmqUnreadDeleted
         expr: max by (namespace, trmq_release, cluster, node_id) (increase(trmq_unread_deleted_messages_total[10m])) > 0
         labels: {severity: critical}

@@ -270,6 +270,12 @@ class Admin:
         Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
         """
 
+    def purge_topic(self, topic: str, *, cluster: str | None = None) -> int:
+        """Hide all messages that the topic has now, for ever, and return their number. The topic and its groups stay. No disk is freed.
+
+        Timers and open transactions arrive later. Raises `RouteNotFound`, `ConnectionLost` while one of the topic's masters is down, and
+        `RemoteRefused` at Apache's broker."""
+
     def groups(self) -> dict[str, dict[str, Any]]:
         """Settings of every consumer group, by name."""
 

@@ -28,7 +28,7 @@ RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
 DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
-BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring"}
+BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld"}
 """These are tested with given series. Their metrics have tests of their own."""
 
 
@@ -158,6 +158,25 @@ def test_a_certificate_alerts_from_two_weeks_before_its_end_until_it_is_renewed(
     soon = {"instance": "soon", "use": "server"}, "The server certificate of soon expires in 13.0 days."
     over = {"instance": "over", "use": "server"}, "The server certificate of over has expired."
     checks = [expected("TrmqCertificateExpiring", 8, soon, over), expected("TrmqCertificateExpiring", 15, over)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_held_files_alert_with_their_topic_and_group_only_on_a_filling_disk(tmp_path):
+    used = {"filling": "0.7x20 0.5x10", "roomy": "0.5x30"}
+    series = [{"series": f'trmq_disk_used_ratio{{node_id="{node}"}}', "values": values} for node, values in used.items()]
+    series += [{"series": f'trmq_disk_limit_ratio{{node_id="{node}"}}', "values": "0.85x30"} for node in used]
+    holders = 'topic="orders",consumer_group="billing"', 'topic="audit",consumer_group=""'
+    series += [
+        {"series": f'trmq_retention_held_bytes{{node_id="{node}",{one}}}', "values": f"{3 << 30}x30"} for node in used for one in holders
+    ]
+    keeps = "keeps 3GiB of expired files on filling"
+    group = (
+        {"node_id": "filling", "topic": "orders", "consumer_group": "billing"},
+        f"Topic orders {keeps}, until group billing has read it.",
+    )
+    topic = {"node_id": "filling", "topic": "audit"}, f"Topic audit {keeps}."
+    checks = [expected("TrmqRetentionHeld", 15, group, topic), expected("TrmqRetentionHeld", 25)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
 

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from trmq.plain_text import amount
+
+HOLDERS_NAMED = 3
 NEAR_PERCENT = 5
 """A disk is a problem from this many percent below the limit at which the broker deletes unexpired files or refuses sends."""
 
@@ -19,8 +22,20 @@ def disk_problem(runtime: Mapping[str, str], config: Mapping[str, str]) -> str:
             limits["diskSpaceCleanForciblyRatio"] = "a master deletes messages before they expire"
         limit, key = min((float(config[key]), key) for key in limits)
         if used > limit - NEAR_PERCENT:
-            return f"its disk is {used:.0f}% full, and above {limit:g}% ({key}) {limits[key]}: free some space"
+            return f"its disk is {used:.0f}% full, and above {limit:g}% ({key}) {limits[key]}: free some space{_holders(runtime)}"
     return ""
+
+
+def _holders(runtime: Mapping[str, str]) -> str:
+    """The topics and groups that keep the most expired files, as the end of a sentence."""
+    named = []
+    for entry in filter(None, runtime.get("trmqRetentionHeld", "").split(",")[:HOLDERS_NAMED]):
+        holder, _, size = entry.rpartition(":")
+        topic, _, group = holder.partition("@")
+        named.append(
+            f"{amount(int(size))} " + (f"until group {group} has read topic {topic}" if group else f"for the time of topic {topic}")
+        )
+    return f"; it keeps expired files: {', '.join(named)}" if named else ""
 
 
 def describe_deletions(runtime: Mapping[str, str]) -> dict[str, Any]:

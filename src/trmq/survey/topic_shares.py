@@ -21,6 +21,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import BrokerStatsData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.names import is_system_group
+from trmq.wire.retention import NO_RULE, RetentionRule
 from trmq.wire.topic_numbers import TopicNumbers, TopicNumbersPage
 
 from .reports import is_denial
@@ -91,6 +92,8 @@ def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
         "bytes_in_per_s": numbers.bytes_in_per_s,
         "out_per_s": numbers.out_per_s,
         "groups": numbers.groups,
+        "retention": RetentionRule(numbers.keep_hours, tuple(numbers.until_read)),
+        "held": [{"broker": group, "group": name, "bytes": size} for name, size in numbers.held_bytes.items()],
         "unknown": damaged if numbers.unreadable_queues else "",
     }
 
@@ -98,7 +101,7 @@ def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
 async def _as_apache_tells(ask: Ask, topic: str) -> dict[str, Any] | None:
     """None if the broker does not have the topic."""
     share: dict[str, Any] = dict.fromkeys(("queues", "messages", "bytes", "in_per_s", "bytes_in_per_s", "out_per_s", "groups"))
-    share |= {"bytes_estimated": False, "unknown": ""}
+    share |= {"bytes_estimated": False, "retention": NO_RULE, "held": [], "unknown": ""}
     try:
         queues = (fastjson.loads(await ask(RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})).get("offsetTable") or {}).values()
         share |= {"queues": len(queues), "messages": sum(int(one["maxOffset"]) - int(one["minOffset"]) for one in queues)}

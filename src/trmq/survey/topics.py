@@ -10,6 +10,7 @@ from trmq.client.admin import QueueStats
 from trmq.errors import RemoteRefused
 from trmq.message import DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETRY_PREFIX
 from trmq.wire.names import is_system_topic
+from trmq.wire.retention import NO_RULE
 
 from .topic_shares import Shares, shares_of
 from .waiting import open_transactions, pending_timers, waiting_counts
@@ -85,6 +86,11 @@ def _row(name: str, is_system: bool, by_group: Sequence[Shares]) -> dict[str, An
     names = [share["groups"] for share in shares]
     row["groups"] = sorted(set[str]().union(*names)) if names and None not in names else None
     unknown = [group.unknown for group in by_group if name in group.topics or group.is_missing] + [share["unknown"] for share in shares]
+    rules = list(dict.fromkeys(share["retention"] for share in shares))
+    rule = next((rule for rule in rules if rule != NO_RULE), NO_RULE)
+    row |= {"keep_hours": rule.hours, "until_read": list(rule.groups), "held": [one for share in shares for one in share["held"]]}
+    if len(rules) > 1:
+        unknown.append(f"Not all broker groups have this retention of {name}: set it again with `trmq topic create`.")
     return row | dict.fromkeys(WAITING) | {"unknown": list(filter(None, unknown))}
 
 

@@ -28,6 +28,7 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.pacing import Pace
 from trmq.signals import paced
 from trmq.wire.names import is_system_topic
+from trmq.wire.retention import RetentionRule
 
 from .attributes import is_compacted
 from .group_file import GroupFile
@@ -133,14 +134,20 @@ class LogStart:
     async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
         """(group, topic) -> how many of the removed messages lie at or after the group's offsets."""
         unread, table, pace = Counter[tuple[str, str]](), self._offsets.table, Pace()
-        for key in list(table):
+        named = {key: queues async for key, queues in paced(self._named_groups(), pace)} if self._topics.with_retention else {}
+        for key in [*table, *(key for key in named if key not in table)]:
             topic, _, group = key.rpartition("@")
             counts = not is_system_topic(topic) and not is_compacted(self._topics.get(topic))
-            async for queue_id, offset in paced(list(table.get(key, {}).items()), pace):
+            async for queue_id, offset in paced(list((dict.fromkeys(range(named.get(key, 0)), 0) | table.get(key, {})).items()), pace):
                 with suppress(DiskFull, *UNUSABLE):
                     if counts and (count := await loaded(self._store.disk, partial(self._missed, topic, queue_id, offset, start, end))):
                         unread[group, topic] += count
         return unread
+
+    def _named_groups(self) -> Iterator[tuple[str, int]]:
+        """`topic@group` and the number of queues, for the groups that a topic waits for. They miss messages also without an offset."""
+        for config in filter(None, map(self._topics.get, list(self._topics.with_retention))):
+            yield from ((f"{config.topic_name}@{group}", config.read_queue_nums) for group in RetentionRule.of(config.attributes).groups)
 
     def _missed(self, topic: str, queue_id: int, offset: int, start: int, end: int) -> int:
         index = self._store.queue(topic, queue_id)

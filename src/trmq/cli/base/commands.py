@@ -36,7 +36,7 @@ VERBS = {
 }
 """Commands of one word: the module with the function of that name, and the help line. `sim` is a plug-in from the package trmq-lab."""
 NOUN_HELP = {
-    "topic": "Create, list, describe and delete topics.",
+    "topic": "Create, list, describe, purge and delete topics.",
     "group": "Consumer groups: subscriptions, lag, offsets.",
     "dlq": "Dead letters of a group: list, show, resend, export.",
     "message": "Look messages up by id or key.",
@@ -51,8 +51,9 @@ NOUN_HELP = {
 NOUNS: dict[str, dict[str, str]] = {
     "topic": {
         "list": "All topics of the cluster.",
-        "create": "Create a topic or change its queues and permission.",
+        "create": "Create a topic or change its queues, permission and retention.",
         "show": "Route, queues and offsets of a topic.",
+        "purge": "Hide all messages that a topic has now.",
         "delete": "Delete a topic from brokers and name servers.",
     },
     "group": {

@@ -1,4 +1,4 @@
-"""`trmq topic`: create, list, show, delete."""
+"""`trmq topic`: create, list, show, purge, delete."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from trmq.client.admin.admin import NEW_TOPIC_QUEUES
 from trmq.errors import ConfigError
 from trmq.plain_text import amount, inert
 from trmq.survey.topics import queue_row, topic_row, topic_rows
+
+from .topic_retention import refuse_to_hide, retention_attributes, retention_for_people, tell_retention
 
 UNKNOWN = "?"
 SORT_KEYS = {"messages": "messages", "bytes": "bytes", "in": "in_per_s", "bytes-in": "bytes_in_per_s", "out": "out_per_s"}
@@ -85,6 +87,8 @@ def create_topic(
     order: bool | None = None,
     priority: bool = False,
     type: Literal["normal", "fifo", "delay", "transaction", "lite", "priority", "mixed"] | None = None,
+    keep: str | None = None,
+    until_read: str | None = None,
     cluster: str | None = None,
     broker: str | None = None,
     yes: bool = False,
@@ -92,9 +96,9 @@ def create_topic(
 ) -> int:
     """Create a topic, or change one that exists. (mqadmin updateTopic)
 
-    Removing queues hides their messages from consumers, so it needs --yes.
+    Removing queues or shortening --keep hides messages from consumers, so it needs --yes.
 
-    Example: trmq topic create orders --queues 16
+    Example: trmq topic create orders --queues 16 --keep 7d --until-read billing
 
     Parameters
     ----------
@@ -110,15 +114,20 @@ def create_topic(
         Make it a priority topic. Each queue is one priority.
     type
         The kind of message that gRPC clients may send (message.type). [default: unchanged; new topic: any but lite]
+    keep
+        How long messages stay: 30m, 12h, 7d, or "default" for the broker's time. A shorter time frees no disk. [default: unchanged]
+    until_read
+        Keep each message until these groups have read it: names with commas, or "" for none. [default: unchanged]
     cluster
         Only on this cluster's brokers.
     broker
         Only on the broker at this address (host:port).
     yes
-        Remove queues even if they hold messages.
+        Do it even if it hides messages.
     """
     if priority and type not in (None, "priority"):
         raise ConfigError(f"a topic has one type: give --priority or --type {type}")
+    retention = retention_attributes(keep, until_read)
 
     async def work(mq: Client) -> None:
         before, messages = await mq.admin.hidden(topic, queues, cluster=cluster, broker=broker)
@@ -127,15 +136,19 @@ def create_topic(
                 f"topic {topic} exists with {before} queues on a broker; with {queues} consumers would not see {messages:,} of its "
                 f"messages: add --yes to do it, or --queues {before}"
             )
-        kind = {"message.type": (type or "priority").upper()} if type or priority else None
+        if before and not yes:
+            await refuse_to_hide(mq, topic, retention, cluster, broker)
+        kind = {"message.type": (type or "priority").upper()} if type or priority else {}
         await mq.admin.create_topic(
-            topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, attributes=kind, shrink=True
+            topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, attributes=kind | retention, shrink=True
         )
         if before and queues is None:
             print(f"topic {topic} is set, and keeps its queues")
-            return
-        done = f"changed from {before} to" if before else "created with"
-        print(f"topic {topic} {done} {queues or NEW_TOPIC_QUEUES} queues on each broker")
+        else:
+            done = f"changed from {before} to" if before else "created with"
+            print(f"topic {topic} {done} {queues or NEW_TOPIC_QUEUES} queues on each broker")
+        if retention:
+            await tell_retention(mq, topic, retention, cluster, broker)
 
     return with_client(work, namesrv)
 
@@ -159,12 +172,32 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
             row = await topic_row(mq, topic)
             if row["messages"] is None and stats:  # a user who may only consume or change the topic sees its queues
                 row |= {"queues": len(stats), "messages": sum(one.max_offset - one.min_offset for one in stats)}
-            show_one(_for_people(row), output)
+            show_one(_for_people(row) | retention_for_people(row), output)
             _say_unknown([row])
         elif totals:
             show_one(await topic_row(mq, topic), output)
         if not totals:
             show([queue_row(one) | {"newest": when(one.last_update_ms)} for one in stats], output)
+
+    return with_client(work, namesrv)
+
+
+def purge_topic(topic: str, *, yes: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Hide all messages that a topic has now; needs --yes.
+
+    The topic, its settings and its consumer groups stay. Timers and open transactions arrive later. It frees no disk and erases no bytes.
+
+    Example: trmq topic purge orders --yes
+    """
+
+    async def work(mq: Client) -> int | None:
+        if topic not in await mq.admin.topics():
+            return fail(f"topic {topic} does not exist")
+        if not yes:
+            raise ConfigError(f"purging topic {topic} loses its messages; add --yes to do it")
+        messages = await mq.admin.purge_topic(topic, cluster=cluster)
+        print(f"topic {topic} purged: {messages:,} messages are hidden, and their files stay until they expire")
+        return None
 
     return with_client(work, namesrv)
 

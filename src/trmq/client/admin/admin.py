@@ -60,6 +60,7 @@ from .offset_query import message_at
 from .offset_reset import OffsetReset
 from .pop_resend import TO_ORIGIN, needs_way_for_pops
 from .results import BrokerInfo, QueueProgress, QueueStats
+from .retention import purge
 from .role_change import change_role
 
 logger = logging.getLogger("trmq.client")
@@ -332,6 +333,26 @@ class Admin:
         only = {} if cluster is None else {"clusterName": cluster}
         await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
         self._instance.forget_route(topic)
+
+    async def purge_topic(self, topic: str, *, cluster: str | None = None) -> int:
+        """Hide all messages that the topic has now, for ever, and return their number. The topic and its groups stay. No disk is freed.
+
+        Timers and open transactions arrive later. Raises `RouteNotFound`, `ConnectionLost` while one of the topic's masters is down, and
+        `RemoteRefused` at Apache's broker.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        ...         await mq.admin.create_topic("orders", queues=1, attributes={"reserve.time": "12"})
+        ...         await producer.send("orders", b"o-17")
+        ...         print(await mq.admin.purge_topic("orders"), [stats.min_offset for stats in await mq.admin.topic_stats("orders")])
+        >>> trio.run(main)
+        1 [1]
+        """
+        _require(check_topic(topic))
+        route, members = await self.route(topic), await self._broker_groups(cluster)
+        groups = {name: members[name] for name in route.brokers if name in members}
+        self._groups.every_master(groups, self._groups.gone(route))
+        return await purge(self._instance, topic, {name: addresses[MASTER] for name, addresses in groups.items()})
 
     # --- consumer groups and their offsets
 

@@ -25,6 +25,7 @@ USED = Family("gauge", "trmq_disk_used_ratio", "The used share of the log's disk
 LIMIT = Family("gauge", "trmq_disk_limit_ratio", "The share above which messages are deleted early, or sends are refused")
 FULL_IN = Family("gauge", "trmq_disk_full_seconds", "Time until that limit, at the growth of the last hour")
 UNREAD_DELETED = Family("counter", "trmq_unread_deleted_messages_total", "Messages that retention deleted, for each group that missed them")
+HELD = Family("gauge", "trmq_retention_held_bytes", "Expired files that a topic keeps, for its time or a group", "topic consumer_group")
 FORECAST_S = 3600.0
 
 
@@ -66,8 +67,11 @@ def storage_points(broker: BrokerState, forecast: DiskForecast) -> Points:
     yield LOG_SIZE, (), store.max_phy - store.min_phy
     yield USED, (), usage
     yield LIMIT, (), limit
-    yield FULL_IN, (), forecast.seconds_until(limit, usage, trio.current_time(), of_log, config.reserve_ms / 1000, oldest_ms / 1000)
+    kept_s = inf if broker.retention.held else config.reserve_ms / 1000
+    yield FULL_IN, (), forecast.seconds_until(limit, usage, trio.current_time(), of_log, kept_s, oldest_ms / 1000)
     yield UNREAD_DELETED, (), broker.log_start.unread_deleted
+    for holder, held in broker.retention.most_held():
+        yield HELD, holder, held
 
 
 def read_number(broker: BrokerState, read: Callable[[], int | None]) -> Generator[Wait, None, int | None]:

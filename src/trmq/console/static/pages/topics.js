@@ -4,8 +4,8 @@ import { topicButton, topicSettings } from "../actions/settings.js";
 import { h } from "../dom.js";
 import { live, liveList } from "../live.js";
 import { column, dated, linked, numeric, table } from "../table.js";
-import { action, card, figures, heading, href, links, unknowns } from "../widgets.js";
-import { bytes, number, t } from "../words.js";
+import { action, badge, card, figures, heading, href, links, notice, unknowns } from "../widgets.js";
+import { bytes, duration, number, t } from "../words.js";
 import { waitingButton } from "./waiting.js";
 
 const GROUPS_SHOWN = 3;
@@ -16,6 +16,16 @@ function someGroups(names, { topic }) {
   const more = names.length - GROUPS_SHOWN;
   return names.length > 0 && [links("group", names.slice(0, GROUPS_SHOWN)), more > 0 && h("a", { href: href("topic", { name: topic }) }, `+${number(more)}`)];
 }
+
+function holding({ broker, group, bytes: count }) {
+  const values = { broker, group, size: bytes(count) };
+  return group
+    ? t("{broker} keeps {size} of expired files until group {group} has read this topic.", values)
+    : t("{broker} keeps {size} of expired files for the time of this topic.", values);
+}
+
+const holds = (row) => row.held?.length > 0 && h("span", { title: row.held.map(holding).join("\n") }, badge(t("holds files"), "warn"));
+const keptFor = (row) => (row.keep_hours ? duration(row.keep_hours * 3_600_000) : t("the broker's time"));
 
 export function topics(_, signal) {
   const system = h("input", { type: "checkbox" });
@@ -29,6 +39,7 @@ export function topics(_, signal) {
     numeric(t("Out / s"), "out_per_s"),
     numeric(t("Timers"), "timers"),
     numeric(t("Transactions"), "transactions"),
+    [t("Kept for"), (row) => [row.keep_hours > 0 && keptFor(row), holds(row)], "text", (row) => row.keep_hours],
     [t("Consumer groups"), (row) => someGroups(row.groups, row), "text", (row) => row.groups?.length],
   ];
   const list = liveList("topics", signal, select, (rows) => table(rows, columns), h("label", system, t("System topics")));
@@ -56,7 +67,10 @@ export function topic({ name = "" }, signal) {
         [t("Out / s"), number(numbers.out_per_s)],
         [t("Pending timers"), waitingButton(name, "timers", numbers.timers)],
         [t("Open transactions"), waitingButton(name, "transactions", numbers.transactions)],
+        [t("Kept for"), keptFor(numbers)],
       ]),
+      numbers.until_read.length > 0 && h("p", t("Messages stay until these groups have read them:"), " ", links("group", numbers.until_read)),
+      numbers.held.map((one) => notice(holding(one), "warn")),
       unknowns(numbers.unknown),
       h(
         "div.halves",

@@ -1,0 +1,213 @@
+"""# Retention of one topic
+
+All topics of a broker share one log, and its files expire together. A topic may have a rule of its own: a time (`reserve.time`), and
+consumer groups that must have read a message (`reserve.until.read`). The rule keeps files that would expire, and hides messages whose time
+is over. A purge hides all messages that a topic has. Neither changes the offset of another message.
+
+Sources: ref:features#6; `TopicAttributes`. Apache's broker applies `reserve.time` only in its tiered store, and has no purge.
+
+**Not promised**:
+
+- That a message is kept when the master's disk is too full.
+- That a message is hidden at a certain time. The master looks in steps of five minutes to an hour, and when the rule changes.
+- That a slave hides what it has not heard of, or a master that does not know of its successor.
+- That a purge without a positive answer has hidden anything, or nothing.
+- Ages, if the clocks of a group's brokers disagree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import Event, History
+from trmq_specs.history.event import FeatureEvent, event
+
+ATTRIBUTES = "ref:features#6"
+LOOK_S = 10.0
+"""A master applies a new rule within this time."""
+
+
+@event
+class RuleSet(FeatureEvent):
+    """Messages of this topic are kept for at least `kept_s`, and with `until_read` also until their group has read them."""
+
+    at: float
+    topic: str
+    kept_s: float
+    until_read: bool
+
+
+@event
+class KeptSent(FeatureEvent):
+    """A send was answered with SEND_OK. Each topic has one queue."""
+
+    began: float
+    at: float
+    id: int
+    topic: str
+    offset: int
+
+
+@event
+class KeptRead(FeatureEvent):
+    """The topic's group has got this message, and may commit it."""
+
+    at: float
+    id: int
+
+
+@event
+class PurgeBegan(FeatureEvent):
+    at: float
+    topic: str
+
+
+@event
+class PurgeEnded(FeatureEvent):
+    """The topic's last purge was answered, or its master has gone."""
+
+    at: float
+    topic: str
+    confirmed: bool
+
+
+@event
+class TopicListed(FeatureEvent):
+    """A broker has named the queue's `first` offset, and has shown the messages `ids` to pulls or to a query by key. With `settled`, the
+    group is whole and had no fault for the topic's time."""
+
+    began: float
+    at: float
+    node: str
+    topic: str
+    first: int
+    ids: frozenset[int]
+    settled: bool
+
+
+class Shelf:
+    """Model: the acknowledged messages, and the facts that allow a broker to drop one."""
+
+    def __init__(self) -> None:
+        self.sent: list[KeptSent] = []
+        self.rules: dict[str, RuleSet] = {}
+        self.read: set[int] = set()
+        self.may_be_purged: dict[str, float] = {}
+        """A message whose send began before this time."""
+        self.purged: dict[str, float] = {}
+        """A message that was acknowledged before this time."""
+
+    def pairs(self, events: tuple[Event, ...]) -> Iterator[tuple[TopicListed, KeptSent]]:
+        """Each listing with each earlier message of its topic. The model then has the state at that listing."""
+        asked: dict[str, float] = {}
+        confirmed: list[tuple[float, str, float]] = []
+        for each in events:
+            match each:
+                case RuleSet():
+                    self.rules[each.topic] = each
+                case KeptSent():
+                    self.sent.append(each)
+                case KeptRead():
+                    self.read.add(each.id)
+                case PurgeBegan():
+                    asked[each.topic], self.may_be_purged[each.topic] = each.at, inf
+                case PurgeEnded():
+                    self.may_be_purged[each.topic] = each.at
+                    confirmed += [(each.at, each.topic, asked[each.topic])] * each.confirmed
+                case TopicListed():
+                    self.purged = {topic: began for at, topic, began in confirmed if at <= each.began}
+                    yield from ((each, sent) for sent in self.sent if sent.topic == each.topic and sent.at < each.began)
+
+    def is_unpurged(self, sent: KeptSent) -> bool:
+        return sent.began > self.may_be_purged.get(sent.topic, -inf)
+
+
+def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
+    """During faults, a broker may show only a part of its queue."""
+    return sent.offset >= listed.first and (sent.id in listed.ids or not listed.settled)
+
+
+@clause(
+    "P-KEEP-1",
+    "While the disk has room, a message stays readable until the groups that its topic names have read it, unless it is purged.",
+    source=ATTRIBUTES,
+    mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
+    upstream="has no such attribute",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def unread_is_kept(history: History) -> Witnesses:
+    model = Shelf()
+    for listed, sent in model.pairs(history.events):
+        if model.rules[sent.topic].until_read and sent.id not in model.read and model.is_unpurged(sent):
+            yield (sent, listed.node, listed.at, listed.first), _is_there(listed, sent)
+
+
+@clause(
+    "P-KEEP-2",
+    "While the disk has room, a message stays readable for its topic's time, unless its send began before a purge of that topic ended.",
+    source=ATTRIBUTES,
+    mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
+    upstream="only with the tiered store",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def young_is_kept(history: History) -> Witnesses:
+    model = Shelf()
+    for listed, sent in model.pairs(history.events):
+        if listed.at < sent.began + model.rules[sent.topic].kept_s and model.is_unpurged(sent):
+            yield (sent, listed.node, listed.at, listed.first), _is_there(listed, sent)
+
+
+@clause(
+    "P-KEEP-3",
+    "After a purge is confirmed, no pull and no query by key gets a message that was acknowledged before it, also after a failover.",
+    source=ATTRIBUTES,
+    mutants=("a_slave_ignores_a_purge", "a_query_finds_hidden_messages"),
+    upstream="has no purge",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def purged_is_gone(history: History) -> Witnesses:
+    model = Shelf()
+    for listed, sent in model.pairs(history.events):
+        if sent.at < model.purged.get(sent.topic, -inf):
+            yield (sent, listed.node, listed.at), sent.id not in listed.ids
+
+
+@clause(
+    "P-KEEP-4",
+    "A message that has expired while its broker group was whole is never delivered again, also not by a slave or after a failover.",
+    source=ATTRIBUTES,
+    mutants=("a_slave_ignores_an_expiry",),
+    upstream="only with the tiered store",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def expired_is_gone(history: History) -> Witnesses:
+    model, gone_at = Shelf(), dict[int, float]()
+    for listed, sent in model.pairs(history.events):
+        if gone_at.get(sent.id, inf) <= listed.began:
+            yield (sent, listed.node, listed.at), sent.id not in listed.ids
+        elif listed.settled and sent.id not in listed.ids and listed.at > sent.at + model.rules[sent.topic].kept_s > sent.at:
+            gone_at.setdefault(sent.id, listed.at)
+
+
+@clause(
+    "P-KEEP-5",
+    "Ten seconds after a topic without named groups gets a time, a whole group hides the messages that were older than that.",
+    source=ATTRIBUTES,
+    kind="eventually",
+    mutants=("a_new_time_waits_for_the_next_step",),
+    upstream="only with the tiered store",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def old_is_hidden(history: History) -> Witnesses:
+    model = Shelf()
+    for listed, sent in model.pairs(history.events):
+        rule = model.rules[sent.topic]
+        if listed.settled and not rule.until_read and listed.began >= rule.at + LOOK_S and sent.at + rule.kept_s + 1 < rule.at:
+            yield (sent, listed.node, listed.at), sent.id not in listed.ids

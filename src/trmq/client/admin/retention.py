@@ -1,0 +1,49 @@
+"""Purges a topic, and tells what a shorter retention would hide."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import ask_together
+from trmq.errors import RemoteRefused, TrmqError
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.retention import PurgeTopicResponse
+
+from .results import QueueStats
+
+PURGE_S = 15.0
+"""A master waits for its disk and its slaves."""
+
+
+async def purge(instance: Instance, topic: str, masters: Mapping[str, str]) -> int:
+    """`masters` has the address of each broker group. An error names the groups that were purged before it."""
+    messages, done = 0, list[str]()
+    for name, address in sorted(masters.items()):
+        try:
+            answer = await instance.ask(address, RequestCode.TRMQ_PURGE_TOPIC, {"topic": topic}, timeout=PURGE_S)
+        except TrmqError as error:
+            so_far = f"; only {', '.join(done)} purged {topic}" if done else ""
+            if isinstance(error, RemoteRefused) and error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+                remedy = "reset its consumer groups to the end, or delete it"
+                problem = f"broker group {name} runs Apache RocketMQ or an older trmq, which cannot purge a topic: {remedy}{so_far}"
+                raise RemoteRefused(error.code, problem) from None
+            error.args = (f"{error}{so_far}",)
+            raise
+        messages += answer.header(PurgeTopicResponse).messages
+        done.append(name)
+    return messages
+
+
+async def count_before(instance: Instance, queues: Sequence[QueueStats], ms: int) -> int:
+    """How many messages of these queues were stored before `ms`."""
+    counts = []
+
+    async def count(stats: QueueStats) -> None:
+        queue = stats.queue
+        fields = {"topic": queue.topic, "queueId": str(queue.queue_id), "bname": queue.broker_name, "timestamp": str(max(0, ms))}
+        answer = await instance.ask_group(queue.topic, queue.broker_name, RequestCode.SEARCH_OFFSET_BY_TIMESTAMP, fields)
+        counts.append(max(0, int(answer.ext["offset"]) - stats.min_offset))
+
+    await ask_together([stats for stats in queues if stats.min_offset < stats.max_offset], count)
+    return sum(counts)
