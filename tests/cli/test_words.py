@@ -18,7 +18,7 @@ VERBS = {
     "topic": ["list", "create", "show", "delete"],
     "group": ["list", "create", "show", "reset", "clone", "delete"],
     "message": ["get", "query", "timers", "transactions", "resume", "trace"],
-    "cluster": ["list"],
+    "cluster": ["list", "add", "drain"],
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "voters", "controllers", "epochs"],
     "store": ["check", "backup", "restore", "resync", "tail"],
     "demo": ["failover"],

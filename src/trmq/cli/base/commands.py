@@ -41,7 +41,7 @@ NOUN_HELP = {
     "dlq": "Dead letters of a group: list, show, resend, export.",
     "message": "Look messages up by id or key.",
     "user": "Users and their policies (access control).",
-    "cluster": "The brokers registered at the name server.",
+    "cluster": "The brokers, their definitions, and adding or draining a broker group.",
     "ha": "Replication and failover: roles, offsets, lag, elections.",
     "store": "Tools for the files of a store: check, backup, restore, resync, tail.",
     "spec": "The specification, clause by clause.",
@@ -90,7 +90,11 @@ NOUNS: dict[str, dict[str, str]] = {
         "resend": "Have the group get its dead letters again.",
         "export": "Print dead letters as JSON lines.",
     },
-    "cluster": {"list": "Brokers, addresses, versions and rates."},
+    "cluster": {
+        "list": "Brokers, addresses, versions and rates.",
+        "add": "Give a new broker group its definitions and offsets, and then its share of the sends.",
+        "drain": "Empty broker groups, so that they can be stopped.",
+    },
     "ha": {
         "status": "Members, offsets, lag and links of every broker group.",
         "promote": "Make a running slave the master of its group.",

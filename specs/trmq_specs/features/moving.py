@@ -1,0 +1,150 @@
+"""# Adding and draining broker groups
+
+An operator adds a broker group to a running cluster, or drains one and then stops it. The commands may be interrupted and repeated at any
+moment, and masters may fail meanwhile. Producers keep each route for up to 30 s.
+
+Sources: ref:client#3, #5; ref:features#2.4.
+
+**Not promised**:
+
+- Anything to a producer that keeps a route for longer than the commands wait (35 s by default).
+- That a moved timer can be recalled, or that it comes only once after an interrupted drain.
+- The order of a topic whose queues change without a pause.
+- Consumed messages: they stay in the drained group.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import History
+from trmq_specs.history.event import FeatureEvent
+
+ROUTES, STARTS, RECALL = "ref:client#3", "ref:client#5", "ref:features#2.4"
+NO_PERMISSION = 16
+CLOCK_S = 0.002
+
+
+@dataclass(frozen=True)
+class GroupAdded(FeatureEvent):
+    """`add` has ended. `offsets` has what each consumer group of the topic has in each new queue; None for no offset."""
+
+    offsets: tuple[tuple[str, int, int | None], ...]
+    stopped: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class MoveAnswered(FeatureEvent):
+    """A broker has answered a send to a topic that is not paused. `due` is the earliest time for a consumer to get the message."""
+
+    id: str
+    code: int
+    due: float
+
+
+@dataclass(frozen=True)
+class MoveHandled(FeatureEvent):
+    """A consumer has finished a message."""
+
+    id: str
+    group: str
+    at: float
+
+
+@dataclass(frozen=True)
+class MoveSettled(FeatureEvent):
+    """The drained groups were stopped for good right after their drain, and all times have passed since.
+
+    `dead_letters` has the consumer group and the id of each dead letter in the other groups."""
+
+    groups: tuple[str, ...]
+    dead_letters: frozenset[tuple[str, str]]
+
+
+@dataclass(frozen=True)
+class KeyedAccepted(FeatureEvent):
+    """The next message of a sharding key was answered SEND_OK. Its producer sends one at a time."""
+
+    id: str
+    key: int
+    queue: tuple[str, int]
+
+
+@dataclass(frozen=True)
+class KeyedHandled(FeatureEvent):
+    id: str
+
+
+@clause(
+    "P-MOV-1",
+    "When `add` has ended, each consumer group of a topic has an offset in each new queue. That of a stopped group is the queue's start.",
+    source=STARTS,
+    modes=FEATURE_MODES,
+    mutants=("add_gives_no_offsets",),
+    upstream="it has no such command",
+)
+def no_group_skips_a_new_queue(history: History) -> Witnesses:
+    for event in history.events:
+        if isinstance(event, GroupAdded):
+            for group, queue_id, offset in event.offsets:
+                yield (group, queue_id, offset), offset == 0 if group in event.stopped else offset is not None
+
+
+@clause(
+    "P-MOV-2",
+    "A drained group can be stopped for good. Each consumer group gets every acknowledged message, timer and committed transaction, none "
+    "before its time, or has it as a dead letter in another group.",
+    source=RECALL,
+    modes=FEATURE_MODES,
+    mutants=(
+        *("drain_ignores_the_lag", "drain_ignores_open_transactions", "drain_recalls_without_a_copy"),
+        *("drain_leaves_the_dead_letters", "a_moved_timer_is_early"),
+    ),
+    upstream="it has no such command",
+)
+def nothing_stays_behind(history: History) -> Witnesses:
+    due = {event.id: event.due for event in history.events if isinstance(event, MoveAnswered) and event.code == 0}
+    handled = set()
+    for event in history.events:
+        if isinstance(event, MoveHandled) and event.id in due:
+            handled.add((event.group, event.id))
+            yield event, event.at >= due[event.id] - CLOCK_S
+        elif isinstance(event, MoveSettled):
+            for place in ((group, id) for group in event.groups for id in due):
+                yield place, place in handled or place in event.dead_letters
+
+
+@clause(
+    "P-MOV-3",
+    "Add, drain and undo make no broker refuse a send, except to a paused topic. That holds for a producer whose route is 30 s old.",
+    source=ROUTES,
+    modes=FEATURE_MODES,
+    mutants=("drain_refuses_sends_at_once",),
+    upstream="a read-only broker refuses the sends to ordered topics at once",
+)
+def no_send_is_refused(history: History) -> Witnesses:
+    for event in history.events:
+        if isinstance(event, MoveAnswered):
+            yield event, event.code != NO_PERMISSION
+
+
+@clause(
+    "P-MOV-4",
+    "With a pause, an orderly consumer finishes a message before it gets the next one of that sharding key from another queue.",
+    source=ROUTES,
+    modes=FEATURE_MODES,
+    mutants=("a_pause_waits_for_no_consumer",),
+    upstream="it has no such command",
+)
+def a_pause_keeps_the_order(history: History) -> Witnesses:
+    handled: dict[str, int] = {}
+    for at, event in enumerate(history.events):
+        if isinstance(event, KeyedHandled):
+            handled.setdefault(event.id, at)
+    last: dict[int, KeyedAccepted] = {}
+    for event in history.events:
+        if isinstance(event, KeyedAccepted):
+            before, last[event.key] = last.get(event.key), event
+            if before is not None and before.queue != event.queue and event.id in handled:
+                yield (before, event), handled.get(before.id, len(history.events)) < handled[event.id]
