@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from trmq.errors import CorruptRecord
 from trmq.log import Pull, PullStatus, Store
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.deleted_topics import PATH, DeletedTopicsFile
+from trmq.log.base.deleted_topics import AGED, PATH, PURGED, DeletedTopicsFile
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_TOPIC
 from trmq.pacing import Pace
@@ -38,13 +38,11 @@ from trmq.record import decode_record
 from trmq.signals import paced
 from trmq.wire.bodies import body_pieces
 
-__all__ = ["PATH", "WITH_DELETED", "DeletedTopics", "remove_deleted_queues"]
+__all__ = ["AGED", "PATH", "PURGED", "WITH_DELETED", "DeletedTopics", "remove_deleted_queues"]
 GROUP = "@"
 """The prefix that marks a deleted group in the table. No topic name contains it."""
 QUEUES = "#"
 """Like `GROUP`, for removed queues."""
-PURGED, AGED = "!", "<"
-"""Like `GROUP`, for a topic's last purge, and for the end of its messages that are older than its `reserve.time`."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
 """Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
 WITH_DELETED = "withDeleted"

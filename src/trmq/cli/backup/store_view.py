@@ -12,7 +12,7 @@ from trmq.broker.tables import group_file, lost_tail
 from trmq.durable_file import read_file
 from trmq.errors import ConfigError, StoreMismatch
 from trmq.log import dropping
-from trmq.log.base.deleted_topics import read_deleted_topics
+from trmq.log.base.deleted_topics import AGED, PURGED, read_deleted_topics
 from trmq.log.commitlog.segment import NAME, PAGE, last_nonzero, segment_name
 from trmq.log.durability.checkpoint import ABORT_PATH, APACHE_PATH, APACHE_SIZE, OWN_PATH, Checkpoints, Marks
 from trmq.log.store import QUEUE_FOLDER
@@ -28,7 +28,8 @@ class StoreView:
         self._store, self._log = store, log
         self._disk = disk = RealDisk(store)
         self._tails = [name for name in disk.names("trmq") if name.startswith("tail-")]
-        self._deleted = read_deleted_topics(disk)
+        # A purge or a topic's own time changes no queue file, and may come every few seconds.
+        self._deleted = {name: end for name, end in read_deleted_topics(disk).items() if not name.startswith((AGED, PURGED))}
         self._topics = {(name, (store / QUEUE_FOLDER / name).stat().st_ino) for name in disk.names(QUEUE_FOLDER)}
         self._checkpoints = checkpoints = Checkpoints(disk)
         self._foreign, self._open = checkpoints.foreign(), disk.exists(ABORT_PATH)
