@@ -7,8 +7,8 @@ from trmq.installation import VERSION, needs_extra
 SUMMARY = "Apache RocketMQ's broker, name server and tools in Python. `trmq serve` starts both on loopback."
 EPILOGUE = """\
 Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 cannot connect,
-5 timeout (outcome unknown), 6 specification violated, 7 store damaged,
-130 interrupted.
+4 differences found, 5 timeout (outcome unknown), 6 specification violated,
+7 store damaged, 130 interrupted.
 Environment: NAMESRV_ADDR (as Apache's tools read it), NO_COLOR,
 TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY (the user that signs requests),
 TRMQ_PURE_PYTHON=1 (a broker does not use the compiled kernel), and
@@ -92,6 +92,9 @@ NOUNS: dict[str, dict[str, str]] = {
     },
     "cluster": {
         "list": "Brokers, addresses, versions and rates.",
+        "export": "Print the topics, consumer groups and users as a file.",
+        "diff": "Show how the cluster differs from such a file.",
+        "apply": "Create and change topics, consumer groups and users as such a file says.",
         "add": "Give a new broker group its definitions and offsets, and then its share of the sends.",
         "drain": "Empty broker groups, so that they can be stopped.",
     },
