@@ -13,7 +13,7 @@ from manual_pages import section
 from process.server import Finished
 from trmq import cli
 from trmq.broker.access.policy import Entry, Need, Policy
-from trmq.broker.access.users import User
+from trmq.cli.definitions.user_file import User
 from trmq.cli.definitions.user_plan import plan, users_of
 from trmq.client.admin.access import by_broker_group
 

@@ -14,8 +14,8 @@ from trmq.errors import ConfigError, TrmqError
 
 from .file import read_definitions
 from .masters import read_master
-from .plan import Plan, check_attributes
-from .settings import GROUP, TOPIC, config_of
+from .plan import Plan, checked_config
+from .settings import GROUP, TOPIC
 from .user_file import read_passwords
 
 logger = logging.getLogger("trmq.cli")
@@ -29,9 +29,8 @@ class StartFile:
         self._passwords = read_passwords(Path(config.definitions_passwords_file)) if config.definitions_passwords_file else {}
         for kind in TOPIC, GROUP:
             for name, one in file.sections.get(kind.section, {}).items():
-                with file.document.at((kind.section, name, "attributes"), f"{kind.word} {name}"):
-                    for own in ({}, *one.per_broker.values()):
-                        check_attributes(config_of(kind, name, one.settings | own, None), None)
+                for broker in ("", *one.per_broker):
+                    checked_config(file, kind, name, broker, None)
         configured = {one.access_key for one in (config.inner_credentials, config.first_user) if one is not None}
         for name in file.users:
             if not config.authentication_enabled:

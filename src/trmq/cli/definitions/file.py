@@ -28,9 +28,8 @@ class Definition(NamedTuple):
     only_on: list[str] | None
     per_broker: dict[str, Settings]
 
-    def on(self, broker: str) -> Settings | None:
-        """None if it does not belong on this broker group."""
-        return self.settings | self.per_broker.get(broker, {}) if self.only_on is None or broker in self.only_on else None
+    def belongs_on(self, broker: str) -> bool:
+        return self.only_on is None or broker in self.only_on
 
 
 class Definitions(NamedTuple):
@@ -65,7 +64,7 @@ def _definition(document: Document, kind: Kind, name: str) -> Definition:
     brokers = document.read((*place, PER_BROKER), dict[str, Any]) if settings.pop(PER_BROKER, None) is not None else {}
     found = Definition(settings, only_on, {broker: _settings(document, kind, (*place, PER_BROKER, broker)) for broker in brokers})
     for broker in brokers:
-        if found.on(broker) is None:
+        if not found.belongs_on(broker):
             raise document.error((*place, PER_BROKER, broker), f"{kind.word} {name}: {broker[:128]!r} is not in {ONLY_ON}: add it there")
     for one in (settings, *(settings | own for own in found.per_broker.values())):
         if one.get("retry_delays") is not None and one.get("retry_policy") is not None:
@@ -98,8 +97,10 @@ def _check_value(key: str, value: Any, values: object) -> None:
     for name, text in value.items() if key == "attributes" else ():
         if name.startswith(STATE_PREFIX):
             raise ConfigError(f"the attribute {name[:128]} is a state of one broker group, and no definition: remove it")
-        if name.startswith(("+", "-")) or "," in str(text):
-            raise ConfigError(f"write the attribute {name[:128]!r} without + or - before its name, and without a comma in its value")
+        if name.startswith(("+", "-")):
+            raise ConfigError(f"write the attribute {name[:128]!r} without + or - before its name")
+        if "," in str(text):
+            raise ConfigError(f"the attribute {name[:128]} has a comma, at which a broker would split it: remove the comma")
 
 
 def encode_definitions(found: Mapping[str, Mapping[str, Mapping[str, Settings]]], brokers: Collection[str], users: Users) -> str:

@@ -24,7 +24,7 @@ from .settings import GROUP, TOPIC, Config, Kind, config_of, settings_of
 from .user_plan import Step
 
 NAMED_MAX = 5
-NOT_IN_APACHE = ("trmq.", "reserve.time")
+NOT_IN_APACHE = ("trmq.", "reserve.")
 """Prefixes of the attributes that Apache 5 refuses. It knows reserve.time only with its tiered store."""
 
 
@@ -63,26 +63,32 @@ class Plan:
                 continue
             with naming(f"the users of broker group {master.name}"):
                 present = await user_plan.users_of(master.access)
-            self.steps += user_plan.plan(master.access, master.name, present, self._file.users, passwords)
+            wanted = self._file.users
+            if master.release.startswith("Apache") and any(user.send_rate for user in wanted.values()):
+                self.notes.append(f"{master.name} runs {master.release}, so its users do not get send_rate")
+                wanted = {name: replace(user, send_rate=0) for name, user in wanted.items()}
+            self.steps += user_plan.plan(master.access, master.name, present, wanted, passwords)
 
     async def _compare(self, kind: Kind, name: str, master: Master, lacking: set[str]) -> None:
         document, place, subject = self._file.document, (kind.section, name), f"{kind.word} {name}"
-        present, settings = master.sections[kind.section].get(name), self._file.sections[kind.section][name].on(master.name)
+        present = master.sections[kind.section].get(name)
         if kind is TOPIC and name in master.own_topics:
             raise belongs_to_brokers(document, kind, name)
         if kind is TOPIC and name in master.static_topics:
             raise document.error(place, f"{subject} is a static topic, which only mqadmin changes: remove it from the file")
-        if settings is None:
+        if not self._file.sections[kind.section][name].belongs_on(master.name):
             if present is not None:
                 self.notes.append(f"{subject} stays on {master.name}, although its {ONLY_ON} lacks that broker group")
             return
-        wanted = config_of(kind, name, settings, present)
-        with document.at((*place, "attributes"), subject):
-            check_attributes(wanted, present)
+        wanted = checked_config(self._file, kind, name, master.name, present)
         wanted = _storable(kind, master, wanted, present or kind.config(name), lacking)
         if not (text := _change(kind, present, wanted)):
             return
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig):
+            for key, default in attributes.FIXED.items():
+                if (fixed := present.attributes.get(key, default)) != wanted.attributes.get(key, default):
+                    remedy = "give it that attribute, or use another topic"
+                    raise document.error((*place, "attributes", key), f"{subject} has {key}={fixed}, which cannot change: {remedy}")
             text += await self._consequences(master, present, wanted)
         self.steps.append(Step(f"{master.name}: {subject}: {text}", partial(self._write, master, name, wanted, present)))
 
@@ -129,16 +135,22 @@ class Plan:
                     yield kind, names
 
 
-def check_attributes(wanted: Config, present: Config | None) -> None:
-    """Raises `RemoteProtocolError` as trmq's broker would. What a broker has already is not judged: Apache knows further attributes."""
-    before = {} if present is None else present.attributes or {}
-    changes = {name: value for name, value in wanted.attributes.items() if before.get(name) != value}
-    attributes.changed({}, changes, attributes.TOPIC_VALUES if isinstance(wanted, TopicConfig) else attributes.GROUP_VALUES)
-    if isinstance(wanted, TopicConfig):
-        if present is not None:
-            attributes.check_fixed(before, wanted.attributes)
-        if changes:
+def checked_config(file: Definitions, kind: Kind, name: str, broker: str, present: Config | None) -> Config:
+    """What the file wants on this broker group. Raises `ConfigError` if trmq's broker would refuse its attributes.
+
+    Those that the broker has already are not judged, because Apache knows further ones."""
+    entry, subject = file.sections[kind.section][name], f"{kind.word} {name}"
+    own = entry.per_broker.get(broker, {})
+    wanted, before = config_of(kind, name, entry.settings | own, present), {} if present is None else present.attributes
+    place = kind.section, name, *((PER_BROKER, broker) if "attributes" in own else ()), "attributes"
+    changes = {key: value for key, value in wanted.attributes.items() if before.get(key) != value}
+    for key, value in changes.items():
+        with file.document.at((*place, key), subject):
+            attributes.changed({}, {key: value}, attributes.TOPIC_VALUES if kind is TOPIC else attributes.GROUP_VALUES)
+    if isinstance(wanted, TopicConfig) and changes:
+        with file.document.at(place, subject):
             attributes.check_policy(wanted)
+    return wanted
 
 
 def is_apache_4(master: Master) -> bool:

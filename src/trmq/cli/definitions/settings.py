@@ -47,7 +47,7 @@ TOPIC = Kind(
         "order": Setting("order", bool, since_5=True),
         "filter_type": Setting("topic_filter_type", ("SINGLE_TAG", "MULTI_TAG")),
         "sys_flag": Setting("topic_sys_flag", JAVA_INTS),
-        "attributes": Setting("attributes", dict[str, str | int | bool], since_5=True),
+        "attributes": Setting("attributes", dict[str, str | float | bool], since_5=True),
     },
 )
 GROUP = Kind(
@@ -67,7 +67,7 @@ GROUP = Kind(
         "broker_id": Setting("broker_id", JAVA_LONGS),
         "slow_broker_id": Setting("which_broker_when_consume_slowly", JAVA_LONGS),
         "sys_flag": Setting("group_sys_flag", JAVA_INTS, since_5=True),
-        "attributes": Setting("attributes", dict[str, str | int | bool], since_5=True),
+        "attributes": Setting("attributes", dict[str, str | float | bool], since_5=True),
     },
 )
 
@@ -94,7 +94,7 @@ def config_of(kind: Kind, name: str, settings: Mapping[str, Any], present: Confi
     given = {key: value for key, value in settings.items() if value is not None}
     if "retry_delays" in given:
         given["retry_delays"] = listed_policy([round(seconds * 1000) for seconds in given["retry_delays"]])
-    given["attributes"] = {key: str(one).lower() if isinstance(one, int) else one for key, one in given.get("attributes", {}).items()}
+    given["attributes"] = {key: one if isinstance(one, str) else str(one).lower() for key, one in given.get("attributes", {}).items()}
     fields = {kind.settings[key].field: value for key, value in given.items()}
     if kind is TOPIC:
         old = present if isinstance(present, TopicConfig) else TopicConfig(name, NEW_TOPIC_QUEUES, NEW_TOPIC_QUEUES)

@@ -11,12 +11,21 @@ import attrs
 import msgspec
 
 from trmq.broker.access.policy import Entry, checked_entry
-from trmq.broker.access.users import TOO_LARGE, USER_BYTES_MAX, User
+from trmq.broker.access.users import TOO_LARGE, USER_BYTES_MAX
+from trmq.broker.access.users import User as StoredUser
 from trmq.broker.handlers.admin.access import NAME, PASSWORD_BYTES_MAX
 from trmq.errors import ConfigError
 from trmq.wire.bodies.access import PolicyEntryInfo
+from trmq.wire.limits import RATES
 
 from .document import Document
+
+
+class User(StoredUser, frozen=True):
+    """`send_rate` is its limit in messages a second, or 0. Brokers keep that beside the user."""
+
+    send_rate: int = 0
+
 
 Users = Mapping[str, User]
 
@@ -35,13 +44,18 @@ class WrittenUser:
     super: bool = False
     enabled: bool = True
     policies: list[WrittenEntry] = attrs.Factory(list)
+    send_rate: int | None = None
 
 
 def written_users(users: Users) -> dict[str, dict[str, Any]]:
     def written(entry: Entry) -> WrittenEntry:
         return WrittenEntry(entry.resource, [*entry.actions], "Allow" if entry.allows else "Deny", [*entry.source_ips], entry.is_default)
 
-    return {name: attrs.asdict(WrittenUser(one.is_super, one.enabled, [*map(written, one.entries)])) for name, one in sorted(users.items())}
+    def members(user: User) -> dict[str, Any]:
+        whole = WrittenUser(user.is_super, user.enabled, [*map(written, user.entries)], user.send_rate or None)
+        return attrs.asdict(whole, filter=lambda _, value: value is not None)
+
+    return {name: members(user) for name, user in sorted(users.items())}
 
 
 def encode_users(users: Users) -> str:
@@ -74,7 +88,9 @@ def _checked(name: str, written: WrittenUser) -> User:
             raise ConfigError(f"the resource {entry.resource!r} has a space, so it fits no name: remove the space")
         if entries.setdefault(entry.key, entry) != entry:
             raise ConfigError(f"there are two entries for {entry.resource}: give one")
-    user = User(name, written.super, written.enabled, tuple(entries.values()))
+    if written.send_rate is not None and written.send_rate not in RATES:
+        raise ConfigError(f"give send_rate in messages a second, from {RATES.start} to {RATES.stop - 1}, or leave it out")
+    user = User(name, written.super, written.enabled, tuple(entries.values()), send_rate=written.send_rate or 0)
     if len(msgspec.json.encode(user)) > USER_BYTES_MAX:
         raise ConfigError(TOO_LARGE)
     return user

@@ -8,19 +8,18 @@ from functools import partial
 from typing import NamedTuple
 
 from trmq.broker.access.policy import Entry
-from trmq.broker.access.users import User
 from trmq.client.admin.access import Access
 from trmq.errors import ConfigError
 from trmq.plain_text import inert
 from trmq.wire.bodies.access import SUBJECT_PREFIX, AclInfo, PolicyInfo
 from trmq.wire.codes import RequestCode
 
-from .user_file import Users
+from .user_file import User, Users
 
 
 class Step(NamedTuple):
     text: str
-    run: Callable[[], Awaitable[None]]
+    run: Callable[[], Awaitable[object]]
 
 
 async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
@@ -40,7 +39,10 @@ async def users_of(access: Access) -> Users:
     entries: dict[str, list[Entry]] = {}
     for one in await access.permissions():
         entries.setdefault(one.user, []).append(_sorted(Entry(one.resource, one.actions, one.allows, one.source_ips, one.is_default)))
-    return {one.name: User(one.name, one.is_super, one.enabled, tuple(entries.get(one.name, ()))) for one in await access.users()}
+    return {
+        one.name: User(one.name, one.is_super, one.enabled, tuple(entries.get(one.name, ())), send_rate=one.send_rate)
+        for one in await access.users()
+    }
 
 
 def merged(groups: Mapping[str, Users]) -> Users:
@@ -87,6 +89,9 @@ def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
         text = "; ".join(f"{'allow' if one.allows else 'deny'} {_words(one)}" for one in changed)
         yield Step(text, partial(_put, access, name, changed))
     yield from revoke(allows=False)
+    if old.send_rate != new.send_rate:
+        text = f"limit to {new.send_rate:,} sends a second" if new.send_rate else "remove the limit on sends"
+        yield Step(text, partial(access.limit_user, name, new.send_rate or None))
     if old.is_super < new.is_super:
         yield Step("make a Super user", partial(update, is_super=True))
     if old.enabled < new.enabled:
