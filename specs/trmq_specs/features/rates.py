@@ -1,0 +1,145 @@
+"""# Rate limits and pauses
+
+An operator limits the messages that a group gets or that a topic takes, or pauses a group. Each broker group counts for itself. A consumer
+waits, and gets no error. A send above a limit is refused, and is not stored.
+
+Sources: ref:client#4. Apache has neither limits nor a pause.
+
+**Not promised**:
+
+- The rate at which handlers run. A consumer still works on the messages that it has fetched before.
+- One rate for a group whose members read at the master and at a slave at once, because some cannot reach the master.
+- That a slave which has not yet copied its master's groups knows their limits.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
+from trmq_specs.history import History
+from trmq_specs.history.event import FeatureEvent, event
+
+SOURCE = "ref:client#4"
+SLACK, BURST_S = 0.1, 2.0
+"""A broker that starts has a full bucket. These cover some starts, and one batch above the rate."""
+
+
+@event
+class RateSet(FeatureEvent):
+    """The operator's request has returned. `name` is a group or a topic, and nothing has used it before."""
+
+    at: float
+    name: str
+    rate: int
+
+
+@event
+class PauseSet(FeatureEvent):
+    at: float
+    group: str
+
+
+@event
+class PauseLifted(FeatureEvent):
+    """The operator is about to resume the group."""
+
+    at: float
+    group: str
+
+
+@event
+class LimitedReceived(FeatureEvent):
+    at: float
+    group: str
+
+
+@event
+class LimitedSent(FeatureEvent):
+    """A batch of `count` messages got SEND_OK."""
+
+    at: float
+    topic: str
+    count: int
+
+
+@event
+class RateMeasured(FeatureEvent):
+    """From `since` until now there was no fault and no pause, and the group had a backlog."""
+
+    at: float
+    group: str
+    since: float
+
+
+def rates(history: History) -> dict[str, RateSet]:
+    return {each.name: each for each in history.events if isinstance(each, RateSet)}
+
+
+def received(history: History) -> Iterator[LimitedReceived]:
+    return (each for each in history.events if isinstance(each, LimitedReceived))
+
+
+def allowed(limit: RateSet, at: float) -> float:
+    return limit.rate * ((1 + SLACK) * (at - limit.at) + BURST_S)
+
+
+@clause(
+    "P-RATE-1",
+    "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover.",
+    source=SOURCE,
+    mutants=("a_start_forgets_the_limits",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def at_most_the_rate(history: History) -> Witnesses:
+    limits, counts = rates(history), dict[str, int]()
+    for each in received(history):
+        counts[each.group] = counts.get(each.group, 0) + 1
+        yield each, counts[each.group] <= allowed(limits[each.group], each.at)
+
+
+@clause(
+    "P-RATE-2",
+    "No broker gives a paused group a message, also after a restart or a failover.",
+    source=SOURCE,
+    mutants=("a_start_forgets_the_limits",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def nothing_while_paused(history: History) -> Witnesses:
+    for pause in (each for each in history.events if isinstance(each, PauseSet)):
+        ends = [each.at for each in history.events if isinstance(each, PauseLifted) and each.group == pause.group]
+        end = min(ends, default=math.inf)
+        yield pause, not any(each.group == pause.group and pause.at <= each.at < end for each in received(history))
+
+
+@clause(
+    "P-RATE-3",
+    "A limited topic takes no more than its rate and a tenth at a broker group. A batch counts by its messages.",
+    source=SOURCE,
+    mutants=("a_batch_counts_as_one",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def sends_within_the_rate(history: History) -> Witnesses:
+    limits, counts = rates(history), dict[str, int]()
+    for each in (each for each in history.events if isinstance(each, LimitedSent)):
+        counts[each.topic] = counts.get(each.topic, 0) + each.count
+        yield each, counts[each.topic] <= allowed(limits[each.topic], each.at)
+
+
+@clause(
+    "P-RATE-4",
+    "A limited group with a backlog gets at least nine tenths of its rate, once the faults and its pause have ended.",
+    source=SOURCE,
+    kind="eventually",
+    mutants=("a_turn_waits_for_the_deadline",),
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def nearly_the_rate(history: History) -> Witnesses:
+    for span in (each for each in history.events if isinstance(each, RateMeasured)):
+        count = sum(each.group == span.group and span.since <= each.at <= span.at for each in received(history))
+        yield span, count >= (1 - SLACK) * rates(history)[span.group].rate * (span.at - span.since)
