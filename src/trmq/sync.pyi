@@ -322,6 +322,22 @@ class Admin:
         A queue in which the source has no offset stays. Raises `ConfigError` if it has none at all, `RemoteRefused` if the target does not
         exist, and `ConnectionLost` while a master of the topic is down."""
 
+    def limit_group(self, group: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
+        """Give the group at most `rate` messages a second at each broker group, and return their names. None removes the limit.
+
+        Like the next methods, it raises `ConfigError` for an unknown name, and if a broker has no limits, as Apache's. The other broker
+        groups have the change then. A warning names those that have no master now."""
+
+    def pause_group(self, group: str, *, seconds: float | None = None, cluster: str | None = None) -> None:
+        """Give the group no messages for `seconds`, or until `resume_group`. The end is a time of this machine's clock."""
+
+    def resume_group(self, group: str, *, cluster: str | None = None) -> None:
+        """End the group's pause. Its rate limit stays."""
+
+    def limit_topic(self, topic: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
+        """Let producers send `rate` messages a second to the topic at each of its broker groups, and return their names. None removes
+        the limit."""
+
     def message_by_id(self, offset_message_id: str, *, listed_only: bool = False) -> Received:
         """Fetch a message, also if its broker has another address by now. Raises `MessageIllegal` for a bad id, `RemoteRefused` if it is
         deleted. `listed_only`: ask only the brokers of the cluster, and never another address that the id names."""
@@ -390,6 +406,11 @@ class Access:
         cluster: str | None = None,
     ) -> None:
         """Change what is given, and keep the rest."""
+
+    def limit_user(self, name: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
+        """Let the user send `rate` messages a second at each broker group, and return their names. None removes the limit.
+
+        Raises `ConfigError` if a broker has ignored the limit, as Apache's does."""
 
     def delete_user(self, name: str, *, cluster: str | None = None) -> None:
         """Delete a user with its policies."""

@@ -44,11 +44,13 @@ from trmq.wire.bodies.report import HARuntimeInfo
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.admin import ONLY_GROUP
+from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group, check_topic
 from trmq.wire.retry_policy import listed_policy
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
+from . import limits
 from .access import CHANGE_S, Access
 from .dead_letters import DeadLetter, DeadLetters, Selection
 from .elections import Elections
@@ -564,6 +566,54 @@ class Admin:
             raise ConfigError(f"group {source_group} has no offsets in topic {topic}: check both names")
         await OffsetReset(self._instance, target_group, route, -1, True).move(offsets)
         return offsets
+
+    # --- rate limits and pauses
+
+    async def limit_group(self, group: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
+        """Give the group at most `rate` messages a second at each broker group, and return their names. None removes the limit.
+
+        Like the next methods, it raises `ConfigError` for an unknown name, and if a broker has no limits, as Apache's. The other broker
+        groups have the change then. A warning names those that have no master now.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         await mq.admin.create_topic("orders")
+        ...         await mq.admin.create_group("billing")
+        ...         print(await mq.admin.limit_topic("orders", 5000), await mq.admin.limit_group("billing", 100))
+        ...         await mq.admin.pause_group("billing", seconds=600)
+        ...         await mq.admin.resume_group("billing")
+        ...         print((await mq.admin.group("billing"))["attributes"])
+        >>> trio.run(main)
+        ['broker-a'] ['broker-a']
+        {'trmq.consume.rate': '100'}
+        """
+        return await self._set_of_group(group, CONSUME_RATE, limits.checked_rate(rate), cluster)
+
+    async def pause_group(self, group: str, *, seconds: float | None = None, cluster: str | None = None) -> None:
+        """Give the group no messages for `seconds`, or until `resume_group`. The end is a time of this machine's clock."""
+        await self._set_of_group(group, PAUSED_UNTIL, limits.pause_end_ms(self._instance.host.wall_ms(), seconds), cluster)
+
+    async def resume_group(self, group: str, *, cluster: str | None = None) -> None:
+        """End the group's pause. Its rate limit stays."""
+        await self._set_of_group(group, PAUSED_UNTIL, None, cluster)
+
+    async def _set_of_group(self, group: str, name: str, value: int | None, cluster: str | None) -> list[str]:
+        if (settings := await self.group(group)) is None:
+            raise ConfigError(f"group {group} does not exist: check its name, or create it first")
+        return await limits.set_of_group(self._instance, await self._broker_groups(cluster), settings, name, value)
+
+    async def limit_topic(self, topic: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
+        """Let producers send `rate` messages a second to the topic at each of its broker groups, and return their names. None removes
+        the limit."""
+        limits.checked_rate(rate)
+        try:
+            route = await self.route(topic)
+        except RouteNotFound:
+            raise ConfigError(f"topic {topic} does not exist: check its name, or create it first") from None
+        groups = {name: members for name, members in (await self._broker_groups(cluster)).items() if name in route.brokers}
+        if not groups:
+            raise ConfigError(f"no broker of cluster {cluster!r} has topic {topic}: check both names")
+        return await limits.limit_topic(self._instance, groups, topic, rate)
 
     # --- messages
 
