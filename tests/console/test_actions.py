@@ -147,7 +147,7 @@ def test_a_topic_changes_only_when_confirmed_and_hides_no_message(acting, mq):
     with mq.producer() as producer:
         producer.send("made", b"x", queue=mq.admin.route("made").publish[2])
     done = acting.ok("set-topic", topic="made", queues=1, confirm=True)
-    assert (done["before"], done["kept"]) == ({"queues": 3, "perm": 6, "type": "FIFO"}, 1)
+    assert (done["before"], done["kept"]) == ({"queues": 3, "perm": 6, "type": "FIFO", "send_rate": 0}, 1)
     route = mq.admin.route("made")
     assert (len(route.publish), len(route.subscribe), acting.ok("topic?name=made")["settings"]) == (1, 3, done["after"])
 
@@ -157,7 +157,8 @@ def test_a_group_changes_only_when_confirmed_and_keeps_its_other_settings(acting
     assert mq.admin.group("made") is None
     acting.ok("set-group", group="made", retries=3, retry_delays=[1, 2.5], confirm=True)
     done = acting.ok("set-group", group="made", enabled=False, confirm=True)
-    assert done["after"] == {"retries": 3, "retry_delays": [1, 2.5], "enabled": False, "orderly": False, "broadcast": True}
+    switches = {"enabled": False, "orderly": False, "broadcast": True}
+    assert done["after"] == {"retries": 3, "retry_delays": [1, 2.5], "rate": 0, "paused_until_ms": 0} | switches
     assert acting.ok("group?name=made")["settings"] == done["after"]
 
 

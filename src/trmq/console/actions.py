@@ -11,17 +11,22 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from trmq.client import Client
+from trmq.client.admin.limits import pause_end_ms
 from trmq.errors import ConfigError
 from trmq.message import MessageQueue
 from trmq.survey import changes
 from trmq.survey.reports import moves_single_queues
+from trmq.wire.limits import RATES
 
 from .browse import offset_since
 from .fields import Moment, Offset, QueueId, Text
 from .picture import Picture
 
 QUEUES_MAX = 1024
+UNTIL_RESUMED = -1
 View = dict[str, Any]
+Rate = Annotated[int, Meta(ge=0, lt=RATES.stop)]
+"""Messages a second. 0 removes the limit."""
 
 
 class Action(Struct, kw_only=True, forbid_unknown_fields=True):
@@ -56,6 +61,7 @@ class SetTopic(Action):
     queues: Annotated[int, Meta(ge=1, le=QUEUES_MAX)] | None = None
     perm: Literal[2, 4, 6] | None = None
     type: Literal["NORMAL", "FIFO", "DELAY", "TRANSACTION", "LITE", "PRIORITY", "MIXED"] | None = None
+    send_rate: Rate | None = None
 
 
 class SetGroup(Action):
@@ -67,6 +73,9 @@ class SetGroup(Action):
     enabled: bool | None = None
     orderly: bool | None = None
     broadcast: bool | None = None
+    rate: Rate | None = None
+    pause_s: Annotated[int, Meta(ge=UNTIL_RESUMED, le=365 * 86_400)] | None = None
+    """0 resumes the group."""
 
 
 class Transfer(Action):
@@ -112,7 +121,8 @@ async def _targets(mq: Client, asked: Reset) -> dict[MessageQueue, int]:
 
 async def set_topic(mq: Client, asked: SetTopic) -> View:
     """An existing topic stays on its broker groups. Queues that are taken away stay readable while they hold messages."""
-    preview = await changes.preview_topic(mq, asked.topic, {"queues": asked.queues, "perm": asked.perm, "type": asked.type})
+    wanted = {"queues": asked.queues, "perm": asked.perm, "type": asked.type, "send_rate": asked.send_rate}
+    preview = await changes.preview_topic(mq, asked.topic, wanted)
     if asked.confirm:
         attributes = {changes.MESSAGE_TYPE: asked.type} if asked.type else None
         create = partial(mq.admin.create_topic, asked.topic, queues=asked.queues, perm=asked.perm, attributes=attributes)
@@ -121,15 +131,24 @@ async def set_topic(mq: Client, asked: SetTopic) -> View:
         else:
             for address in (await changes.masters_of(mq, asked.topic)).values():
                 await create(broker=address)
+        if asked.send_rate is not None:
+            await mq.admin.limit_topic(asked.topic, asked.send_rate or None)
     return preview
 
 
 async def set_group(mq: Client, asked: SetGroup) -> View:
     given = {name: value for name in changes.GROUP_SETTINGS if (value := getattr(asked, name)) is not None}
-    preview = await changes.preview_group(mq, asked.group, given | {"retry_delays": asked.retry_delays})
+    seconds = None if asked.pause_s == UNTIL_RESUMED else asked.pause_s
+    until_ms = asked.pause_s and pause_end_ms(mq._instance.host.wall_ms(), seconds)
+    wanted = given | {"retry_delays": asked.retry_delays, "rate": asked.rate, "paused_until_ms": until_ms}
+    preview = await changes.preview_group(mq, asked.group, wanted)
     if asked.confirm:
         settings = {changes.GROUP_SETTINGS[name]: value for name, value in given.items()}
         await mq.admin.create_group(asked.group, retry_delays=asked.retry_delays, **settings)
+        if asked.rate is not None:
+            await mq.admin.limit_group(asked.group, asked.rate or None)
+        if asked.pause_s is not None:
+            await (mq.admin.pause_group(asked.group, seconds=seconds) if asked.pause_s else mq.admin.resume_group(asked.group))
     return preview
 
 

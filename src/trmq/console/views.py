@@ -84,7 +84,7 @@ async def group(watcher: Watcher, name: str) -> View:
         return found | {"error": str(error)}
     with suppress(TrmqError):  # Apache's brokers show settings only to a user who may list all groups
         stored = await watcher.mq.admin.group(name)
-        found["settings"] = stored and group_settings(stored)
+        found["settings"] = stored and group_settings(stored, watcher.mq._instance.host.wall_ms())
     return found
 
 

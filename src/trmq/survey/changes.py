@@ -13,6 +13,7 @@ from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.routes import MASTER, TopicRoute
 from trmq.errors import ConfigError, RouteNotFound
 from trmq.message import READ, WRITE, MessageQueue
+from trmq.wire.limits import SEND_RATE, GroupLimit, number_of
 from trmq.wire.names import check_group, check_topic
 from trmq.wire.retry_policy import UNUSED
 
@@ -113,15 +114,17 @@ async def topic_settings(mq: Client, topic: str) -> Row | None:
     addresses = [members[min(members)] for _, members in sorted(route.brokers.items()) if members]
     if not addresses or (config := await mq.admin._topic_config(addresses[0], topic)) is None:
         return None
-    return {"queues": config.write_queue_nums, "perm": config.perm & (READ | WRITE), "type": config.attributes.get(MESSAGE_TYPE)}
+    shape = {"queues": config.write_queue_nums, "perm": config.perm & (READ | WRITE), "type": config.attributes.get(MESSAGE_TYPE)}
+    return shape | {"send_rate": number_of(config.attributes, SEND_RATE)}
 
 
-def group_settings(stored: Mapping[str, Any]) -> Row:
+def group_settings(stored: Mapping[str, Any], now_ms: int) -> Row:
     """`retry_delays` are seconds. They are empty for the delay levels, and None for an exponential policy."""
     policy = stored.get("groupRetryPolicy") or {}
     listed = (policy.get("customizedRetryPolicy") or {}).get("next") or []
     delays = None if policy.get("type") == "EXPONENTIAL" else [ms / 1000 for ms in listed[UNUSED:] or listed[-1:]]
-    return {name: stored.get(key) for name, key in GROUP_SETTINGS.items()} | {"retry_delays": delays}
+    limit = GroupLimit.of(stored.get("attributes") or {}).at(now_ms)
+    return {name: stored.get(key) for name, key in GROUP_SETTINGS.items()} | {"retry_delays": delays} | limit._asdict()
 
 
 async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
@@ -131,14 +134,17 @@ async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
     before = await topic_settings(mq, topic)
     kept = (await mq.admin.hidden(topic, wanted["queues"]))[1] if before else 0
     brokers = list(await masters_of(mq, topic)) if before else await _all_brokers(mq)
-    return _preview(before, {"queues": NEW_TOPIC_QUEUES, "perm": READ | WRITE, "type": None}, wanted, brokers) | {"kept": kept}
+    return _preview(before, {"queues": NEW_TOPIC_QUEUES, "perm": READ | WRITE, "type": None, "send_rate": 0}, wanted, brokers) | {
+        "kept": kept
+    }
 
 
 async def preview_group(mq: Client, group: str, wanted: Row) -> Row:
     if problem := check_group(group):
         raise ConfigError(problem)
-    stored = await mq.admin.group(group)
-    return _preview(None if stored is None else group_settings(stored), group_settings(NEW_GROUP), wanted, await _all_brokers(mq))
+    stored, now_ms = await mq.admin.group(group), mq._instance.host.wall_ms()
+    before = None if stored is None else group_settings(stored, now_ms)
+    return _preview(before, group_settings(NEW_GROUP, now_ms), wanted, await _all_brokers(mq))
 
 
 async def _all_brokers(mq: Client) -> list[str]:

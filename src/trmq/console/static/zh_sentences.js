@@ -6,6 +6,10 @@ const queues = (v) => `${v.broker} 上 ${v.topic} 的队列 ${v.queue}${v.queues
 
 /** By cause: the finding and its remedy. */
 export const FINDINGS = {
+  paused: (v, group) => [
+    `该组${v.only ? `在 ${v.only} 上` : ""}已暂停${v.until_ms ? `，直到 ${clock(v.until_ms)}` : ""}，堆积 ${number(v.lag)} 条。`,
+    `要结束暂停，请运行 \`trmq group resume ${group}\`。`,
+  ],
   refused: (v) => [
     `Broker 拒绝了该组的请求：${v.reason}。`,
     "如果是设置导致的，请修改该组、主题或 Broker 的设置；如果是访问控制导致的，请检查消费者的用户名和密码，并授予该组及其主题的 Sub 权限（`trmq user show`）。",
@@ -34,6 +38,10 @@ export const FINDINGS = {
   too_slow: (v) => [
     `消费太慢，堆积 ${number(v.lag)} 条：每秒完成 ${number(v.done_per_s)} 条，新增 ${number(v.in_per_s)} 条，${v.catch_up_ms == null ? "永远追不上" : `约 ${duration(v.catch_up_ms)}后追上`}。`,
     "请加快处理程序或增加线程；如果消费者少于队列，也可以增加消费者。",
+  ],
+  limited: (v, group) => [
+    `${v.where ? `该组每秒的限速为：${v.where}` : `该组在每个 Broker 组上限速为每秒 ${number(v.rate)} 条`}。${v.in_per_s ? `每秒新增 ${number(v.in_per_s)} 条，永远追不上。` : ""}`,
+    `要修改限速，请运行 \`trmq group limit ${group} RATE\`；RATE 为 none 时取消限速。`,
   ],
   more_members_than_queues: (v) => [
     `该组有 ${number(v.members)} 个消费者，但只有 ${number(v.queues)} 个队列，因此有 ${number(v.members - v.queues)} 个空闲。`,

@@ -7,6 +7,7 @@ import { language, t } from "../words.js";
 import { FINDINGS } from "../zh_sentences.js";
 
 const CAUSES = {
+  paused: t("Paused"),
   refused: t("Refused"),
   no_member: t("No member"),
   different_subscriptions: t("Different subscriptions"),
@@ -15,11 +16,12 @@ const CAUSES = {
   queue_without_owner: t("Queue without an owner"),
   retry_storm: t("Storm of retries"),
   too_slow: t("Too slow"),
+  limited: t("Limited"),
   more_members_than_queues: t("Idle members"),
 };
 
 const title = ({ cause }) => CAUSES[cause] ?? cause;
-const tone = ({ stuck }) => (stuck ? "bad" : "warn");
+const tone = ({ stuck, cause }) => (stuck ? "bad" : cause === "limited" ? "plain" : "warn");
 
 /** The server's sentences are English. */
 const sentences = (group, one) => (language !== "en" && FINDINGS[one.cause]?.(one.values, group)) || [one.text, one.remedy];
