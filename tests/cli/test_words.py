@@ -15,8 +15,8 @@ from process.server import CLEAN_ENV, trmq
 pytestmark = pytest.mark.slow
 
 VERBS = {
-    "topic": ["list", "create", "show", "delete"],
-    "group": ["list", "create", "show", "reset", "clone", "delete"],
+    "topic": ["list", "create", "show", "limit", "delete"],
+    "group": ["list", "create", "show", "reset", "clone", "limit", "pause", "resume", "delete"],
     "message": ["get", "query", "timers", "transactions", "resume", "trace"],
     "cluster": ["list", "add", "drain"],
     "ha": ["status", "promote", "demote", "transfer", "elect", "forget", "retire", "voters", "controllers", "epochs"],
@@ -24,7 +24,7 @@ VERBS = {
     "demo": ["failover"],
     "config": ["check", "show", "keys", "set"],
     "spec": ["list", "show"],
-    "user": ["list", "create", "update", "delete", "allow", "deny", "revoke", "show", "export", "apply"],
+    "user": ["list", "create", "update", "delete", "allow", "deny", "revoke", "limit", "show", "export", "apply"],
     "dlq": ["list", "show", "resend", "export"],
 }
 PLAIN = ["serve", "namesrv", "dev", "produce", "consume", "bench", "sim", "console", "completion"]

@@ -54,6 +54,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "create": "Create a topic or change its queues, permission and retention.",
         "show": "Route, queues and offsets of a topic.",
         "purge": "Hide all messages that a topic has now.",
+        "limit": "Limit the messages a second that producers send to a topic.",
         "delete": "Delete a topic from brokers and name servers.",
     },
     "group": {
@@ -62,6 +63,9 @@ NOUNS: dict[str, dict[str, str]] = {
         "show": "Members, offsets and lag of a group.",
         "reset": "Set the group's offsets of a topic: earliest, latest or a time.",
         "clone": "Give a group the offsets of another group.",
+        "limit": "Limit the messages a second that a group gets.",
+        "pause": "Give a group no messages, for a time or until it is resumed.",
+        "resume": "End the pause of a group.",
         "delete": "Delete a consumer group.",
     },
     "message": {
@@ -80,6 +84,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "allow": "Allow a user actions on a resource.",
         "deny": "Deny a user actions on a resource.",
         "revoke": "Remove a user's entry for a resource.",
+        "limit": "Limit the messages a second that a user sends.",
         "show": "The policy entries of a user, or of all.",
         "export": "Print all users and their policies as a file.",
         "apply": "Create and change users and policies as a file says.",

@@ -1,4 +1,4 @@
-"""`trmq group`: create, list, show (lag), reset and clone offsets, delete."""
+"""`trmq group`: create, list, show (lag), reset and clone offsets, delete; and the names of the commands for limits."""
 
 from __future__ import annotations
 
@@ -14,6 +14,10 @@ from trmq.errors import ConfigError
 from trmq.plain_text import inert
 from trmq.survey.causes import duration
 from trmq.survey.groups import group_rows, group_view
+
+from .limits import limit_group as limit_group
+from .limits import pause_group as pause_group
+from .limits import resume_group as resume_group
 
 
 def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:

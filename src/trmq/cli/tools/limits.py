@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated
 
 from cyclopts import Parameter
@@ -11,8 +12,9 @@ from cyclopts import Parameter
 from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, TrmqError
 from trmq.plain_text import inert
+from trmq.survey.changes import topic_settings
 from trmq.wire.limits import RATES
 
 UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
@@ -39,6 +41,14 @@ def _say_rate(who: str, verb: str, rate: int | None, brokers: Sequence[str]) -> 
         return
     total = f" at each of {len(brokers)} broker groups, so up to {rate * len(brokers):,} in all" if len(brokers) > 1 else ""
     print(f"{inert(who)} {verb} at most {rate:,} message{'s' * (rate != 1)} a second{total}")
+
+
+async def send_limit_for_people(mq: Client, topic: str) -> dict[str, str]:
+    """A line of `trmq topic show`, if the topic has a limit and the user may see its settings."""
+    with suppress(TrmqError):
+        if rate := (await topic_settings(mq, topic) or {}).get("send_rate"):
+            return {"send limit": f"{rate:,}/s at each broker group"}
+    return {}
 
 
 def limit_group(group: str, rate: str, *, cluster: str | None = None, namesrv: NameServer = None) -> int:

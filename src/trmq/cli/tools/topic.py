@@ -17,6 +17,8 @@ from trmq.errors import ConfigError
 from trmq.plain_text import amount, inert
 from trmq.survey.topics import queue_row, topic_row, topic_rows
 
+from .limits import limit_topic as limit_topic
+from .limits import send_limit_for_people
 from .topic_retention import refuse_to_hide, retention_attributes, retention_for_people, tell_retention
 
 UNKNOWN = "?"
@@ -172,7 +174,7 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
             row = await topic_row(mq, topic)
             if row["messages"] is None and stats:  # a user who may only consume or change the topic sees its queues
                 row |= {"queues": len(stats), "messages": sum(one.max_offset - one.min_offset for one in stats)}
-            show_one(_for_people(row) | retention_for_people(row), output)
+            show_one(_for_people(row) | retention_for_people(row) | await send_limit_for_people(mq, topic), output)
             _say_unknown([row])
         elif totals:
             show_one(await topic_row(mq, topic), output)

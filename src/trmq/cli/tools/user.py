@@ -16,6 +16,8 @@ from trmq.client import Client
 from trmq.client.admin.access import by_broker_group
 from trmq.errors import ConfigError
 
+from .limits import limit_user as limit_user
+
 BrokerGroup = Annotated[str | None, Parameter(name=["--broker", "-b"], help="Only this broker group (brokerName).")]
 
 
@@ -32,7 +34,8 @@ def list_user(*, cluster: str | None = None, namesrv: NameServer = None, output:
 
     async def work(mq: Client) -> None:
         users = await mq.admin.access.users(cluster=cluster)
-        show([{"user": one.name, "super": one.is_super, "enabled": one.enabled} for one in users], output, empty="no users")
+        rows = [{"user": one.name, "super": one.is_super, "enabled": one.enabled, "send_rate": one.send_rate or None} for one in users]
+        show(rows, output, empty="no users")
 
     return with_client(work, namesrv)
 
