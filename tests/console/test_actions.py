@@ -162,6 +162,19 @@ def test_a_group_changes_only_when_confirmed_and_keeps_its_other_settings(acting
     assert acting.ok("group?name=made")["settings"] == done["after"]
 
 
+def test_limits_and_a_pause_are_set_only_when_confirmed_and_show_on_the_pages(acting, mq):
+    with_backlog(mq, "limited", consumed=(0,), stored=(1,))
+    assert acting.ok("set-group", group="limited", rate=5, pause_s=600)["after"]["paused_until_ms"] > 0
+    assert mq.admin.group("limited")["attributes"] == {}
+    acting.ok("set-group", group="limited", rate=5, pause_s=-1, confirm=True)
+    acting.ok("set-topic", topic="limited", send_rate=7, confirm=True)
+    page = acting.ok("group?name=limited")
+    assert ({"paused", "limited"} <= {one["cause"] for one in page["findings"]}, page["settings"]["rate"]) == (True, 5)
+    assert acting.ok("topic?name=limited")["settings"]["send_rate"] == 7
+    acting.ok("set-group", group="limited", rate=0, pause_s=0, confirm=True)
+    assert mq.admin.group("limited")["attributes"] == {}
+
+
 def test_a_wrong_change_gets_a_sentence(acting, mq):
     with_backlog(mq, "wrong", consumed=(0,), stored=(1,))
     names, broker = {"group": "wrong", "topic": "wrong"}, mq.admin.masters()[0]
