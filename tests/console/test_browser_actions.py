@@ -99,6 +99,20 @@ def test_create_a_topic_and_a_group_and_change_one(page, acting, mq):
     assert (len(mq.admin.route("fresh").publish), group["retryMaxTimes"], group["consumeEnable"]) == (3, 3, False)
 
 
+def test_pause_and_limit_a_group(page, acting, mq):
+    mq.admin.create_group("hasty")
+    page.goto(f"{acting.url}/#group?name=hasty")
+    click(page, "Change the group")
+    page.get_by_label("Rate limit").fill("100")
+    page.get_by_label("Paused").select_option("Until it is resumed")
+    click(page, "Preview")
+    click(page, "Apply the change")
+    expect(page.locator("dialog .notice.good")).to_be_visible()
+    page.reload()
+    expect(page.locator("[data-cause=paused]")).to_contain_text("trmq group resume hasty")
+    expect(page.locator("dd", has_text="100 / s at each broker group")).to_be_visible()
+
+
 def test_hand_the_masters_role_over_and_see_a_read_only_broker(page):
     with trmq.testing.cluster(mode="raft") as cluster, console_of(cluster.namesrv, "--allow-changes") as console:
         page.goto(console.url)

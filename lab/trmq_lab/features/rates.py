@@ -37,8 +37,8 @@ async def flood(run: Run, mq: trmq.Client) -> None:
 
 async def prepare(run: Run, mq: trmq.Client) -> None:
     async with mq.producer() as producer:
-        for _ in range(MESSAGES // 500):
-            await producer.send_batch(BACKLOG, [producer.prepare(BACKLOG, "x") for _ in range(500)])
+        for _ in range(MESSAGES // 100):
+            await producer.send_batch(BACKLOG, [producer.prepare(BACKLOG, "x") for _ in range(100)])
     for group in GROUPS:
         await mq.admin.create_group(group)
         await mq.admin.limit_group(group, RATE)
