@@ -5,13 +5,17 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from trmq.errors import RemoteRefused
+from trmq.message import SENDS_PAUSED, WRITE
 from trmq.plain_text import inert
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
 from .file import encode_definitions
 from .masters import Master
-from .settings import GROUP, TOPIC, Settings, settings_of
+from .settings import GROUP, TOPIC, Config, Settings, settings_of
 from .user_file import Users
 from .user_plan import merged, users_of
 
@@ -22,11 +26,18 @@ async def exported(masters: Sequence[Master]) -> str:
     for kind in TOPIC, GROUP:
         for master in masters:
             for name, config in master.sections[kind.section].items():
-                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, config)
+                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, _without_pause(config))
     if static := sorted({topic for master in masters for topic in master.static_topics}):
         print(inert(f"static topics are left out: {', '.join(static)}"), file=sys.stderr)
     users = merged({master.name: await _users(master) for master in masters})
     return encode_definitions(found, [master.name for master in masters], users)
+
+
+def _without_pause(config: Config) -> Config:
+    """`trmq cluster add` and `drain` make an ordered topic read-only while they pause it."""
+    if isinstance(config, TopicConfig) and SENDS_PAUSED in config.attributes:
+        return replace(config, perm=config.perm | WRITE)
+    return config
 
 
 async def _users(master: Master) -> Users:

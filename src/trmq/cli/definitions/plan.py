@@ -13,8 +13,10 @@ from msgspec.structs import replace
 from trmq.broker.tables import attributes
 from trmq.client import Client
 from trmq.client.admin.new_broker import introduce_groups
+from trmq.client.admin.results import QueueStats
 from trmq.client.core.routes import MASTER
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, RouteNotFound
+from trmq.message import SENDS_PAUSED, WRITE
 from trmq.wire.bodies.route import TopicConfig
 
 from . import user_plan
@@ -82,6 +84,9 @@ class Plan:
             return
         wanted = checked_config(self._file, kind, name, master.name, present)
         wanted = _storable(kind, master, wanted, present or kind.config(name), lacking)
+        if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig) and await self._opens_too_soon(master, present, wanted):
+            self.notes.append(f"{subject} stays read-only on {master.name}, until `trmq cluster add` or `drain` opens it")
+            wanted = replace(wanted, perm=wanted.perm & ~WRITE)
         if not (text := _change(kind, present, wanted)):
             return
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig):
@@ -92,10 +97,28 @@ class Plan:
             text += await self._consequences(master, present, wanted)
         self.steps.append(Step(f"{master.name}: {subject}: {text}", partial(self._write, master, name, wanted, present)))
 
+    async def _opens_too_soon(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> bool:
+        """Whether the change would end the pause of an ordered topic, or give sends to a broker group that is being added.
+
+        There, a topic is read-only and has never had a message, while other broker groups take its sends."""
+        if present.perm & WRITE or not wanted.perm & WRITE:
+            return False
+        if SENDS_PAUSED in present.attributes:
+            return True
+        if any(one.max_offset for one in await self._queues(master, wanted.topic_name)):
+            return False
+        try:
+            return bool((await self._mq.admin.route(wanted.topic_name)).publish)
+        except RouteNotFound:
+            return False
+
+    async def _queues(self, master: Master, topic: str) -> list[QueueStats]:
+        return await self._mq.admin._queue_stats(topic, {master.name: {MASTER: master.tables.address}})
+
     async def _consequences(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
         name, text = wanted.topic_name, ""
         if wanted.read_queue_nums < present.read_queue_nums:
-            queues = await self._mq.admin._queue_stats(name, {master.name: {MASTER: master.tables.address}})
+            queues = await self._queues(master, name)
             removed = range(wanted.read_queue_nums, present.read_queue_nums)
             if hidden := sum(one.max_offset - one.min_offset for one in queues if one.queue.queue_id in removed):
                 text += f"; this hides {hidden:,} message{'s' * (hidden != 1)} from consumers"
