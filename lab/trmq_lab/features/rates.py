@@ -12,7 +12,8 @@ from trmq_specs.features import rates
 
 BACKLOG, FLOODED = "Backlog", "Flooded"
 GROUPS = ("pulling", "popping", "paused")
-RATE, MESSAGES, BATCH = 3, 3000, 5
+RATE, MESSAGES = 2, 800
+SEND_RATE, BATCH = 10, 5
 SETTLE_S, MEASURE_S = 45.0, 20.0
 """A client finds a new master with its next poll of the route."""
 
@@ -37,14 +38,14 @@ async def flood(run: Run, mq: trmq.Client) -> None:
 
 async def prepare(run: Run, mq: trmq.Client) -> None:
     async with mq.producer() as producer:
-        for _ in range(MESSAGES // 100):
-            await producer.send_batch(BACKLOG, [producer.prepare(BACKLOG, "x") for _ in range(100)])
+        for _ in range(MESSAGES // 10):
+            await producer.send_batch(BACKLOG, [producer.prepare(BACKLOG, "x") for _ in range(10)])
     for group in GROUPS:
         await mq.admin.create_group(group)
         await mq.admin.limit_group(group, RATE)
         run.note(rates.RateSet(trio.current_time(), group, RATE))
-    await mq.admin.limit_topic(FLOODED, RATE)
-    run.note(rates.RateSet(trio.current_time(), FLOODED, RATE))
+    await mq.admin.limit_topic(FLOODED, SEND_RATE)
+    run.note(rates.RateSet(trio.current_time(), FLOODED, SEND_RATE))
     await mq.admin.pause_group("paused")
     run.note(rates.PauseSet(trio.current_time(), "paused"))
 

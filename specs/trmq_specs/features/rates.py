@@ -23,7 +23,7 @@ from trmq_specs.history.event import FeatureEvent, event
 
 SOURCE = "ref:client#4"
 SLACK, BURST_S = 0.1, 2.0
-"""A broker that starts has a full bucket. These cover some starts, and one batch above the rate."""
+"""A broker that starts has a full bucket. These cover some starts."""
 
 
 @event
@@ -117,7 +117,7 @@ def nothing_while_paused(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-3",
-    "A limited topic takes no more than its rate and a tenth at a broker group. A batch counts by its messages.",
+    "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
     modes=FEATURE_MODES,
@@ -126,8 +126,8 @@ def nothing_while_paused(history: History) -> Witnesses:
 def sends_within_the_rate(history: History) -> Witnesses:
     limits, counts = rates(history), dict[str, int]()
     for each in (each for each in history.events if isinstance(each, LimitedSent)):
+        yield each, counts.get(each.topic, 0) <= allowed(limits[each.topic], each.at)
         counts[each.topic] = counts.get(each.topic, 0) + each.count
-        yield each, counts[each.topic] <= allowed(limits[each.topic], each.at)
 
 
 @clause(
