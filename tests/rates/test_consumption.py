@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from broker import harness, lite_helpers, popping
-from client import lab
+from client import lab, static_rig
 from grpc_proxy.rig import running
 from rates.rig import KINDS, Members, backlog, fill, shares
 from trmq.broker.handlers.consume.pull import HeldPull
@@ -164,6 +164,22 @@ async def test_a_limited_group_is_not_sent_on_to_a_slave(autojump_clock):
             async with mq.consumer("T", group=group, from_where="first") as consumer:
                 served[group] = {message.served_by for message in await lab.take(consumer, 300)}
         assert (len(served["g"]), len(served["free"])) == (1, 2)
+
+
+async def test_the_older_parts_of_a_static_topic_are_paused_and_limited_too(autojump_clock):
+    async with lab.running("a", "b") as rig, rig.connect() as mq:
+        sent = await static_rig.three_parts(await static_rig.created(rig), mq)
+        await mq.admin.create_group("g")
+        await mq.admin.pause_group("g", seconds=20)
+        await mq.admin.limit_group("g", 1)
+        began = trio.current_time()
+        async with mq.consumer("S", group="g") as consumer:
+            got = await lab.take(consumer, 1)
+            assert trio.current_time() - began > 19.5
+            assert rig.brokers["a"].stats.missed < 100  # the consumer has not asked without a break
+            got += await lab.take(consumer, 5, within=10)
+        assert [message.offset for message in got] == sent
+        assert trio.current_time() - began > 22
 
 
 # --- on a bare connection

@@ -12,6 +12,7 @@ from client.lab import take
 from grpc_proxy.rig import refused, running
 from rates.rig import fill
 from trmq.broker.access.users import PATH, User
+from trmq.broker.operations import forwarding
 from trmq.errors import ConfigError, RemoteRefused, SendFailed
 from trmq.grpc.status import Refused
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -154,6 +155,18 @@ async def test_the_limits_of_users_and_topics_hold_after_the_master_is_killed(au
         async with trmq.connect(rig.cluster.namesrv, credentials=ANN) as mq, mq.producer(timeout=0.19) as producer:
             assert 100 <= await flood(lambda: producer.send("T", "x"), 2) <= 155
             assert 40 <= await flood(lambda: producer.send("Other", "x"), 2) <= 65
+
+
+async def test_a_send_that_a_former_master_forwards_counts_for_its_user(autojump_clock, seed, monkeypatch):
+    monkeypatch.setattr(forwarding, "OWN_LANGUAGE", "none")  # trmq's own client is not forwarded
+    async with with_ann(seed, mode="raft") as rig, trmq.connect(rig.cluster.namesrv, credentials=ANN) as mq:
+        old = await rig.cluster.master()
+        await rig.admin.access.limit_user("ann", 1)
+        client = harness.Client(await mq._instance.remoting.connection(rig.cluster.address(old)), [], "ann")
+        assert (await client.send()).code == 0
+        new = next(name for name in rig.cluster.brokers if name != old)
+        await rig.admin.elections.transfer(rig.cluster.address(old), rig.cluster.address(new))
+        assert [(await client.send()).code for _ in range(4)] == [0, 0, LIMITED, LIMITED]
 
 
 async def test_a_limit_ends_with_its_user_and_other_changes_keep_it(autojump_clock, seed):

@@ -3,7 +3,7 @@
 An operator limits the messages that a group gets or that a topic takes, or pauses a group. Each broker group counts for itself. A consumer
 waits, and gets no error. A send above a limit is refused, and is not stored.
 
-Sources: ref:client#4. Apache has neither limits nor a pause.
+Sources: Apache has neither limits nor a pause. The waiting is that of its long polls: ref:client#4, ref:features#3.5.
 
 **Not promised**:
 
@@ -73,16 +73,22 @@ class RateMeasured(FeatureEvent):
     since: float
 
 
-def rates(history: History) -> dict[str, RateSet]:
-    return {each.name: each for each in history.events if isinstance(each, RateSet)}
+class Budgets:
+    """Model: what each limit has allowed since it was set, and what was used of that."""
+
+    def __init__(self, history: History) -> None:
+        self.limits = {each.name: each for each in history.events if isinstance(each, RateSet)}
+        self.used = dict.fromkeys(self.limits, 0)
+
+    def take(self, name: str, at: float, count: int = 1) -> bool:
+        """Whether something was left. A batch may take more than that."""
+        limit, before = self.limits[name], self.used[name]
+        self.used[name] += count
+        return before < limit.rate * ((1 + SLACK) * (at - limit.at) + BURST_S)
 
 
 def received(history: History) -> Iterator[LimitedReceived]:
     return (each for each in history.events if isinstance(each, LimitedReceived))
-
-
-def allowed(limit: RateSet, at: float) -> float:
-    return limit.rate * ((1 + SLACK) * (at - limit.at) + BURST_S)
 
 
 @clause(
@@ -94,10 +100,9 @@ def allowed(limit: RateSet, at: float) -> float:
     visible="client",
 )
 def at_most_the_rate(history: History) -> Witnesses:
-    limits, counts = rates(history), dict[str, int]()
+    model = Budgets(history)
     for each in received(history):
-        counts[each.group] = counts.get(each.group, 0) + 1
-        yield each, counts[each.group] <= allowed(limits[each.group], each.at)
+        yield each, model.take(each.group, each.at)
 
 
 @clause(
@@ -124,10 +129,9 @@ def nothing_while_paused(history: History) -> Witnesses:
     visible="client",
 )
 def sends_within_the_rate(history: History) -> Witnesses:
-    limits, counts = rates(history), dict[str, int]()
+    model = Budgets(history)
     for each in (each for each in history.events if isinstance(each, LimitedSent)):
-        yield each, counts.get(each.topic, 0) <= allowed(limits[each.topic], each.at)
-        counts[each.topic] = counts.get(each.topic, 0) + each.count
+        yield each, model.take(each.topic, each.at, each.count)
 
 
 @clause(
@@ -142,4 +146,4 @@ def sends_within_the_rate(history: History) -> Witnesses:
 def nearly_the_rate(history: History) -> Witnesses:
     for span in (each for each in history.events if isinstance(each, RateMeasured)):
         count = sum(each.group == span.group and span.since <= each.at <= span.at for each in received(history))
-        yield span, count >= (1 - SLACK) * rates(history)[span.group].rate * (span.at - span.since)
+        yield span, count >= (1 - SLACK) * Budgets(history).limits[span.group].rate * (span.at - span.since)

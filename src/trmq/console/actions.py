@@ -11,12 +11,11 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from trmq.client import Client
-from trmq.client.admin.limits import pause_end_ms
+from trmq.client.admin.limits import RATE_MAX, pause_end_ms
 from trmq.errors import ConfigError
 from trmq.message import MessageQueue
 from trmq.survey import changes
 from trmq.survey.reports import moves_single_queues
-from trmq.wire.limits import RATES
 
 from .browse import offset_since
 from .fields import Moment, Offset, QueueId, Text
@@ -25,7 +24,7 @@ from .picture import Picture
 QUEUES_MAX = 1024
 UNTIL_RESUMED = -1
 View = dict[str, Any]
-Rate = Annotated[int, Meta(ge=0, lt=RATES.stop)]
+Rate = Annotated[int, Meta(ge=0, le=RATE_MAX)]
 """Messages a second. 0 removes the limit."""
 
 

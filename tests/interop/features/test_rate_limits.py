@@ -110,6 +110,20 @@ def test_consumers_wait_for_a_pause_and_a_rate_and_a_producer_is_refused(stage, 
     assert program.send("Sends") == "0"
 
 
+def test_apaches_broker_is_named_and_a_resume_succeeds_there(tmp_path):
+    cluster = Cluster("apache", tmp_path).start()
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        admin = stack.enter_context(trmq.sync.connect(cluster.name_server)).admin
+        admin.create_topic("T")
+        admin.create_group("g")
+        for change in (lambda: admin.limit_group("g", 5), lambda: admin.pause_group("g"), lambda: admin.limit_topic("T", 5)):
+            with pytest.raises(trmq.ConfigError, match=f"is not changed at {admin.masters()[0].broker_name}: those brokers have no limits"):
+                change()
+        admin.resume_group("g")
+        admin.limit_topic("T", None)
+
+
 def latencies_ms(mq, program, seconds):
     """Of the group without a limit, while 200 messages a second arrive: p50 and p99."""
     began = time.time()

@@ -27,13 +27,14 @@ logger = logging.getLogger("trmq.client")
 
 CHANGE_S = 25.0
 """A broker answers when its disk and its slaves have the change."""
+RATE_MAX = RATES[-1]
 NO_LIMITS_THERE = "those brokers have no limits and pauses; replace them with this release of trmq"
 Groups: TypeAlias = Mapping[str, GroupAddresses]
 
 
 def checked_rate(rate: int | None) -> int | None:
     if rate is not None and (type(rate) is not int or rate not in RATES):
-        raise ConfigError(f"rate={rate!r}: give a whole number of messages a second, from 1 to {RATES[-1]:,}, or None for no limit")
+        raise ConfigError(f"rate={rate!r}: give a whole number of messages a second, from 1 to {RATE_MAX:,}, or None for no limit")
     return rate
 
 
