@@ -54,7 +54,7 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - Use: [client.md, grpc.md, services.md, testing.md, features.md]
-  - Run: [deploy.md, definitions.md, retention.md, rate-limits.md, proxy.md, operate.md, diagnose.md, monitoring.md, console.md, from-apache.md, guarantees.md, security.md]
+  - Run: [deploy.md, moving.md, definitions.md, retention.md, rate-limits.md, proxy.md, operate.md, diagnose.md, monitoring.md, console.md, from-apache.md, guarantees.md, security.md]
   - Look up: [configuration.md, benchmarks.md, known-defects.md, compatibility.md, changelog.md, glossary.md]
   - Python API: [api/client.md, api/send.md, api/consume.md, api/typed.md, api/admin.md, api/testing.md, api/errors.md]
   - For contributors: [architecture.md, adding-a-feature.md, store.md, spec.md, verification.md, fault-counts.md, mqadmin.md]
@@ -64,6 +64,7 @@ nav:
       - internals/fate.md
       - internals/grpc.md
       - internals/proxy.md
+      - internals/moving.md
       - internals/replication.md
       - internals/elections.md
       - internals/controller.md

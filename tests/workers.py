@@ -27,6 +27,7 @@ WAITING = (
 )
 """Folders and files whose tests mostly wait."""
 LONG = (
+    "interop/servers/test_moving.py",
     "property/test_two_properties.py",
     "property/",
     "chaos/test_scenarios.py",

@@ -29,7 +29,7 @@ PLAIN, KEYED = "Orders", "Steps"
 PULLS, POPS, LATE, ORDERLY = "billing", "shipping", "audit", "ledger"
 QUEUES, KEYS = 2, 3
 ROUTE_KEPT_S = 30.0
-DELAYS_S = (2.0, 20.0, 400.0)
+DELAYS_S = (2.0, 20.0, 240.0)
 """The last is so far that a drain moves it."""
 OPEN_S = (0.1, 1.0, 110.0)
 """How long a transaction stays open."""

@@ -13,7 +13,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper
 from trmq.wire.codes import RequestCode
 from trmq.wire.names import REVIVE_GROUP, TRANSACTION_GROUP
-from trmq.wire.waiting import WaitingCounts
+from trmq.wire.waiting import WAITING_TOPICS, WaitingCounts
 
 from .broker_group import BrokerGroup, Spans
 from .readers import lags_of
@@ -43,13 +43,14 @@ class Remains:
 async def watched_queues(broker: BrokerGroup) -> Spans:
     """All queues through which an application's message passes. Nothing moves in the group while none of them grows."""
     made_by_clients = [topic for topic in broker.topics if topic.startswith((RETRY_PREFIX, DLQ_PREFIX))]
-    spans = await broker.spans([*broker.users_topics, *made_by_clients, REVIVE_TOPIC_PREFIX + broker.cluster])
+    spans = await broker.spans([*broker.users_topics, *made_by_clients, REVIVE_TOPIC_PREFIX + broker.cluster, *WAITING_TOPICS])
 
     async def add(place: tuple[str, int]) -> None:
         spans[place] = await broker.span(*place)
 
     levels = max([len(broker.config.get("messageDelayLevel", "").split()), *(await _delay_progress(broker)).offset_table])
-    await ask_together([(HALF_TOPIC, 0), (TIMER_TOPIC, 0), *((SCHEDULE_TOPIC, queue_id) for queue_id in range(levels))], add)
+    waiting = [(HALF_TOPIC, 0), (TIMER_TOPIC, 0), *((SCHEDULE_TOPIC, queue_id) for queue_id in range(levels))]
+    await ask_together([place for place in waiting if place not in spans], add)  # the table of topics has only 18 delay levels
     return spans
 
 

@@ -19,7 +19,7 @@ from .broker_group import BrokerGroup
 T = TypeVar("T")
 ROUTES_S = 35.0
 """Java's and Go's clients ask for their routes every 30 s."""
-LOOK_S = 1.0
+LOOK_S = 2.0
 GIVE_UP_S = 120.0
 """A step that fails for this long ends the command."""
 FINAL = frozenset(

@@ -1,0 +1,180 @@
+"""A cluster whose broker groups come and go under a Java application that never restarts, and the commands of docs/moving.md.
+
+The application (`application/Moving.java`) sends synchronously, asynchronously, with a queue selector, in transactions, with a delay level,
+and with timers of 4 s, 45 s and two days. Its push consumer fails some messages once, and makes three dead letters at the start.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import pairwise
+from pathlib import Path
+
+from manual_pages import section
+from process.server import CLEAN_ENV, SEND, send_fields, trmq
+
+from . import jvm
+from .applications import Application, Send
+from .cluster import Broker, Group, ServerProcess, call, command, free_ports
+from .pair import now_ms, wait_for
+
+NAME, PLAIN, ORDERED = "shop", "shop-plain", "shop-ordered"
+SHARDING_KEYS, DEAD_LETTERS = 7, 3
+TIMERS_MS = {"soon": 4_000, "later": 45_000}
+COMMAND_S = 400
+KEYS = {"transactionCheckInterval": 5_000, "autoCreateTopicEnable": "false"}
+WITH_TIMERS = {"timerWheelEnable": "true", "timerFlushIntervalMs": 1_000}
+
+
+class Shop(Application):
+    main = "Moving"
+    warm_at = 0
+    """A cold JVM may time out its first sends, before any command has run."""
+
+    def __init__(self, client: str, name_server: str, home: Path, *, timers: bool) -> None:
+        super().__init__(client, NAME, name_server, home, prefix=["env", f"JAVA_TOOL_OPTIONS=-Dtimers={str(timers).lower()}"])
+        self.ways = ("sync", "async", "selector", "transaction", "delay", *(TIMERS_MS if timers else ()))
+
+    def failures(self) -> list[Send]:
+        return [send for way in self.sends for send in self.failed(way, self.warm_at)]
+
+    def early(self) -> list[str]:
+        timers = [(send, delay_ms) for way, delay_ms in TIMERS_MS.items() for send in self.acked(way)]
+        return [send.key for send, delay_ms in timers if self.received[send.key] < send.began + delay_ms]
+
+    def overtaken(self) -> list[int]:
+        """The messages of the ordered topic that first came after a later one with their sharding key."""
+        numbers = [int(key.partition("-")[2]) for key in self.received if key.startswith("selector-")]
+        by_key = [[number for number in numbers if number % SHARDING_KEYS == key] for key in range(SHARDING_KEYS)]
+        return [later for own in by_key for earlier, later in pairwise(own) if later < earlier]
+
+
+class Site(Group):
+    """Two name servers, so that they can be exchanged one after the other."""
+
+    def __init__(self, folder: Path, kind: str) -> None:
+        super().__init__(folder, kind, name_servers=2, **KEYS)
+        self.ns_ports = free_ports(2)
+
+    def start_voters(self, name: str, kind: str) -> list[Broker]:
+        peers = ";".join(f"n{number}-127.0.0.1:{port}" for number, port in enumerate(free_ports(3)))
+        keys = {"enableDLegerCommitLog": "true", "dLegerGroup": name, "dLegerPeers": peers} | (WITH_TIMERS if kind == "apache" else {})
+        return self.start_group(name, [self.add(f"{name}-{at}", kind, brokerName=name, dLegerSelfId=f"n{at}", **keys) for at in range(3)])
+
+    def start_pair(self, name: str, kind: str) -> list[Broker]:
+        roles = {0: "SYNC_MASTER", 1: "SLAVE"}
+        return self.start_group(name, [self.add(f"{name}-{at}", kind, brokerName=name, brokerId=at, brokerRole=roles[at]) for at in roles])
+
+    def start_group(self, name: str, brokers: list[Broker]) -> list[Broker]:
+        for broker in brokers:
+            broker.choose_ports()
+            broker.settings["namesrvAddr"] = self.name_server
+            broker.start()
+        for broker in brokers:
+            broker.wait_until(broker.answers, f"a broker of {name}", 180)
+        wait_for(lambda: self.takes_a_send(name), f"{name} has a master with enough slaves", 120)
+        return brokers
+
+    def master(self, name: str) -> Broker | None:
+        table = re.sub(rb"([{,])(\d+):", rb'\1"\2":', call(self.ns_ports[0], 106)[2])
+        address = json.loads(table)["brokerAddrTable"].get(name, {}).get("brokerAddrs", {}).get("0", "")
+        return next((broker for broker in self.brokers if broker.running and address.endswith(f":{broker.port}")), None)
+
+    def takes_a_send(self, name: str) -> bool:
+        """Each broker has a topic with its own name."""
+        return (master := self.master(name)) is not None and call(master.port, SEND, send_fields(name), b"probe")[0] == 0
+
+    def run(self, *words: object) -> str:
+        done = trmq(*words, env={"NAMESRV_ADDR": self.name_server}, seconds=COMMAND_S)
+        assert done.code == 0, done
+        return done.out
+
+    def succeeds(self, *words: object) -> bool:
+        return trmq(*words, env={"NAMESRV_ADDR": self.name_server}).code == 0
+
+    def begin(self, *words: object) -> subprocess.Popen[str]:
+        words = sys.executable, "-m", "trmq", *map(str, words)
+        return subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=CLEAN_ENV | {"NAMESRV_ADDR": self.name_server})
+
+    def exchange_name_server(self, number: int) -> None:
+        old, folder = self.name_servers[number], self.folder / f"trmq-namesrv{number}"
+        old.kill()
+        words = [*command("trmq", "namesrv", old.folder.with_suffix(".conf"), folder, None), "--store", str(folder)]
+        self.name_servers[number] = new = ServerProcess(words, folder, {})
+        new.start()
+        new.wait_until(lambda: call(self.ns_ports[number], 106), "trmq's name server")
+
+    @contextmanager
+    def application(self, client: str, *, timers: bool, proxy: str = "") -> Iterator[Shop]:
+        """Enters when each way has worked, and the dead letters are made."""
+        for topic in PLAIN, ORDERED:
+            self.run("topic", "create", topic, "--queues", 4)
+        with closing(Shop(client, proxy or self.name_server, self.folder / "shop", timers=timers)) as shop:
+            ways = set(shop.ways) - {"later"}
+            wait_for(lambda: {key.partition("-")[0] for key in shop.read().received} >= ways, "the application works", 180)
+            wait_for(lambda: len(self.dead_letters()) == DEAD_LETTERS, "the dead letters are made")
+            shop.warm_at = now_ms()
+            yield shop
+
+    def dead_letters(self) -> list[str]:
+        return sorted(key for line in self.run("dlq", "export", PLAIN).splitlines() for key in json.loads(line)["keys"])
+
+    def check_the_end(self, shop: Shop, home: list[Broker]) -> None:
+        """The old groups are gone. The application still works, and has got everything."""
+        since, ports = now_ms(), {broker.port for broker in home}
+        wait_for(lambda: all(shop.read().acked(way, since) for way in shop.ways), "each way works at the end")
+        assert {shop.acked(way)[-1].port for way in ("sync", "async", "selector")} <= ports
+        shop.end_sends()
+        wait_for(lambda: not shop.read().missing(), "each acknowledged message arrives", 180)
+        assert shop.early() == []
+        assert self.dead_letters() == [f"dead-{number}" for number in range(DEAD_LETTERS)]
+        if days := shop.read().acked("days"):
+            timers = json.loads(self.run("message", "timers", PLAIN, "--max", 1000, "-o", "json"))
+            waiting = Counter(key for timer in timers for key in timer["keys"])
+            assert {send.key: waiting[send.key] for send in days if waiting[send.key] != 1} == {}
+        assert not any(key.startswith("days-") for key in shop.received)
+        print(f"{sum(map(len, shop.sends.values())):,} sends, {shop.redelivered:,} redelivered, {len(shop.overtaken()):,} overtaken")
+
+
+def steps(heading: str) -> dict[int, list[list[str]]]:
+    """The commands in each numbered step of a section, without the word `trmq`."""
+    parts = re.split(r"\n\d\. ", section("moving.md", heading))[1:]
+    return {number: [found.split() for found in re.findall(r"`trmq ([^`]+)`", part)] for number, part in enumerate(parts, 1)}
+
+
+@contextmanager
+def site(folder: Path, kind: str) -> Iterator[Site]:
+    jvm.application_class_path(older=kind == "apache4")
+    made = Site(folder, kind)
+    try:
+        made.start_name_servers()
+        yield made
+    finally:
+        made.stop()
+
+
+def move_in(site: Site, old: list[Broker], shop: Shop, *, keeps_order: bool = False) -> None:
+    """The manual's steps. `keeps_order` follows its remark about ordered topics."""
+    manual, lines = steps("Move in from Apache"), []
+
+    def with_order(words: list[str], choice: str) -> list[str]:
+        return [choice if keeps_order and word == "ignore" else word for word in words]
+
+    site.run(*[old[0].conf if word == "broker.conf" else word for word in manual[1][0]])
+    new = site.start_voters("trmq-a", "trmq") if len(old) == 3 else site.start_pair("trmq-a", "trmq")
+    wait_for(lambda: site.succeeds(*manual[2][0]), "the new group is whole")
+    lines.append(site.run(*with_order(manual[3][0], "later")))
+    lines.append(site.run(*with_order(manual[4][0], "pause"), "--move-timers-after", 10))
+    for broker in old:
+        broker.kill()
+    for number in range(len(site.name_servers)):
+        site.exchange_name_server(number)
+        wait_for(lambda: site.succeeds(*manual[6][1]), "both name servers know the new group")
+    print(*lines, sep="")
+    site.check_the_end(shop, new)

@@ -1,0 +1,172 @@
+"""`drain_groups` in a simulated cluster. `trmq_lab.features.moving` plays it under faults."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from client.lab import running, take
+from trmq.cli.tools.ha_cluster import forget_group
+from trmq.errors import ConfigError, ConnectionLost, SendFailed
+from trmq.message import MessageQueue
+from trmq.moving import DrainOptions, Session, add_group, drain_groups, timers, undo_drain
+from trmq.survey.waiting import pending_timers
+from trmq_lab.moving_shop import Lines
+
+OLD = MessageQueue("orders", "a", 0)
+DAY_S = 86_400
+
+
+@asynccontextmanager
+async def two_groups(**new_keys):
+    async with running("a") as lab, lab.connect() as mq, mq.producer() as producer:
+        await lab.start_broker("b", **new_keys)
+        await mq.admin.create_topic("orders", queues=1)
+        yield lab, mq, producer
+
+
+async def drain(mq, name="a", seconds=90, **options):
+    """What the command has told, and whether it has ended."""
+    lines = Lines()
+    with trio.move_on_after(seconds) as scope:
+        await drain_groups(Session(mq, lines), [name], DrainOptions(**options))
+    return lines, not scope.cancelled_caught
+
+
+async def timer_keys(mq):
+    return sorted((row["broker"], *row["keys"]) for row in (await pending_timers(mq, "orders"))["rows"])
+
+
+async def test_a_drained_group_refuses_sends_and_can_be_retired_until_the_drain_is_undone(autojump_clock):
+    async with two_groups() as (lab, mq, producer):
+        assert (await drain(mq))[1]
+        with pytest.raises(SendFailed):
+            await producer.send("orders", b"late", queue=OLD)
+        await undo_drain(Session(mq, Lines()), ["a"])
+        await trio.sleep(1)
+        assert OLD in (await mq.admin.route("orders")).publish
+        await producer.send("orders", b"again", queue=OLD)
+        assert (await drain(mq, "b"))[1]
+        for name in "ab":
+            lab.crash(name)
+        await trio.sleep(1)
+        await forget_group(mq, "b")
+        with pytest.raises(ConfigError, match="a was not drained"):
+            await forget_group(mq, "a")
+
+
+async def test_a_producer_that_names_its_queue_holds_the_drain_up_and_is_shown(autojump_clock):
+    async with two_groups() as (_, mq, producer), trio.open_nursery() as nursery:
+
+        async def keep_sending():
+            while True:
+                await producer.send("orders", b"x", queue=OLD)
+                await trio.sleep(3)
+
+        nursery.start_soon(keep_sending)
+        lines, ended = await drain(mq)
+        assert (ended, lines.last_status) == (False, "still written: orders")
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_stopped_group_holds_the_drain_up_until_it_skips_its_backlog(autojump_clock):
+    async with two_groups() as (_, mq, producer):
+        await mq.admin.create_group("billing")
+        await mq.admin.reset_offset("billing", "orders", to_ms=0)
+        await producer.send("orders", b"x", queue=OLD)
+        lines, ended = await drain(mq)
+        assert not ended
+        assert lines.last_status.startswith("lag 1 (most: group billing in orders)")
+        await mq.admin.reset_offset("billing", "orders", to_ms=-1)
+        assert (await drain(mq))[1]
+
+
+async def test_messages_that_no_group_reads_are_named(autojump_clock):
+    async with two_groups() as (_, mq, producer):
+        await producer.send("orders", b"x", queue=OLD)
+        assert any("no consumer group has an offset in orders" in line for line in (await drain(mq))[0].said)
+
+
+@pytest.mark.parametrize("recalls", ["true", "false"])
+async def test_a_far_timer_moves_whole_and_a_recalled_one_does_not(autojump_clock, recalls):
+    async with two_groups() as (lab, mq, producer):
+        body = bytes(range(256)) * 100  # the producer compresses it
+        sent = await producer.send("orders", body, queue=OLD, delay=500, keys="kept", tag="paid", properties={"customer": "7"}, flag=3)
+        due_at = trio.current_time() + 499.9
+        await producer.recall(await producer.send("orders", b"x", queue=OLD, delay=500, keys="recalled"))
+        lab.brokers["a"].timers.roll(lab.brokers["a"].store.max_phy)
+        await mq.admin.update_broker_config(lab.address("a"), {"recallMessageEnable": recalls})
+        assert (await drain(mq))[1]
+        assert await timer_keys(mq) == [("b", "kept")]
+        async with mq.consumer("orders", group="billing", filter="paid") as consumer:
+            (got,) = await take(consumer, 1, within=600)
+        assert due_at <= trio.current_time() < due_at + 2
+        assert (got.message_id, got.body, got.flag, got.user_properties) == (sent.message_id, body, 3, {"customer": "7"})
+
+
+async def test_a_drain_that_fails_between_copy_and_recall_makes_no_second_copy(autojump_clock, monkeypatch):
+    async with two_groups() as (_, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+
+        async def lost(*arguments):
+            raise ConnectionLost("the master has died")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(timers, "_recall", lost)
+            assert not (await drain(mq, seconds=10))[1]
+        assert (await drain(mq))[1]
+        assert await timer_keys(mq) == [("b", "far")]
+
+
+async def test_a_timer_can_return_to_the_group_that_it_came_from(autojump_clock):
+    async with two_groups() as (_, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+        assert (await drain(mq))[1]
+        await add_group(Session(mq, Lines()), "a")
+        assert (await drain(mq, "b"))[1]
+        assert await timer_keys(mq) == [("a", "far")]
+
+
+async def test_a_timer_that_the_target_refuses_stays_and_the_others_move(autojump_clock):
+    async with two_groups(timer_max_delay_sec=DAY_S) as (_, mq, producer):
+        for key, delay in ("far", 2 * DAY_S), ("nearer", DAY_S / 2):
+            await producer.send("orders", b"x", queue=OLD, delay=delay, keys=key)
+        lines, ended = await drain(mq, seconds=60)
+        assert not ended
+        assert "timerMaxDelaySec" in lines.last_status
+        assert await timer_keys(mq) == [("a", "far"), ("b", "nearer")]
+
+
+async def test_dead_letters_are_copied_once_and_can_be_resent(autojump_clock):
+    async with two_groups() as (lab, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
+        for number in range(40):
+            await producer.send("orders", b"%d" % number, queue=OLD)
+            await (await anext(consumer)).nack(delay_level=-1, reason="no such customer")
+        for seconds in 0.001, 90, 90:
+            await drain(mq, seconds=seconds)
+        lab.crash("a")
+        await trio.sleep(1)
+        async with lab.connect("operator") as operator:  # an older client would miss the group a
+            dead = operator.admin.dead_letters_of("billing")
+            letters = [letter async for letter in dead]
+            assert (await dead.resend(letters[0])).outcome == "resent"
+        assert sorted(int(letter.body) for letter in letters) == list(range(40))
+        assert {(letter.origin_topic, letter.reason) for letter in letters} == {("orders", "no such customer")}
+        assert (await take(consumer, 1))[0].body == letters[0].body
+
+
+async def test_the_last_home_of_a_topic_is_not_drained(autojump_clock):
+    async with two_groups() as (lab, mq, _):
+        await mq.admin.create_topic("local", broker=lab.address("a"))
+        with pytest.raises(ConfigError, match=r"sends of local.*--like a"):
+            await drain(mq)
+        assert OLD in (await mq.admin.route("orders")).publish
+
+
+async def test_the_state_in_a_compaction_topic_is_given_up_only_by_force(autojump_clock):
+    async with two_groups() as (_, mq, producer):
+        await mq.admin.create_topic("prices", queues=1, attributes={"cleanup.policy": "COMPACTION"})
+        await producer.send("prices", b"7", keys="tea", queue=MessageQueue("prices", "a", 0))
+        with pytest.raises(ConfigError, match="compaction topics prices"):
+            await drain(mq)
+        assert (await drain(mq, force=True))[1]
