@@ -15,7 +15,7 @@ from process.server import CLEAN_ENV, trmq
 pytestmark = pytest.mark.slow
 
 VERBS = {
-    "topic": ["list", "create", "show", "limit", "delete"],
+    "topic": ["list", "create", "show", "purge", "limit", "delete"],
     "group": ["list", "create", "show", "reset", "clone", "limit", "pause", "resume", "delete"],
     "message": ["get", "query", "timers", "transactions", "resume", "trace"],
     "cluster": ["list", "add", "drain"],

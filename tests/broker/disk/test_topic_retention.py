@@ -19,6 +19,7 @@ from client import lab as cluster
 from trmq.broker.retention.holding import Holder
 from trmq.broker.retention.service import STEP_MIN_S
 from trmq.broker.tables.deletion import PURGED
+from trmq.errors import RemoteRefused
 from trmq.log.check.check import check_store
 from trmq.metrics.broker.storage import HELD, DiskForecast, storage_points
 from trmq.record import decode_records
@@ -428,3 +429,11 @@ async def test_the_row_of_a_topic_has_its_rule_its_holders_and_a_difference_betw
         assert row["held"] == [{"broker": "a", "group": group, "bytes": 1 << 16} for group in ("", "g")]
         assert row["unknown"] == ["Not all broker groups have this retention of T: set it again with `trmq topic create`."]
         assert await mq.admin.purge_topic("T") == 4
+
+
+async def test_a_purge_that_one_broker_group_lacks_says_how_far_it_came(autojump_clock):
+    async with cluster.running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        del lab.brokers["b"].handlers[Code.TRMQ_PURGE_TOPIC]  # as in an earlier release
+        with pytest.raises(RemoteRefused, match=r"broker group b runs Apache RocketMQ or an older trmq.*; only a purged T"):
+            await mq.admin.purge_topic("T")
