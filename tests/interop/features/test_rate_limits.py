@@ -110,8 +110,9 @@ def test_consumers_wait_for_a_pause_and_a_rate_and_a_producer_is_refused(stage, 
     assert program.send("Sends") == "0"
 
 
-def test_apaches_broker_is_named_and_a_resume_succeeds_there(tmp_path):
-    cluster = Cluster("apache", tmp_path).start()
+@pytest.mark.parametrize("kind", ["apache", pytest.param("apache4", marks=pytest.mark.long)])
+def test_apaches_broker_is_named_and_a_resume_succeeds_there(tmp_path, kind):
+    cluster = Cluster(kind, tmp_path).start()
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         admin = stack.enter_context(trmq.sync.connect(cluster.name_server)).admin

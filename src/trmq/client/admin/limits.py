@@ -112,9 +112,8 @@ async def _at_masters(groups: Groups, what: str, change: Callable[[str], Awaitab
         except RemoteRefused as error:
             if not _is_unknown_there(error):
                 raise
-            unable.append(name)
-        else:
-            (done if value is None or stored is not None else unable).append(name)
+            stored = None
+        (done if value is None or stored is not None else unable).append(name)
     if unable:
         elsewhere = f", only at {', '.join(done)}" if done else ""
         raise ConfigError(f"{what} is not changed at {', '.join(unable)}{elsewhere}: {NO_LIMITS_THERE}")
