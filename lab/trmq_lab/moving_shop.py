@@ -31,7 +31,7 @@ QUEUES, KEYS = 2, 3
 ROUTE_KEPT_S = 30.0
 DELAYS_S = (2.0, 20.0, 240.0)
 """The last is so far that a drain moves it."""
-OPEN_S = (0.1, 1.0, 110.0)
+OPEN_S = (0.1, 1.0, 230.0)
 """How long a transaction stays open."""
 
 

@@ -99,8 +99,10 @@ REPLY_TOPIC_SUFFIX = "_REPLY_TOPIC"
 # --- agreements between brokers and clients
 INHERIT, WRITE, READ = 1, 2, 4
 """The bits of a topic's `perm`. INHERIT: the topic may be a template for new topics."""
-SENDS_PAUSED = "trmq.state.sends.paused"
-"""An attribute of a topic whose `perm` lacks WRITE only for a while. Its routes keep the queues for sends."""
+SENDS_STATE = "trmq.state.sends"
+"""An attribute of a topic whose `perm` lacks WRITE only until `trmq cluster add` or `drain` gives it."""
+PREPARED, PAUSED = "prepared", "paused"
+"""Its values: the topic is new in this broker group; or the routes have its queues for sends, but the broker refuses these."""
 UNIT, UNIT_SUBSCRIPTION = 1, 2
 """The unit-mode bits of a topic's sysFlag."""
 DELAY_LEVELS_MS = tuple(1000 * s for s in (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200))

@@ -11,7 +11,7 @@ import trmq
 from manual_pages import section
 from process.server import Finished
 from trmq import cli
-from trmq.message import SENDS_PAUSED
+from trmq.message import PAUSED, PREPARED, SENDS_STATE
 from trmq.wire.limits import PAUSED_UNTIL, UNTIL_RESUMED
 
 pytestmark = pytest.mark.slow
@@ -130,16 +130,12 @@ def test_a_closed_broker_group_gets_the_topics_and_stays_closed(cluster, run, mq
 def test_a_topic_that_add_or_drain_keeps_read_only_is_not_opened(cluster, run, mq):
     a, b = cluster.address("a-0"), cluster.address("b-0")
     mq.admin.create_topic("added", queues=1, broker=a)
-    mq.admin.create_topic("added", queues=1, perm=4, broker=b)
-    mq.admin.create_topic("paused", queues=1, perm=4, attributes={SENDS_PAUSED: "true"})
+    mq.admin.create_topic("added", queues=1, perm=4, broker=b, attributes={SENDS_STATE: PREPARED})
+    mq.admin.create_topic("paused", queues=1, perm=4, attributes={SENDS_STATE: PAUSED})
     mq.admin.create_topic("closed", queues=1, perm=4)
     done = run("apply", {"topics": {"added": {"queues": 2}, "paused": {}, "closed": {}}})
     assert (done.err.count("stays read-only"), done.out.count("closed: perm 4 -> 6"), done.out.count("perm")) == (3, 2, 2)
-    assert json.loads(run("export").out)["topics"] == {
-        "added": {"queues": 2, "per_broker": {"b": {"perm": 4}}},
-        "closed": {"queues": 1},
-        "paused": {"queues": 1},
-    }
+    assert json.loads(run("export").out)["topics"] == {"added": {"queues": 2}, "closed": {"queues": 1}, "paused": {"queues": 1}}
 
 
 def test_a_stopped_group_gets_an_offset_where_its_topic_is_new(run, mq):

@@ -377,7 +377,8 @@ def command(kind: str, part: str, conf: Path, home: Path, java: list[str] | None
 
 
 def environment(kind: str, home: Path) -> dict[str, str]:
-    return {"ROCKETMQ_HOME": str(home)} if kind != "trmq" else {}
+    """Each server has its own home. Name servers would share their key-value file otherwise."""
+    return {"HOME" if kind == "trmq" else "ROCKETMQ_HOME": str(home)}
 
 
 def commit_log_end(port: int, ip: str = LOOPBACK) -> int:

@@ -21,7 +21,7 @@ from process.server import CLEAN_ENV, SEND, send_fields, trmq
 
 from . import jvm
 from .applications import Application, Send
-from .cluster import Broker, Group, ServerProcess, call, command, free_ports
+from .cluster import Broker, Group, ServerProcess, call, command, environment, free_ports
 from .pair import now_ms, wait_for
 
 NAME, PLAIN, ORDERED = "shop", "shop-plain", "shop-ordered"
@@ -105,8 +105,8 @@ class Site(Group):
     def exchange_name_server(self, number: int) -> None:
         old, folder = self.name_servers[number], self.folder / f"trmq-namesrv{number}"
         old.kill()
-        words = [*command("trmq", "namesrv", old.folder.with_suffix(".conf"), folder, None), "--store", str(folder)]
-        self.name_servers[number] = new = ServerProcess(words, folder, {})
+        words = command("trmq", "namesrv", old.folder.with_suffix(".conf"), folder, None)
+        self.name_servers[number] = new = ServerProcess(words, folder, environment("trmq", folder))
         new.start()
         new.wait_until(lambda: call(self.ns_ports[number], 106), "trmq's name server")
 

@@ -14,11 +14,12 @@ async def homes(mq, topic):
     return sorted({queue.broker_name for queue in (await mq.admin.route(topic)).publish})
 
 
-async def test_the_new_group_gets_the_definitions_but_not_the_state_of_the_others(autojump_clock):
+async def test_the_new_group_gets_the_definitions_and_the_pauses_of_the_others(autojump_clock):
     async with running("a") as lab, lab.connect() as mq:
         await mq.admin.create_topic("orders", queues=3, attributes={"message.type": "DELAY"})
         await mq.admin.create_topic("archive", perm=4)
-        await mq.admin.create_group("billing", retryMaxTimes=3, retry_delays=[1, 30], attributes={"+trmq.state.paused.until": "1"})
+        await mq.admin.create_group("billing", retryMaxTimes=3, retry_delays=[1, 30])
+        await mq.admin.pause_group("billing")
         new = await lab.start_broker("b")
         new.groups.find("billing")  # as a heartbeat does
         await add_group(Session(mq, Lines()), "b")
@@ -26,7 +27,7 @@ async def test_the_new_group_gets_the_definitions_but_not_the_state_of_the_other
         assert [new.topics.get(topic) for topic in ("orders", "archive")] == [old.topics.get(topic) for topic in ("orders", "archive")]
         billing = new.groups.get("billing")
         assert (billing.retry_max_times, billing.group_retry_policy) == (3, old.groups.get("billing").group_retry_policy)
-        assert billing.attributes == {}
+        assert billing.attributes == old.groups.get("billing").attributes != {}
         versions = new.topics.version, new.groups.version
         await add_group(Session(mq, Lines()), "b")
         assert (new.topics.version, new.groups.version) == versions

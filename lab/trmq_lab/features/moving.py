@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from math import inf
 
+import attrs
 import trio
 
 from trmq.broker.service import Broker
@@ -23,7 +24,7 @@ SLOW_S = 12.0
 
 async def story(run: Run) -> None:
     host = run.servers.world.host(NEW, NEW_IP)
-    new = Broker(host, BrokerConfig(**SMALL | {"broker_name": NEW, "auto_create_topic_enable": False}))
+    new = Broker(host, attrs.evolve(BrokerConfig(**SMALL), broker_name=NEW, auto_create_topic_enable=False))
     old_is_gone = False
 
     def homes() -> list[str]:

@@ -76,6 +76,20 @@ class KeyedHandled(FeatureEvent):
     id: str
 
 
+class Debts:
+    """Model: a broker owes each acknowledged message to every consumer group, from its due time on, whichever broker group holds it."""
+
+    def __init__(self, history: History) -> None:
+        self.due = {event.id: event.due for event in history.events if isinstance(event, MoveAnswered) and event.code == 0}
+        self._paid: set[tuple[str, str]] = set()
+
+    def pay(self, group: str, id: str) -> None:
+        self._paid.add((group, id))
+
+    def is_paid(self, group: str, id: str) -> bool:
+        return (group, id) in self._paid
+
+
 @clause(
     "P-MOV-1",
     "When `add` has ended, each consumer group of a topic has an offset in each new queue. That of a stopped group is the queue's start.",
@@ -104,15 +118,14 @@ def no_group_skips_a_new_queue(history: History) -> Witnesses:
     upstream="it has no such command",
 )
 def nothing_stays_behind(history: History) -> Witnesses:
-    due = {event.id: event.due for event in history.events if isinstance(event, MoveAnswered) and event.code == 0}
-    handled = set()
+    debts = Debts(history)
     for event in history.events:
-        if isinstance(event, MoveHandled) and event.id in due:
-            handled.add((event.group, event.id))
-            yield event, event.at >= due[event.id] - CLOCK_S
+        if isinstance(event, MoveHandled) and event.id in debts.due:
+            debts.pay(event.group, event.id)
+            yield event, event.at >= debts.due[event.id] - CLOCK_S
         elif isinstance(event, MoveSettled):
-            for place in ((group, id) for group in event.groups for id in due):
-                yield place, place in handled or place in event.dead_letters
+            for place in ((group, id) for group in event.groups for id in debts.due):
+                yield place, debts.is_paid(*place) or place in event.dead_letters
 
 
 @clause(

@@ -13,7 +13,7 @@ import msgspec
 from trmq.client.admin.tables import definition
 from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.message import WRITE
+from trmq.message import PREPARED, WRITE
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.access import UserInfo
@@ -24,7 +24,7 @@ from trmq.wire.names import is_system_group, retry_topic
 
 from .broker_group import BrokerGroup
 from .order import Ordered
-from .routes import RouteChange, change_routes, check_order, never_written
+from .routes import RouteChange, change_routes, check_order
 from .session import Groups, Session, listed
 
 REBALANCE_SHARE = 0.6
@@ -47,7 +47,7 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
     async def plan(groups: Groups) -> RouteChange:
         new, wanted = groups[name], _topics_of([groups[model] for model in models])
         writable = [topic for topic, config in wanted.items() if config.perm & WRITE]
-        homes = {topic for topic in writable if topic not in new.topics} | await never_written(new, writable)
+        homes = {topic for topic in writable if topic not in new.topics} | await new.prepared(writable)
         return RouteChange({name: homes}, opened=[name])
 
     async def prepare() -> bool:
@@ -101,16 +101,18 @@ async def _copy_definitions(new: BrokerGroup, models: Sequence[BrokerGroup]) -> 
     forbidden: dict[str, dict[str, int]] = {}
     for model in reversed(models):
         table = await model.tables.groups()
-        wanted |= {name: definition(config) for name, config in table.subscription_group_table.items() if not is_system_group(name)}
+        wanted |= {name: config for name, config in table.subscription_group_table.items() if not is_system_group(name)}
         forbidden |= table.forbidden_table
     present = (await new.tables.groups()).subscription_group_table
 
     async def copy_group(name: str) -> None:
-        if name not in present or definition(present[name]) != wanted[name]:
+        """A paused consumer group stays paused in the new broker group."""
+        config = wanted[name] if new.separates_routes else definition(wanted[name])
+        if config != present.get(name):
             with new.naming(f"the consumer group {name}"):
-                await new.tables.write_group(wanted[name], present.get(name))
+                await new.tables.write_group(config, present.get(name))
 
-    topics = {topic: msgspec.structs.replace(config, perm=config.perm & ~WRITE) for topic, config in _topics_of(models).items()}
+    topics = {topic: new.closed(config, PREPARED) if config.perm & WRITE else config for topic, config in _topics_of(models).items()}
     # While Apache's broker is drained, it refuses failed messages. Their consumers then send them to the retry topic of another group.
     topics |= {topic: definition(model.topics[topic]) for model in models for topic in map(retry_topic, wanted) if topic in model.topics}
     await ask_together([config for topic, config in topics.items() if topic not in new.topics], new.write_topic)

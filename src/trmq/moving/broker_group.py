@@ -15,7 +15,7 @@ from trmq.client.core.parallel import ask_together
 from trmq.client.core.routes import MASTER
 from trmq.client.fetch.pull_source import plain_pull
 from trmq.errors import ConnectionLost, RemoteRefused
-from trmq.message import READ, SENDS_PAUSED, WRITE, MessageQueue, StoredMessage
+from trmq.message import PAUSED, PREPARED, READ, SENDS_STATE, WRITE, MessageQueue, StoredMessage
 from trmq.record import decode_records
 from trmq.wire import fastjson
 from trmq.wire.bodies.route import TopicConfig
@@ -80,7 +80,23 @@ class BrokerGroup:
     def takes(self, topic: str) -> bool:
         """Whether the topic's own settings put it into the producers' routes."""
         config = self.topics.get(topic)
-        return config is not None and config.write_queue_nums > 0 and (bool(config.perm & WRITE) or SENDS_PAUSED in config.attributes)
+        return config is not None and config.write_queue_nums > 0 and (bool(config.perm & WRITE) or self.pauses(topic))
+
+    def pauses(self, topic: str) -> bool:
+        return self.topics[topic].attributes.get(SENDS_STATE) == PAUSED
+
+    async def prepared(self, topics: Collection[str]) -> set[str]:
+        """Those of `topics` that `add` has made read-only in this group, and not opened yet."""
+        closed = [topic for topic in topics if topic in self.topics and self.topics[topic].write_queue_nums and not self.takes(topic)]
+        if self.separates_routes:
+            return {topic for topic in closed if self.topics[topic].attributes.get(SENDS_STATE) == PREPARED}
+        # Apache's broker refuses the attribute. A topic that an operator has made read-only usually has messages.
+        return set(closed) - {topic for (topic, _), span in (await self.spans(closed)).items() if span.stop}
+
+    def closed(self, config: TopicConfig, state: str) -> TopicConfig:
+        """The topic without WRITE. `state` says why."""
+        marked = config.attributes | ({SENDS_STATE: state} if self.separates_routes else {})
+        return msgspec.structs.replace(config, perm=config.perm & ~WRITE, attributes=marked)
 
     async def withdraw_routes(self) -> None:
         """Clients with an old route can still send. Apache's broker accepts them although brokerPermission lacks write."""
@@ -116,7 +132,7 @@ class BrokerGroup:
     async def permit(self, topic: str, bits: int) -> None:
         """Add READ or WRITE to a topic. WRITE also ends a pause."""
         config = self.topics[topic]
-        ended = [SENDS_PAUSED] if bits & WRITE and SENDS_PAUSED in config.attributes else []
+        ended = [SENDS_STATE] if bits & WRITE and SENDS_STATE in config.attributes else []
         if ended or config.perm & bits != bits:
             kept = {name: value for name, value in config.attributes.items() if name not in ended}
             await self.write_topic(msgspec.structs.replace(config, perm=config.perm | bits, attributes=kept), without=ended)

@@ -23,7 +23,7 @@ from .marks import set_mark
 from .order import Ordered
 from .readers import readers_of
 from .remains import DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
-from .routes import RouteChange, change_routes, check_order, never_written
+from .routes import RouteChange, change_routes, check_order
 from .session import LOOK_S, Groups, Session, listed
 from .timers import PendingTimers
 
@@ -76,7 +76,7 @@ async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
         homeless = {topic for topic in groups[name].users_topics if groups[name].takes(topic) and not change.takers(groups, topic)}
         homeless -= groups[name].static_topics
         for other in _others(groups, drained):
-            new_homes.setdefault(other.name, set()).update(await never_written(other, homeless))
+            new_homes.setdefault(other.name, set()).update(await other.prepared(homeless))
         if homeless := homeless.difference(*new_homes.values()):
             raise ConfigError(
                 f"nothing was changed: no other broker group takes sends of {listed(homeless)}; "

@@ -11,12 +11,11 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from enum import StrEnum
 
-import msgspec
 import trio
 
 from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError, RemoteRefused, RequestTimeout
-from trmq.message import SENDS_PAUSED, WRITE
+from trmq.message import PAUSED, WRITE
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode
 
@@ -79,14 +78,12 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
 
 
 async def pause(broker: BrokerGroup, topic: str) -> None:
-    config = broker.topics[topic]
-    if SENDS_PAUSED not in config.attributes:
-        marked = config.attributes | {SENDS_PAUSED: "true"}
-        await broker.write_topic(msgspec.structs.replace(config, perm=config.perm & ~WRITE, attributes=marked))
+    if not broker.pauses(topic):
+        await broker.write_topic(broker.closed(broker.topics[topic], PAUSED))
 
 
 def paused_topics(groups: Groups) -> set[str]:
-    return {topic for broker in groups.values() for topic, config in broker.topics.items() if SENDS_PAUSED in config.attributes}
+    return {topic for broker in groups.values() for topic in broker.topics if broker.pauses(topic)}
 
 
 async def end_pause(session: Session, names: Collection[str], *, at_once: bool) -> None:

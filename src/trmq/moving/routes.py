@@ -90,9 +90,3 @@ async def change_routes(session: Session, names: Collection[str], plan: Plan, or
 
     await session.patiently(step)
     await order.end_pause(session, names, at_once=choice is Ordered.ignore)
-
-
-async def never_written(broker: BrokerGroup, topics: Collection[str]) -> set[str]:
-    """Those of `topics` that `add` has made read-only in this group, and not opened yet. An operator's read-only topic has messages."""
-    closed = [topic for topic in topics if topic in broker.topics and broker.topics[topic].write_queue_nums and not broker.takes(topic)]
-    return set(closed) - {topic for (topic, _), span in (await broker.spans(closed)).items() if span.stop}

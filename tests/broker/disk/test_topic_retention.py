@@ -206,6 +206,16 @@ async def test_a_purge_ends_leases_and_retries_but_not_timers(autojump_clock):
         assert [one.message.body for one in await popping.pop(client, consumerGroup="pops")] == [b"timer"]
 
 
+async def test_a_message_that_is_purged_in_a_consumers_hands_gets_no_retry(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        sent = await client.send("T", b"old")
+        await purge(client)
+        await give_back(client, log_offset(sent))
+        await trio.sleep(3)
+        assert not (await client.pull("%RETRY%g")).body
+
+
 async def test_a_message_that_expires_in_a_consumers_hands_keeps_its_retry(autojump_clock):
     async with running() as lab:
         client = await lab.client()

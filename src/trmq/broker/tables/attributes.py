@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX, SENDS_PAUSED
+from trmq.message import DLQ_PREFIX, PAUSED, PREPARED, RETRY_PREFIX, SENDS_STATE
 from trmq.wire import limits, lite, retention
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
@@ -28,7 +28,7 @@ TOPIC_VALUES: dict[str, Values] = {
     retention.UNTIL_READ: None,
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
     limits.SEND_RATE: limits.RATES,
-    SENDS_PAUSED: frozenset({"true"}),
+    SENDS_STATE: frozenset({PREPARED, PAUSED}),
 }
 """The supported topic attributes and their allowed values (None: any)."""
 FIXED = {QUEUE_TYPE: "SimpleCQ", "cleanup.policy": "DELETE"}

@@ -32,6 +32,7 @@ from trmq.message import (
     MEMBER_TOPIC_PREFIX,
     OFFSET_MOVED_TOPIC,
     OP_HALF_TOPIC,
+    PAUSED,
     READ,
     REPLY_TOPIC_SUFFIX,
     RETRY_PREFIX,
@@ -39,7 +40,7 @@ from trmq.message import (
     ROCKSDB_TOPICS,
     SCHEDULE_TOPIC,
     SELF_TEST_TOPIC,
-    SENDS_PAUSED,
+    SENDS_STATE,
     TIMER_TOPIC,
     WRITE,
 )
@@ -265,7 +266,7 @@ class TopicTable(Table):
         table = {}
         for name in names:
             config = self.table[name]
-            perm = (config.perm | WRITE if SENDS_PAUSED in config.attributes else config.perm) & mask
+            perm = (config.perm | WRITE if config.attributes.get(SENDS_STATE) == PAUSED else config.perm) & mask
             table[name] = config if perm == config.perm else msgspec.structs.replace(config, perm=perm)
         static = {name: mapping.info() for name, mapping in self.mappings.items() if name in table}
         return TopicConfigSerializeWrapper(topic_config_table=table, data_version=self.version, topic_queue_mapping_info_map=static)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from trmq.errors import RemoteRefused
-from trmq.message import SENDS_PAUSED, WRITE
+from trmq.message import SENDS_STATE, WRITE
 from trmq.plain_text import inert
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
@@ -26,16 +26,16 @@ async def exported(masters: Sequence[Master]) -> str:
     for kind in TOPIC, GROUP:
         for master in masters:
             for name, config in master.sections[kind.section].items():
-                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, _without_pause(config))
+                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, _as_it_will_be(config))
     if static := sorted({topic for master in masters for topic in master.static_topics}):
         print(inert(f"static topics are left out: {', '.join(static)}"), file=sys.stderr)
     users = merged({master.name: await _users(master) for master in masters})
     return encode_definitions(found, [master.name for master in masters], users)
 
 
-def _without_pause(config: Config) -> Config:
-    """`trmq cluster add` and `drain` make an ordered topic read-only while they pause it."""
-    if isinstance(config, TopicConfig) and SENDS_PAUSED in config.attributes:
+def _as_it_will_be(config: Config) -> Config:
+    """`trmq cluster add` and `drain` keep a topic read-only for a while."""
+    if isinstance(config, TopicConfig) and SENDS_STATE in config.attributes:
         return replace(config, perm=config.perm | WRITE)
     return config
 

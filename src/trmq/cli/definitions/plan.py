@@ -15,8 +15,8 @@ from trmq.client import Client
 from trmq.client.admin.new_broker import introduce_groups
 from trmq.client.admin.results import QueueStats
 from trmq.client.core.routes import MASTER
-from trmq.errors import ConfigError, RouteNotFound
-from trmq.message import SENDS_PAUSED, WRITE
+from trmq.errors import ConfigError
+from trmq.message import SENDS_STATE, WRITE
 from trmq.wire.bodies.route import TopicConfig
 
 from . import user_plan
@@ -84,7 +84,7 @@ class Plan:
             return
         wanted = checked_config(self._file, kind, name, master.name, present)
         wanted = _storable(kind, master, wanted, present or kind.config(name), lacking)
-        if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig) and await self._opens_too_soon(master, present, wanted):
+        if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig) and _opens_too_soon(present, wanted):
             self.notes.append(f"{subject} stays read-only on {master.name}, until `trmq cluster add` or `drain` opens it")
             wanted = replace(wanted, perm=wanted.perm & ~WRITE)
         if not (text := _change(kind, present, wanted)):
@@ -96,21 +96,6 @@ class Plan:
                     raise document.error((*place, "attributes", key), f"{subject} has {key}={fixed}, which cannot change: {remedy}")
             text += await self._consequences(master, present, wanted)
         self.steps.append(Step(f"{master.name}: {subject}: {text}", partial(self._write, master, name, wanted, present)))
-
-    async def _opens_too_soon(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> bool:
-        """Whether the change would end the pause of an ordered topic, or give sends to a broker group that is being added.
-
-        There, a topic is read-only and has never had a message, while other broker groups take its sends."""
-        if present.perm & WRITE or not wanted.perm & WRITE:
-            return False
-        if SENDS_PAUSED in present.attributes:
-            return True
-        if any(one.max_offset for one in await self._queues(master, wanted.topic_name)):
-            return False
-        try:
-            return bool((await self._mq.admin.route(wanted.topic_name)).publish)
-        except RouteNotFound:
-            return False
 
     async def _queues(self, master: Master, topic: str) -> list[QueueStats]:
         return await self._mq.admin._queue_stats(topic, {master.name: {MASTER: master.tables.address}})
@@ -192,6 +177,11 @@ def _storable(kind: Kind, master: Master, wanted: Config, present: Config, lacki
     if storable is not wanted:
         lacking.update(name for name, _, _ in _differences(kind, storable, wanted))
     return storable
+
+
+def _opens_too_soon(present: TopicConfig, wanted: TopicConfig) -> bool:
+    """Whether the change would end the pause of an ordered topic, or give sends to a broker group that is being added."""
+    return SENDS_STATE in present.attributes and bool(wanted.perm & ~present.perm & WRITE)
 
 
 def _change(kind: Kind, present: Config | None, wanted: Config) -> str:

@@ -130,7 +130,7 @@ def _store_copy(
 ) -> bytes | SendBackAnswer | None:
     """Store the message in the group's retry topic, or in its dead-letter topic."""
     properties = retried_properties(message)
-    if broker.deleted.covers(properties[RETRY_TOPIC], header.offset):  # its topic was deleted, so drop the message
+    if broker.deleted.drops_retry(properties[RETRY_TOPIC], header.offset):  # its topic was deleted or purged, so drop the message
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     times_max = group.retry_max_times
     if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
