@@ -104,6 +104,17 @@ async def test_no_pause_begins_that_a_stopped_group_would_hold_for_ever(autojump
             await add_group(Session(mq, Lines()), "b", ordered=Ordered.pause)
 
 
+async def test_no_pause_begins_that_a_paused_group_would_hold_for_ever(autojump_clock):
+    async with running("a") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("steps", order=True)
+        async with mq.consumer("steps", group="ledger", orderly=True):
+            await trio.sleep(10)
+            await mq.admin.pause_group("ledger")
+            await lab.start_broker("b")
+            with pytest.raises(ConfigError, match="paused group ledger"):
+                await add_group(Session(mq, Lines()), "b", ordered=Ordered.pause)
+
+
 @pytest.mark.parametrize(
     ("name", "like", "sentence"), [("x", None, "running groups are a, b"), ("b", None, "only group"), ("b", "b", "another")]
 )

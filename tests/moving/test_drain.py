@@ -9,7 +9,8 @@ from client.lab import running, take
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.errors import ConfigError, ConnectionLost, SendFailed
 from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, Session, add_group, drain_groups, timers, undo_drain
+from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, timers, undo_drain
+from trmq.moving.broker_group import BrokerGroup
 from trmq.survey.waiting import pending_timers
 from trmq_lab.moving_shop import Lines
 
@@ -118,13 +119,16 @@ async def test_a_drain_that_fails_between_copy_and_recall_makes_no_second_copy(a
         assert await timer_keys(mq) == [("b", "far")]
 
 
-async def test_a_timer_can_return_to_the_group_that_it_came_from(autojump_clock):
+async def test_a_timer_can_move_back_and_forth(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
         assert (await drain(mq))[1]
         await add_group(Session(mq, Lines()), "a")
         assert (await drain(mq, "b"))[1]
         assert await timer_keys(mq) == [("a", "far")]
+        await add_group(Session(mq, Lines()), "b")
+        assert (await drain(mq))[1]
+        assert await timer_keys(mq) == [("b", "far")]
 
 
 async def test_a_timer_that_the_target_refuses_stays_and_the_others_move(autojump_clock):
@@ -169,4 +173,79 @@ async def test_the_state_in_a_compaction_topic_is_given_up_only_by_force(autojum
         await producer.send("prices", b"7", keys="tea", queue=MessageQueue("prices", "a", 0))
         with pytest.raises(ConfigError, match="compaction topics prices"):
             await drain(mq)
-        assert (await drain(mq, force=True))[1]
+        assert (await drain(mq, force=True, ordered=Ordered.ignore))[1]
+
+
+async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_clock):
+    async with two_groups(broker_role="SYNC_MASTER") as (lab, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+        assert not (await drain(mq, seconds=20))[1]
+        assert await timer_keys(mq) == [("a", "far"), ("b", "far")]
+        await lab.start_broker("b1", broker_name="b", broker_role="SLAVE", broker_id=1)
+        assert (await drain(mq))[1]
+        assert await timer_keys(mq) == [("b", "far")]
+
+
+async def test_the_timers_of_a_deleted_topic_do_not_move_into_its_successor(autojump_clock):
+    async with two_groups() as (_, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="deleted")
+        await mq.admin.delete_topic("orders")
+        await mq.admin.create_topic("orders", queues=1)
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="new")
+        assert (await drain(mq))[1]
+        assert await timer_keys(mq) == [("b", "new")]
+
+
+async def test_moved_timers_use_up_no_send_limit(autojump_clock):
+    async with two_groups() as (lab, mq, producer):
+        for _ in range(20):
+            await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+        await mq.admin.limit_topic("orders", 1)
+        assert (await drain(mq))[1]
+        assert lab.brokers["b"].send_limits.refused("topic", "orders") == 0
+
+
+async def test_a_dead_letter_that_returns_to_its_first_group_is_not_copied_again(autojump_clock):
+    async with two_groups() as (_, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
+        await producer.send("orders", b"x", queue=OLD)
+        await (await anext(consumer)).nack(delay_level=-1)
+        for name in "aba":
+            assert (await drain(mq, name))[1]
+            await undo_drain(Session(mq, Lines()), [name])
+        assert await mq.admin.dead_letters("billing") == 2
+
+
+async def test_a_running_broadcasting_group_is_named(autojump_clock):
+    async with two_groups() as (_, mq, _), mq.consumer("orders", group="caches", broadcasting=True):
+        assert any("broadcasting group caches" in line for line in (await drain(mq))[0].said)
+
+
+async def test_in_a_pause_no_group_takes_a_send_under_a_route_between_the_old_and_the_new(autojump_clock, monkeypatch):
+    async with two_groups() as (lab, mq, _):
+        await mq.admin.create_topic("steps", queues=1, order=True)
+        await lab.start_broker("c")
+        await add_group(Session(mq, Lines()), "c", ordered=Ordered.later)
+        seen, write_topic = set(), BrokerGroup.write_topic
+
+        async def slowly(*arguments, **options):
+            await write_topic(*arguments, **options)
+            await trio.sleep(1)
+            route = "".join(queue.broker_name for queue in (await mq.admin.route("steps")).publish)
+            seen.update((route, name) for name in route if lab.brokers[name].topics.get("steps").perm & 2)
+
+        monkeypatch.setattr(BrokerGroup, "write_topic", slowly)
+        await drain_groups(Session(mq, Lines()), ["a", "b"], DrainOptions(Ordered.pause))
+        assert {route for route, _ in seen} == {"ab", "c"}
+
+
+async def test_a_drain_outlasts_the_restart_of_the_only_name_server(autojump_clock):
+    async with two_groups() as (lab, mq, _), trio.open_nursery() as nursery:
+
+        async def restart():
+            await trio.sleep(5)
+            lab.world.host("names").crash("kill")
+            await trio.sleep(1.5)
+            await lab.start_names()
+
+        nursery.start_soon(restart)
+        assert (await drain(mq, seconds=200))[1]

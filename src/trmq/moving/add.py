@@ -41,7 +41,7 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
 
     Raises `ConfigError` before any change. After another error, repeat the call."""
     await session.check_names([name, *filter(None, [like])])
-    groups = await session.groups()
+    groups = await session.patiently(session.groups)
     names, models = list(groups), [model.name for model in _models(groups, name, like)]
 
     async def plan(groups: Groups) -> RouteChange:
@@ -59,7 +59,7 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
         return bool(changing) and await _has_running_consumers(others)
 
     await _check_users(groups[name], [groups[model] for model in models])
-    in_order = await check_order(groups, await plan(groups), ordered)
+    in_order = await check_order(session, names, plan, ordered)
     _tell_differences(session, groups[name], [groups[model] for model in models])
     if await session.patiently(prepare):
         await session.wait(session.routes_s * (1 + REBALANCE_SHARE), "consumers find the new queues")
@@ -169,6 +169,11 @@ def _tell_differences(session: Session, new: BrokerGroup, models: Collection[Bro
             if key in new.config and model.config.get(key, new.config[key]) != new.config[key]:
                 session.report.say(f"warning: {key} is {new.config[key]} in {new.name}, but {model.config[key]} in {model.name}")
                 break
+    for model in models:
+        if model.config.get("aclEnable") == "true":
+            session.report.say(
+                f"warning: {model.name} has the accounts of plain_acl.yml; {new.name} needs them as users: `trmq user create`"
+            )
     everywhere = _topics_of(list(models))
     static = {topic for model in models for topic in model.static_topics}
     if partly := {topic for model in models for topic in model.users_topics} - everywhere.keys() - new.topics.keys() - static:

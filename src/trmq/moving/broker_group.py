@@ -63,7 +63,8 @@ class BrokerGroup:
         try:
             yield
         except RemoteRefused as error:
-            raise RemoteRefused(error.code, f"{self.name} refuses {what}: {error.remark}") from None
+            cause = error.remark or "its slaves or its disk do not have it yet"
+            raise RemoteRefused(error.code, f"{self.name} refuses {what}: {cause}") from None
 
     # --- routes
 
@@ -71,6 +72,11 @@ class BrokerGroup:
     def separates_routes(self) -> bool:
         """Whether its routes can differ from what it accepts. That is so for trmq's brokers, but not for Apache's."""
         return ANNOUNCE in self.config
+
+    @property
+    def is_earlier_trmq(self) -> bool:
+        """Such a broker can leave the routes only by refusing all sends. The key is one that every release has, and Apache lacks."""
+        return "holdMsMax" in self.config and not self.separates_routes
 
     @property
     def is_open(self) -> bool:

@@ -16,6 +16,7 @@ from trmq.client.values.forwarding import CONTROL
 from trmq.client.values.messages import Message, Received
 from trmq.message import MessageQueue, StoredMessage, encode_properties
 from trmq.wire.codes import RequestCode
+from trmq.wire.limits import MOVED
 from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.recall import FIRST_OFFSET
 
@@ -26,16 +27,24 @@ NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET}) - {names.DEAD_L
 BODY_FLAGS = names.COMPRESSED | names.COMPRESSION_MASK | names.MULTI_TAGS
 
 
+def place_of(broker_name: str, message: StoredMessage | Received) -> str:
+    return f"{broker_name}:{message.phy_offset}:{message.store_ms}"
+
+
 async def copy_once(target: BrokerGroup, queue: MessageQueue, original: StoredMessage, origin: str, due_ms: int | None = None) -> None:
     """`origin` tells this message from all others with its id. With `due_ms`, the copy is a timer."""
     key = original.properties.get(names.UNIQ_KEY) or names.message_id(names.encode_host(original.store_host), original.phy_offset)
 
     def is_copy(message: Received) -> bool:
-        return message.properties.get(names.MOVED_FROM) == origin
+        """Or the very original: a dead letter may return to the group that it came from."""
+        return origin in (message.properties.get(names.MOVED_FROM), place_of(target.name, message))
 
     stored_in = queue.topic if due_ms is None else names.TIMER_TOPIC
     only_there = TopicRoute(stored_in, (), (), {target.name: {MASTER: target.tables.address}})
     if await KeyQuery(key, unique=True).any_is(is_copy, target.admin._groups, only_there):
+        # The earlier try may have ended before the slaves or the disk had the copy. SEND_OK for a later record covers it.
+        barrier = {names.UNIQ_KEY: target.admin._instance.new_key()}
+        await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", barrier, {})
         return
     properties = {name: value for name, value in original.properties.items() if name not in NOT_COPIED}
     properties |= {names.UNIQ_KEY: key, names.MOVED_FROM: origin} | ({} if due_ms is None else {names.TIMER_DELIVER_MS: str(due_ms)})
@@ -47,4 +56,4 @@ async def send(broker: BrokerGroup, queue: MessageQueue, body: bytes, properties
     """One try, whatever the routes say. `fields` replace those of SEND_MESSAGE_V2. Raises `RemoteRefused` for any answer but SEND_OK."""
     message = Message(queue.topic, body, properties[names.UNIQ_KEY], encode_properties({**properties, names.WAIT: "true"}).decode())
     header = Sender(broker.admin._instance, INNER_PRODUCER_GROUP).fields(message, queue, 0)
-    await broker.ask(RequestCode.SEND_MESSAGE_V2, {**header, **fields}, body)
+    await broker.ask(RequestCode.SEND_MESSAGE_V2, {**header, **fields, MOVED: "true"}, body)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
+from trmq.client.admin.tables import definition
 from trmq.client.core.parallel import ask_together
-from trmq.message import DLQ_PREFIX, READ, WRITE, MessageQueue, StoredMessage
+from trmq.message import DLQ_PREFIX, MOVED_FROM, READ, WRITE, MessageQueue, StoredMessage
 from trmq.wire.bodies.group import SubscriptionGroupConfig
-from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.names import SYSTEM_GROUP_PREFIX
 
 from .broker_group import BrokerGroup, Spans
-from .copies import copy_once
+from .copies import copy_once, place_of
 
 PROGRESS_GROUP = SYSTEM_GROUP_PREFIX + "TRMQ_DRAIN"
 
@@ -32,13 +34,13 @@ async def move_dead_letters(source: BrokerGroup, target: BrokerGroup, letters: S
         await source.tables.write_group(SubscriptionGroupConfig(PROGRESS_GROUP), None)
 
     async def copy(letter: StoredMessage) -> None:
-        origin = f"{source.name}:{letter.phy_offset}:{letter.store_ms}"
+        origin = letter.properties.get(MOVED_FROM) or place_of(source.name, letter)
         with target.naming(f"a dead letter of {letter.topic}"):
             await copy_once(target, MessageQueue(letter.topic, target.name, 0), letter, origin)
 
     for (topic, queue_id), span in letters.items():
         if topic not in target.topics:
-            await target.write_topic(TopicConfig(topic, 1, 1, READ | WRITE))
+            await target.write_topic(msgspec.structs.replace(definition(source.topics[topic]), perm=READ | WRITE))
         offset = span.start
         while offset < span.stop:
             page, offset = await source.records(topic, queue_id, offset)

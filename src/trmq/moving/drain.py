@@ -47,11 +47,16 @@ async def drain_groups(session: Session, drained: Sequence[str], options: DrainO
     if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
         raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
     await session.check_names(drained)
-    groups = await session.groups()
-    for name in () if options.force else drained:
-        await _check_countable(groups[name])
+    groups = await session.patiently(session.groups)
+    for broker in (groups[name] for name in drained):
+        if broker.is_earlier_trmq:
+            raise ConfigError(
+                f"nothing was changed: {broker.name} runs an earlier release of trmq, whose drain would fail sends; upgrade it"
+            )
+        if not options.force:
+            await _check_countable(broker)
     plan = partial(_plan, drained)
-    in_order = await check_order(groups, await plan(groups), options.ordered)
+    in_order = await check_order(session, list(groups), plan, options.ordered)
     await change_routes(session, list(groups), plan, in_order, options.ordered)
     session.report.say(f"the routes send no producer to {listed(drained)} any more")
     await Drain(session, drained, options).run()
@@ -64,8 +69,8 @@ async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | 
         return RouteChange(opened=names)
 
     await session.check_names(names)
-    groups = await session.groups()
-    await change_routes(session, list(groups), plan, await check_order(groups, await plan(groups), ordered), ordered)
+    everyone = list(await session.patiently(session.groups))
+    await change_routes(session, everyone, plan, await check_order(session, everyone, plan, ordered), ordered)
     session.report.say(f"the routes send producers to {listed(names)} again")
 
 
@@ -193,6 +198,7 @@ class Drain:
 
     def _count_moved(self, kind: str, count: int) -> None:
         self._moved[kind] += count
+        self._session.note_progress()
         self._session.report.status(f"moving {kind}: {self._moved[kind]:,}")
 
     async def _refuse_sends(self) -> bool:
@@ -214,10 +220,15 @@ class Drain:
 
 
 async def _left_behind(broker: BrokerGroup, spans: Spans) -> list[str]:
-    """Sentences about messages that nobody waits for, as far as the broker knows."""
+    """Sentences about messages that the drain has not waited for."""
     found, own, readers = [], broker.users_topics, await readers_of([broker])
     if unread := {topic for (topic, _), span in spans.items() if span and topic in own and topic not in readers}:
         found.append(f"warning: no consumer group has an offset in {listed(unread)}; their messages stay in {broker.name}")
+    for group in (await broker.tables.groups()).subscription_group_table:
+        if (await broker.tables.connections(group)).broadcasts:
+            found.append(
+                f"warning: no broker knows the lag of the broadcasting group {group}; let it catch up before you stop {broker.name}"
+            )
     if given_up := await broker.span(CHECK_MAX_TOPIC, 0):
         found.append(f"warning: {len(given_up):,} transactions that had too many checks stay in {broker.name}, in {CHECK_MAX_TOPIC}")
     return found

@@ -11,13 +11,16 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from enum import StrEnum
 
+import msgspec
 import trio
 
 from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError, RemoteRefused, RequestTimeout
 from trmq.message import PAUSED, WRITE
 from trmq.wire import fastjson
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode
+from trmq.wire.limits import GroupLimit
 
 from .broker_group import BrokerGroup, Spans
 from .readers import lags_of, readers_of
@@ -37,11 +40,17 @@ async def ordered_topics(groups: Groups, topics: Collection[str]) -> set[str]:
     found: set[str] = set()
     for broker in groups.values():
         own = broker.topics.keys() & topics
-        found |= {topic for topic in own if broker.topics[topic].order or broker.topics[topic].attributes.get("message.type") == "FIFO"}
+        found |= {topic for topic in own if _keeps_keys_together(broker.topics[topic])}
         readers = await readers_of([broker])
         orderly = await _orderly_groups(broker, {group for topic in own - found for group in readers.get(topic, ())})
         found |= {topic for topic in own if orderly & readers.get(topic, set())}
     return found
+
+
+def _keeps_keys_together(config: TopicConfig) -> bool:
+    """A key of a compaction topic, and a lite topic, must also stay in one queue."""
+    attributes = config.attributes
+    return config.order or attributes.get("message.type") in ("FIFO", "LITE") or attributes.get("cleanup.policy") == "COMPACTION"
 
 
 async def _orderly_groups(broker: BrokerGroup, names: Collection[str]) -> set[str]:
@@ -70,16 +79,33 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
     for broker in groups.values():
         for topic, readers in sorted((await readers_of([broker])).items()):
             for group in sorted(readers) if topic in topics and broker.takes(topic) and broker.is_open else ():
-                if not (await broker.tables.connections(group)).client_ids:
+                if state := await _why_it_reads_nothing(broker, group, topic):
                     raise ConfigError(
-                        f"nothing was changed: the pause of {topic} would last until the stopped group {group} has read it; "
-                        "start that group, or delete it"
+                        f"nothing was changed: the pause of {topic} would last until the {state} group {group} has read it; "
+                        "let that group run, or delete it"
                     )
+
+
+async def _why_it_reads_nothing(broker: BrokerGroup, group: str, topic: str) -> str:
+    table = await broker.tables.groups()
+    settings = table.subscription_group_table.get(group)
+    if not (await broker.tables.connections(group)).client_ids:
+        return "stopped"
+    if settings is None or not settings.consume_enable or table.forbidden_table.get(group, {}).get(topic):
+        return "disabled"
+    return "paused" if GroupLimit.of(settings.attributes).at(broker.admin._instance.host.wall_ms()).paused_until_ms else ""
 
 
 async def pause(broker: BrokerGroup, topic: str) -> None:
     if not broker.pauses(topic):
         await broker.write_topic(broker.closed(broker.topics[topic], PAUSED))
+
+
+async def refuse_old_routes(broker: BrokerGroup, topics: Collection[str], *, refuses: bool) -> None:
+    """Choose whether Apache's broker refuses the sends to these topics once it is read-only. It does so for a topic with order=true."""
+    for topic in sorted(broker.topics.keys() & topics):
+        if broker.topics[topic].order != refuses:
+            await broker.write_topic(msgspec.structs.replace(broker.topics[topic], order=refuses))
 
 
 def paused_topics(groups: Groups) -> set[str]:
@@ -121,5 +147,5 @@ async def _wait_for_readers(session: Session, names: Collection[str], topics: Co
         return found
 
     while late := await session.patiently(behind):
-        session.report.status(f"sends are paused until {listed(late)} finished the older messages")
+        session.report.status(f"sends are paused until {listed(late)} finished the older messages; --ordered ignore would end that")
         await trio.sleep(LOOK_S)

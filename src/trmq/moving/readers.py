@@ -39,15 +39,16 @@ async def readers_of(brokers: Iterable[BrokerGroup]) -> Readers:
 
 
 async def give_offsets(broker: BrokerGroup, topics: Collection[str], readers: Mapping[str, Collection[str]]) -> None:
-    """Let each reader begin at the present end of these topics' queues, which take no sends yet.
+    """Let each reader begin at the start of these topics' empty queues.
 
-    Without an offset, a consumer begins at the end that it finds when it first sees the queue. It would skip what was sent until then."""
+    Without an offset, a consumer begins at the end that it finds when it first sees the queue. It would skip what was sent until then.
+    In a queue with messages, only the broker can tell which of them are newer than the consumer group."""
     known, existing = await broker.tables.offsets(), (await broker.tables.groups()).subscription_group_table
     missing = [
         (group, topic, queue_id, span.stop)
         for (topic, queue_id), span in sorted((await broker.spans(topics)).items())
         for group in sorted(readers.get(topic, ()))
-        if group in existing and queue_id not in known.get((topic, group), {})
+        if not span and group in existing and queue_id not in known.get((topic, group), {})
     ]
     await ask_together(missing, lambda place: broker.tables.commit(*place))
 

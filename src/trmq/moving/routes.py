@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 
 import attrs
 
+from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError
 from trmq.message import WRITE
 
@@ -33,10 +35,9 @@ class RouteChange:
         return whole.union(*self.new_homes.values())
 
     def takers(self, groups: Groups, topic: str) -> list[BrokerGroup]:
-        """The groups that get the topic's sends afterwards. Those that get some already come first."""
+        """The groups that get the topic's sends afterwards."""
         open_then = [one for name, one in groups.items() if name not in self.closed and (one.is_open or name in self.opened)]
-        found = [one for one in open_then if one.takes(topic) or topic in self.new_homes.get(one.name, ())]
-        return sorted(found, key=lambda one: not (one.is_open and one.takes(topic)))
+        return [one for one in open_then if one.takes(topic) or topic in self.new_homes.get(one.name, ())]
 
     def without(self, topics: Collection[str]) -> RouteChange:
         return attrs.evolve(self, new_homes={name: set(own) - set(topics) for name, own in self.new_homes.items()})
@@ -46,8 +47,14 @@ Plan = Callable[[Groups], Awaitable[RouteChange]]
 """What is still to change. It may raise `ConfigError`."""
 
 
-async def check_order(groups: Groups, change: RouteChange, choice: Ordered | None) -> set[str]:
+async def check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None) -> set[str]:
     """The ordered topics that the change touches. Raises `ConfigError` unless `choice` says what to do with them, and can be done."""
+    return await session.patiently(partial(_check_order, session, names, plan, choice))
+
+
+async def _check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None) -> set[str]:
+    groups = await session.groups(names)
+    change = await plan(groups)
     ordered = await order.ordered_topics(groups, change.topics(groups))
     can_wait = not ordered & change.without(ordered).topics(groups) and not change.closed
     if ordered and (choice is None or (choice is Ordered.later and not can_wait)):
@@ -68,25 +75,38 @@ async def change_routes(session: Session, names: Collection[str], plan: Plan, or
     async def step() -> None:
         groups = await session.groups(names)
         change = await plan(groups)
+        # A topic that was created a moment ago is in the plan, but not in the new group yet.
+        change = attrs.evolve(change, new_homes={name: groups[name].topics.keys() & own for name, own in change.new_homes.items()})
         if choice is Ordered.later:
             change = change.without(ordered)
         readers = await readers_of(groups.values())
         for name in {*change.new_homes, *change.opened}:
-            closed = groups[name].users_topics if not groups[name].is_open else change.new_homes.get(name, ())
-            await give_offsets(groups[name], closed, readers)
-        if choice is Ordered.pause:
-            for topic in sorted(change.topics(groups).intersection(ordered)):
-                for taker in change.takers(groups, topic):
-                    await order.pause(taker, topic)
-            change = change.without(ordered)
-        for name, topics in change.new_homes.items():  # first open, then close: a topic always has a queue for sends
-            for topic in sorted(topics):
-                await groups[name].permit(topic, WRITE)
-        for name in change.opened:
-            await remove_mark(session.instance, name)
-            await groups[name].open()
-        for name in change.closed:
-            await groups[name].withdraw_routes()
+            await give_offsets(groups[name], groups[name].users_topics, readers)
+        await _apply(session, groups, change, change.topics(groups).intersection(ordered), pauses=choice is Ordered.pause)
 
     await session.patiently(step)
     await order.end_pause(session, names, at_once=choice is Ordered.ignore)
+
+
+async def _apply(session: Session, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:
+    """The routes pass through states that nobody has asked for. So with a pause, each group refuses the `ordered` topics before it can
+    appear in such a state."""
+    paused = sorted(ordered) if pauses else []
+    leaving = [groups[name] for name in change.closed if groups[name].is_open]
+    for topic in paused:
+        for broker in [*leaving, *change.takers(groups, topic)]:
+            if broker.separates_routes and broker.takes(topic):
+                await order.pause(broker, topic)
+    for broker in leaving:
+        if not broker.separates_routes:
+            await order.refuse_old_routes(broker, ordered, refuses=pauses)
+    for name, topics in change.without(paused).new_homes.items():  # first open, then close: a topic always has a queue for sends
+        for topic in sorted(topics):
+            await groups[name].permit(topic, WRITE)
+    for name in change.opened:
+        await remove_mark(session.instance, name)
+        await groups[name].open()
+    await ask_together([groups[name] for name in change.closed], BrokerGroup.withdraw_routes)
+    for name, topics in change.new_homes.items():  # only now: Apache's brokers took sends until their routes were withdrawn
+        for topic in sorted(set(topics).intersection(paused)):
+            await order.pause(groups[name], topic)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from math import inf
 from typing import Protocol, TypeVar
 
 import trio
@@ -42,10 +43,14 @@ class Session:
 
     def __init__(self, mq: Client, report: Reporter, routes_s: float = ROUTES_S) -> None:
         self.admin, self.instance, self.report, self.routes_s = mq.admin, mq.admin._instance, report, routes_s
+        self._give_up_at = inf
 
     async def groups(self, needed: Collection[str] | None = None) -> dict[str, BrokerGroup]:
         """The broker groups whose masters answer. Raises `ConnectionLost` if one of `needed` does not; None needs all."""
-        members = await self.admin._broker_groups()
+        try:
+            members = await self.admin._broker_groups()
+        except ConfigError as error:  # a name server has just restarted, and knows no broker yet
+            raise ConnectionLost(str(error), definite=True) from None
         needed = list(members) if needed is None else needed
         if missing := [name for name in needed if MASTER not in members.get(name, {})]:
             raise ConnectionLost(without_master(missing), definite=True)
@@ -64,16 +69,20 @@ class Session:
 
     async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat `step` while it fails as it would in a failover. It must find the masters anew each time."""
-        give_up_at = None
+        self.note_progress()
         while True:
             try:
                 return await step()
             except (*NO_ANSWER, RemoteRefused) as error:
-                give_up_at = give_up_at or trio.current_time() + GIVE_UP_S
-                if is_final(error) or trio.current_time() > give_up_at:
+                self._give_up_at = min(self._give_up_at, trio.current_time() + GIVE_UP_S)
+                if is_final(error) or trio.current_time() > self._give_up_at:
                     raise
                 self.report.status(f"trying again: {error}")
             await trio.sleep(LOOK_S)
+
+    def note_progress(self) -> None:
+        """A long step that gets further between its failures is not given up."""
+        self._give_up_at = inf
 
     async def wait(self, seconds: float, why: str) -> None:
         end = trio.current_time() + seconds

@@ -36,10 +36,11 @@ class Slot(NamedTuple):
 
 
 class Timer(NamedTuple):
-    """`offset` is that of its newest record, and `first` that of its record before any roll."""
+    """`offset` and `phy_offset` are those of its newest record. `first` is the queue offset of its record before any roll."""
 
     topic: str
     offset: int
+    phy_offset: int
     first: int
 
 
@@ -67,6 +68,15 @@ class PendingTimers:
                 out_ms = record.properties.get(names.TIMER_OUT_MS, "")
                 if out_ms.isdecimal() and int(out_ms) >= delivered_before_ms:
                     self._take(record, int(out_ms), recalls_reach_forward=not source.separates_routes)
+        if source.separates_routes and self._timers:
+            self._forget_deleted(await source.tables.deletions())
+
+    def _forget_deleted(self, deletions: Mapping[str, int]) -> None:
+        """trmq's broker drops the timers of a deleted topic, also if the topic was created again."""
+        for slot, timers in list(self._timers.items()) if deletions else ():
+            self._timers[slot] = {identity: one for identity, one in timers.items() if one.phy_offset >= deletions.get(one.topic, 0)}
+            if not self._timers[slot]:
+                del self._timers[slot]
 
     def _take(self, record: StoredMessage, out_ms: int, *, recalls_reach_forward: bool) -> None:
         """In Apache's broker, a recall also cancels the timers that are stored after it."""
@@ -77,7 +87,7 @@ class PendingTimers:
             self._recalled_below[slot] = max(below, self._recalled_below.get(slot, 0))
         else:
             slot = Slot(record.properties.get(names.UNIQ_KEY, ""), out_ms)
-            self._timers.setdefault(slot, {})[_identity(record)] = Timer(topic, record.queue_offset, first or 0)
+            self._timers.setdefault(slot, {})[_identity(record)] = Timer(topic, record.queue_offset, record.phy_offset, first or 0)
         below = self._recalled_below.get(slot, 0)
         if left := {identity: timer for identity, timer in self._timers.pop(slot, {}).items() if timer.first >= below}:
             self._timers[slot] = left
@@ -129,7 +139,9 @@ async def _copy(source: BrokerGroup, timer: Timer, slot: Slot, homes: Sequence[B
         if not target.separates_routes:
             due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
         queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums
-        origin = f"{source.name}:{slot.out_ms}:{_identity(record)}"
+        # A timer may leave this group twice. The copy of its first stay has been recalled since, and must not count.
+        way_here = zlib.crc32(record.properties.get(names.MOVED_FROM, "").encode())
+        origin = f"{source.name}:{slot.out_ms}:{_identity(record)}:{way_here}"
         with target.naming(f"a timer of {timer.topic}"):
             await copy_once(target, MessageQueue(timer.topic, target.name, queue_id), record, origin, due_ms)
 

@@ -22,6 +22,8 @@ TURN_S = 0.1
 """One answer to a limited group has the messages of this time, and at least one."""
 TURN_WAIT_S = 1.0
 """A request that asks not to wait for messages still waits this long for its turn. Otherwise those that wait would get all turns."""
+MOVED = "trmqMoved"
+"""A field of a send by `trmq cluster drain`. The message was admitted once, so a Super user's copy counts for no limit."""
 SENDER = "trmqSender"
 """The user for whom a Super user sends, as a gRPC endpoint does."""
 

@@ -13,13 +13,13 @@ from trmq.broker.base.turns import finished
 from trmq.broker.operations.removed_queues import began_below, inferred_removals
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
-from trmq.broker.tables.deletion import WITH_DELETED, remove_deleted_queues
+from trmq.broker.tables.deletion import remove_deleted_queues
 from trmq.broker.tables.offset_keys import of_any
 from trmq.errors import DiskFull
 from trmq.log.base.cold_reads import loaded
 from trmq.message import COMPACTED_TOPIC
 from trmq.wire.bodies import decode_table
-from trmq.wire.bodies.route import TopicsAndDeleted
+from trmq.wire.bodies.route import WITH_DELETED, TopicsAndDeleted
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 

@@ -38,15 +38,13 @@ from trmq.record import decode_record
 from trmq.signals import paced
 from trmq.wire.bodies import body_pieces
 
-__all__ = ["AGED", "PATH", "PURGED", "WITH_DELETED", "DeletedTopics", "remove_deleted_queues"]
+__all__ = ["AGED", "PATH", "PURGED", "DeletedTopics", "remove_deleted_queues"]
 GROUP = "@"
 """The prefix that marks a deleted group in the table. No topic name contains it."""
 QUEUES = "#"
 """Like `GROUP`, for removed queues."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
 """Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
-WITH_DELETED = "withDeleted"
-"""A field of GET_ALL_TOPIC_CONFIG: the slave that asks understands `TopicsAndDeleted`."""
 
 
 def removal(topic: str, first: int) -> str:

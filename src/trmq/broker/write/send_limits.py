@@ -17,7 +17,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.message import RETRY_PREFIX, TRACE_TOPIC
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.limits import SEND_RATE, SENDER, number_of
+from trmq.wire.limits import MOVED, SEND_RATE, SENDER, number_of
 
 BURST_S = 1.0
 """A producer may send the messages of a second at once."""
@@ -71,7 +71,8 @@ class SendLimits:
     def _meters_of(self, command: Command, topic: str) -> dict[tuple[str, str], Meter]:
         """A consumer whose send-back fails sends to its retry topic. That, a reply and a trace are no new work, so they are free."""
         found: dict[tuple[str, str], Meter] = {}
-        if topic.startswith(RETRY_PREFIX) or command.code in REPLIES:
+        is_moved = MOVED in command.ext and not self._guard.limits(command)
+        if topic.startswith(RETRY_PREFIX) or command.code in REPLIES or is_moved:
             return found
         sender = None if topic == TRACE_TOPIC else self.limited_sender(command)
         for key in ("user", sender or ""), ("topic", topic):

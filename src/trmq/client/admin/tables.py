@@ -16,7 +16,7 @@ from trmq.message import AUTO_CREATE_TOPIC, DLQ_PREFIX, REPLY_TOPIC_SUFFIX, RETR
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import ConsumerOffsetWrapper, SubscriptionGroupConfig, SubscriptionGroupWrapper
-from trmq.wire.bodies.route import TopicConfig, TopicConfigSerializeWrapper
+from trmq.wire.bodies.route import WITH_DELETED, TopicConfig, TopicConfigSerializeWrapper, TopicsAndDeleted
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.names import is_system_topic
 
@@ -34,6 +34,7 @@ class Connections(NamedTuple):
 
     client_ids: list[str]
     topics: list[str]
+    broadcasts: bool
 
 
 class BrokerTables:
@@ -48,6 +49,10 @@ class BrokerTables:
     async def topics(self) -> TopicConfigSerializeWrapper:
         """With the system's topics, and the mappings of static topics."""
         return decode_body(await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG), TopicConfigSerializeWrapper)
+
+    async def deletions(self) -> dict[str, int]:
+        """Topic -> the log offset below which its records belong to a deleted topic of that name. Only trmq's brokers tell it."""
+        return decode_body(await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"}), TopicsAndDeleted).deleted_topics
 
     async def groups(self) -> SubscriptionGroupWrapper:
         """With the system's groups."""
@@ -90,9 +95,8 @@ class BrokerTables:
             if error.code != ResponseCode.CONSUMER_NOT_ONLINE:
                 raise
             told = {}
-        return Connections(
-            sorted(str(one["clientId"]) for one in told.get("connectionSet") or ()), list(told.get("subscriptionTable") or ())
-        )
+        client_ids = sorted(str(one["clientId"]) for one in told.get("connectionSet") or ())
+        return Connections(client_ids, list(told.get("subscriptionTable") or ()), told.get("messageModel") == "BROADCASTING")
 
 
 def attribute_changes(before: Mapping[str, str], wanted: Mapping[str, str], without: Collection[str] = ()) -> dict[str, str]:

@@ -109,8 +109,12 @@ class TopicConfigSerializeWrapper(Body):
     topic_queue_mapping_info_map: dict[str, Any] = field(default_factory=dict)
 
 
+WITH_DELETED = "withDeleted"
+"""A field of 21, trmq only: the answer is a `TopicsAndDeleted`."""
+
+
 class TopicsAndDeleted(TopicConfigSerializeWrapper):
-    """Body of 21 for a trmq slave. `deleted_topics` has the log's end offset at each topic's deletion."""
+    """Body of 21 for a trmq slave, and for a drain. `deleted_topics` has the log's end offset at each topic's deletion."""
 
     deleted_topics: dict[str, int] = field(default_factory=dict)
     notes_removals: bool = False

@@ -15,7 +15,7 @@ from trmq.broker.operations.topic_removal import delete_topics
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
 from trmq.broker.tables import attributes
-from trmq.broker.tables.deletion import WITH_DELETED, removal
+from trmq.broker.tables.deletion import removal
 from trmq.broker.tables.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
@@ -25,6 +25,7 @@ from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import decode_body, decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import TopicOffset, TopicStatsTable
 from trmq.wire.bodies.route import (
+    WITH_DELETED,
     CreateTopicListBody,
     DataVersion,
     DeleteTopicList,
