@@ -25,7 +25,7 @@ from sides import Kind, prepared, touch_memory
 from turns import mean_ratio
 
 from interop.cluster import Cluster, free_ports, request
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 
 TOPICS, QUEUES = 1000, 10
 PULL, POP, ACK = 11, 200050, 200051

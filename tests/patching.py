@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import count
 from types import SimpleNamespace
 
-from trmq import pacing
 from trmq.broker.server.requests import REQUESTS
+from trmq.runtime import pacing
 
 
 def replace_handler(patch, old, new):

@@ -39,8 +39,9 @@ class Source:
 
     @property
     def room(self) -> str:
-        """The first part of `name`: "log"."""
-        return self.name.partition("/")[0].removesuffix(".py")
+        """The first part of `name`: "log". The modules of `common/` and `runtime/` have different users, so each is a room of its own."""
+        first, _, rest = self.name.partition("/")
+        return (rest if first in ("common", "runtime") else first).removesuffix(".py")
 
     @cached_property
     def nodes(self) -> list[ast.AST]:

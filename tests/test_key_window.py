@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from trmq.key_window import ABSENT, KeyWindow
+from trmq.common.key_window import ABSENT, KeyWindow
 
 
 @pytest.mark.parametrize("size", [1, 2, 7])

@@ -14,9 +14,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from trmq import log_output
 from trmq.errors import ConfigError
-from trmq.log_output import BackgroundHandler, RotatingFile, background_log
+from trmq.runtime import log_output
+from trmq.runtime.log_output import BackgroundHandler, RotatingFile, background_log
 
 
 @pytest.fixture(autouse=True)

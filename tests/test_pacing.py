@@ -7,8 +7,8 @@ from itertools import accumulate
 
 from trio.testing import assert_checkpoints, assert_no_checkpoints
 
-from trmq.pacing import STEP_S, UNTIMED_ITEMS, Pace, step_clock
-from trmq.signals import paced
+from trmq.runtime.pacing import STEP_S, UNTIMED_ITEMS, Pace, step_clock
+from trmq.runtime.signals import paced
 
 
 def dues(*gaps):

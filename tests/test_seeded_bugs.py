@@ -18,8 +18,8 @@ from broker.features import test_delay
 from real_host import test_files, test_network
 from trmq.broker.write.put_hooks import RealTopics
 from trmq.errors import DiskFailed
-from trmq.log_output import BackgroundHandler
 from trmq.real_host import RealDisk, RealFile, listener, os_errors
+from trmq.runtime.log_output import BackgroundHandler
 
 Patch = pytest.MonkeyPatch
 

@@ -3,7 +3,7 @@
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 
 
 async def test_early_calls_wake_the_task_once(autojump_clock: MockClock) -> None:

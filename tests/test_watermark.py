@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from trmq.watermark import Watermark
+from trmq.runtime.watermark import Watermark
 
 
 async def test_those_who_give_up_do_not_each_look_at_all_others() -> None:

@@ -1,6 +1,6 @@
 //! An inner batch: one record of a batch topic that holds several messages. Its queue has the same unit for each of them.
 //!
-//! The meaning: `trmq.inner_batch`, `trmq.log.consumequeue.unpacking`.
+//! The meaning: `trmq.common.inner_batch`, `trmq.log.consumequeue.unpacking`.
 
 use crate::bytes::need;
 use crate::json::long;

@@ -1,4 +1,4 @@
-//! The stored record. `trmq.record` has its layout.
+//! The stored record. `trmq.common.record` has its layout.
 
 use crate::bytes::{Reader, need};
 

@@ -19,7 +19,7 @@ from trmq.grpc.descriptors import Proto
 from trmq.grpc.http2 import framed
 from trmq.grpc.status import Refused
 from trmq.host import Address, Host
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 
 P = TypeVar("P", bound=Proto)
 TIMEOUT_S, HEARTBEAT_S = 3.0, 10.0

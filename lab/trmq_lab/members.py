@@ -20,8 +20,8 @@ import trmq
 from trmq.client.values.delivery import Delivery
 from trmq.client.values.filters import Subscription
 from trmq.client.values.process_queue import ProcessQueue
+from trmq.common.record import decode_record
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, UNIQ_KEY, encode_host, message_id
-from trmq.record import decode_record
 from trmq.sim.world import SimHost
 from trmq.wire.trail import Trail
 from trmq_lab.clients import TOPIC

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import attrs
 
-from trmq import record
+from trmq.common import record
 from trmq.replica import quorum
 from trmq.replica.transfer import MasterEnd, PeerRefused, SlaveEnd, encode_header, encode_report
 

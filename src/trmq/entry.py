@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from .option_names import names_checked
+from trmq.common.option_names import names_checked
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider

@@ -15,10 +15,11 @@ from typing import ParamSpec, TypeVar
 import trio
 from outcome import Outcome, acapture
 
+from trmq.common.installation import needs_extra
+
 from .client.consume.serving import check_serving
 from .errors import ConfigError
 from .faces.calls import Call, give_back
-from .installation import needs_extra
 
 try:
     import trio_asyncio  # type: ignore[import-untyped]

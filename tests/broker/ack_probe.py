@@ -8,7 +8,7 @@ from trmq.broker.write.ack_service import AckService
 from trmq.broker.write.pending_acks import PendingBatch
 from trmq.config import BrokerConfig
 from trmq.replica.quorum import MASTER_ONLY, Quorum, Replicas
-from trmq.watermark import Watermark
+from trmq.runtime.watermark import Watermark
 from trmq_lab.event_sim.role import CodeAnswer
 
 

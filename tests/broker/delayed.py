@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from broker.harness import BrokerRig, Client
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 
 QUICK = {"message_delay_level": "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"}
 

@@ -10,9 +10,9 @@ import trio
 
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.service import Broker
+from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
 from trmq.message import encode_properties
-from trmq.record import decode_records
 from trmq.remoting import Connection, RemotingClient
 from trmq.sim.world import SimHost, World
 from trmq.wire.bodies import encode_body

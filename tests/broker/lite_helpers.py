@@ -6,8 +6,8 @@ import json
 from typing import Any, NamedTuple
 
 from broker.harness import Client
+from trmq.common.record import decode_records
 from trmq.message import LITE_OFFSET, LITE_TOPIC
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.pop import ORDERLY, Handle

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from broker.harness import BrokerRig, Client
+from trmq.common.record import decode_records
 from trmq.log.base.index_files import UNIT_SIZE
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import StoredMessage
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pop import PopMessageResponse

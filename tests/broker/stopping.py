@@ -12,7 +12,7 @@ import trio
 from broker.harness import BrokerRig, running
 from trmq.broker.service import Broker
 from trmq.errors import LogError
-from trmq.nursery import first_cause
+from trmq.runtime.nursery import first_cause
 from trmq.sim.world import World
 
 

@@ -6,8 +6,8 @@ import trio
 
 from broker.harness import Client
 from trmq.broker.service import Broker
+from trmq.common.record import decode_records
 from trmq.message import StoredMessage
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import RecallMessage

@@ -15,8 +15,8 @@ from types import SimpleNamespace
 
 import attrs
 
-from trmq import record
 from trmq.broker.write.pending_acks import PendingAcks, PendingBatch
+from trmq.common import record
 from trmq.config import BrokerConfig
 from trmq.replica.master_session import MasterSession, MasterSessions, SlaveIdentity
 from trmq.replica.quorum import Replicas

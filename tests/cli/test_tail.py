@@ -10,8 +10,8 @@ import pytest
 from process.server import trmq
 from trmq.cli.base.output import Output
 from trmq.cli.tools.tail import tail_store, undelivered
+from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK, encode_record
 from trmq.message import COMPRESSED, encode_host, encode_properties
-from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, encode_record
 
 pytestmark = pytest.mark.slow
 

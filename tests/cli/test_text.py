@@ -10,7 +10,7 @@ import pytest
 from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.tools.input_lines import LineCutter
 from trmq.errors import MessageIllegal
-from trmq.log_output import JsonFormatter, TextFormatter
+from trmq.runtime.log_output import JsonFormatter, TextFormatter
 
 ACTIVE = "\x1b[2J\x9b\u2028\x85\r\u202e世界"
 

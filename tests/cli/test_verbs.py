@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from process.server import CLEAN_ENV, Finished, Server, trmq, wait_until
-from trmq.installation import VERSION
+from trmq.common.installation import VERSION
 from trmq.sync import connect
 
 pytestmark = pytest.mark.slow

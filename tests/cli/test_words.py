@@ -95,7 +95,7 @@ def test_help_is_quick_because_it_loads_nothing() -> None:
 
 
 def test_version() -> None:
-    from trmq.installation import VERSION
+    from trmq.common.installation import VERSION
     from trmq.kernel import describe
 
     done = trmq("--version")

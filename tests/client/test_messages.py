@@ -15,9 +15,9 @@ from trmq.client.values.messages import Received, decode_received, make_message
 from trmq.client.values.options import whole_ms
 from trmq.client.values.packing import compress, decompress
 from trmq.client.values.retry import Verdict, judge_send, retry_level, shard
+from trmq.common.record import decode_records, encode_record
 from trmq.errors import ConfigError, CorruptRecord, MessageIllegal
 from trmq.message import MessageQueue, decode_properties, encode_host, encode_properties
-from trmq.record import decode_records, encode_record
 
 QUEUE = MessageQueue("T", "b", 3)
 V4, V6 = encode_host(("10.0.0.9", 10911)), encode_host(("fd00::9", 10911))

@@ -21,7 +21,7 @@ from interop.cluster import ServerProcess, free_ports
 from process.server import wait_until
 from programs import need
 from source_tree import ROOT
-from trmq.installation import VERSION
+from trmq.common.installation import VERSION
 
 UNITS = sorted(DEPLOY.glob("systemd/*.service"))
 PROXY_BLOCK = set(range(9901, 10_000))

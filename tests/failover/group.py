@@ -13,7 +13,7 @@ from broker.pair import Pair
 from client.lab import ClusterRig
 from controller.rig import start_controller
 from trmq.broker.service import Broker
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.codes import ResponseCode
 

@@ -12,8 +12,8 @@ from failover.stories import new_master, part, roles
 from failover.test_rare_moments import CONTROLLER, VOTE, holds
 from trmq.broker.failover.broker_id import PATH as ID_PATH
 from trmq.broker.service import Broker
-from trmq.durable_file import replace_file
 from trmq.errors import ConfigError
+from trmq.runtime.durable_file import replace_file
 from trmq.sim.world import SimHost
 from trmq_lab.elections import servers as lab
 from trmq_lab.elections.play import Run

@@ -12,7 +12,7 @@ from broker.pair import NO_SLAVE, Pair, pair, put
 from failover.group import MODES, OK, Group, group, until
 from trmq.broker.service import Broker
 from trmq.broker.tables import lost_tail
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 
 SEGMENT = 1 << 14
 SMALL: dict[str, Any] = {"mapped_file_size_commit_log": SEGMENT, "max_message_size": 4000}

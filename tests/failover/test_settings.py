@@ -14,10 +14,10 @@ from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.table_log.changes import ChangeDecoder
 from trmq.broker.tables.offsets import OffsetEntry
 from trmq.broker.tables.updates import SettingEntry, UpdateTable
+from trmq.common.record import decode_records
 from trmq.config import load_broker
 from trmq.errors import RemoteRefused
 from trmq.message import MEMBER_TOPIC_PREFIX
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 
 KEEP = {"fileReservedTime": "720"}

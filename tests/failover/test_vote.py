@@ -15,9 +15,9 @@ from trmq.broker.failover.vote import PATH
 from trmq.broker.handlers.consume import offset
 from trmq.broker.service import Broker
 from trmq.broker.table_log.changes import log_topic
+from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, StoreMismatch
-from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -14,8 +14,8 @@ from failover.group import OK, Group, group, until
 from trmq.broker.failover.vote import PATH, open_port
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
-from trmq.durable_file import replace_file
 from trmq.errors import ConfigError, RemoteRefused, StoreMismatch, TrmqError
+from trmq.runtime.durable_file import replace_file
 
 
 def listed(made: Group, names: str) -> str:

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from features.registry import mutant
 from trmq import kernel
 from trmq.broker.clients import sql_filter, subscription
+from trmq.common.message_filter import Filter
 from trmq.errors import RemoteProtocolError
 from trmq.log import Pull
 from trmq.log.reader import StoreReader
-from trmq.message_filter import Filter
 from trmq.sql92 import terms
 
 

@@ -13,9 +13,9 @@ import trio
 import trmq
 from trmq.broker.compaction.service import Compaction
 from trmq.broker.compaction.snapshots import Snapshots
+from trmq.common.record import decode_records
 from trmq.log.durability.cleaner import Cleaner
 from trmq.message import KEYS, encode_properties
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage

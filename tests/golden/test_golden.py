@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from trmq.common.record import decode_record, encode_record
 from trmq.message import decode_message_id, decode_properties, encode_host, encode_properties, java_hash, message_id
-from trmq.record import decode_record, encode_record
 from trmq.wire import headers
 from trmq.wire.batch import decode_batch, encode_batch
 from trmq.wire.bodies import decode_body, encode_body

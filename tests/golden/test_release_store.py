@@ -14,9 +14,9 @@ from golden.release import write
 from process.server import trmq as command
 from trmq.broker.state import BrokerState
 from trmq.broker.table_log.changes import ChangeDecoder
+from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
 from trmq.message import MEMBER_TOPIC_PREFIX
-from trmq.record import decode_records
 from trmq.sim.world import World
 
 pytestmark = pytest.mark.slow

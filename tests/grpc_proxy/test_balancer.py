@@ -16,7 +16,7 @@ from trmq.grpc.proxy import DRAIN_S, NOTICE_S, Port
 from trmq.host import close_and_take
 from trmq.metrics.proxy import REFUSALS, REQUESTS, ProxySource
 from trmq.real_host import RealHost
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 IDLE_S = 120
 

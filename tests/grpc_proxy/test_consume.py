@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from grpc_proxy.rig import bodies, consumer_settings, refused, running
+from trmq.common.record import HEAD_V4, encode_record
 from trmq.errors import RequestTimeout, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import Call
-from trmq.record import HEAD_V4, encode_record
 from trmq.wire.codes import RequestCode
 
 

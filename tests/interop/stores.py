@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK
 from trmq.log.commitlog.scan import parse_record
 from trmq.message import decode_properties
-from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK
 
 CHUNK = 1 << 20
 

@@ -1,8 +1,8 @@
 """Random requests of gRPC, and records for its consumers. Most are ordinary, and the others have one or two odd fields."""
 
+from trmq.common.record import encode_record
 from trmq.grpc import schema as pb
 from trmq.message import encode_properties
-from trmq.record import encode_record
 from trmq.wire.command import Command, send_ok
 
 ODD_TEXTS = ("", " ", "\u3000", "a b", "a|b", 'a"\\b', "中文😀", "a\x01b", "a\x02b", "\n", "\x7f", "\x85", "\u2028", "x" * 63, "x" * 64)

@@ -18,9 +18,9 @@ from kernel.frames import FORMS, batch, fields, frame, ordinary, pull, text_of
 from kernel.grpc_requests import ack_request, popped_record, send_answer, send_request
 from log.selections import ODD, PLAIN, is_valid, record
 from source_tree import ROOT
+from trmq.common.record import encode_record
 from trmq.log.base.index_files import UNIT
 from trmq.message import HALF_TOPIC, TIMER_TOPIC, encode_properties
-from trmq.record import encode_record
 from trmq.sql92 import read_selector
 
 KERNEL = ROOT / "kernel"

@@ -34,12 +34,12 @@ from log.selections import (
 from source_tree import ROOT
 from trmq import kernel
 from trmq.broker.clients.sql_filter import sql_filter
+from trmq.common.message_filter import Filter
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.commitlog.blocks import Blocks
 from trmq.log.reader import StoreReader
 from trmq.message import encode_properties
-from trmq.message_filter import Filter
 
 pytestmark = pytest.mark.skipif(not kernel.compiled, reason="the kernel is not built or is switched off: install with cargo on PATH")
 

@@ -13,7 +13,7 @@ from kernel.frames import FORMS, ODD_NUMBERS, VALUES, fields, frame, mostly, ord
 from kernel.paths import needs_kernel
 from kernel.stories import CONFIGS, codes, plain, request, same_on_both, topic_frame, writes
 from trmq.broker.handlers.produce.fast_paths import OF_HOOKS
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.frame import FrameDecoder
 

@@ -15,11 +15,11 @@ from trmq.broker.handlers.consume import pull
 from trmq.broker.handlers.produce import sendback
 from trmq.broker.write.pending_acks import AckBoard
 from trmq.client.values import retry
+from trmq.common.record import FIXED_SIZE, record_size
 from trmq.log import reader
 from trmq.log.base import dispatch, index_files, retention
 from trmq.message import DELAY
 from trmq.raft.election import Election
-from trmq.record import FIXED_SIZE, record_size
 from trmq.replica import commit, epochs, quorum, transfer
 from trmq.route import latency, rebalance, selection
 

@@ -52,7 +52,7 @@ PROOFS = (
     Proof("judge_send", RETRY, RETRY, "if code in RETRIED else Verdict.REFUSED", "if code in RETRIED or code == 13 else Verdict.REFUSED"),
     Proof("is_definite", RETRY, RETRY, "(int(ResponseCode.SYSTEM_ERROR),)", "(int(ResponseCode.SYSTEM_BUSY),)"),
     Proof("sharded", HERE, "trmq.client.values.retry", "abs(key_hash) % len(queues)", "abs(key_hash) % (len(queues) + 1)"),
-    Proof("sized", HERE, "trmq.record", "topic_size > 127 else 0)", "topic_size > 128 else 0)"),
+    Proof("sized", HERE, "trmq.common.record", "topic_size > 127 else 0)", "topic_size > 128 else 0)"),
     Proof("found_first", HERE, "trmq.log.base.index_files", "low = middle + 1", "low = middle + 2"),
     Proof("pulled", HERE, "trmq.log.reader", "OFFSET_OVERFLOW_BADLY, high,", "OFFSET_OVERFLOW_BADLY, low,"),
     Proof("deleted", HERE, "trmq.log.base.retention", "age < config.reserve_ms", "age <= config.reserve_ms"),

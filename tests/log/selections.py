@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from trmq.record import encode_record
+from trmq.common.record import encode_record
 from trmq.sql92 import BadSelector, read_selector
 
 PLAIN = ["0", "-0", "1", "+1", "01", "2", "-3", "2.5", "-0.0", "0.0", ".5", "5.", "1e2", "1E-2", "1e999", "-1e999", "100", "1-2", "+", "."]

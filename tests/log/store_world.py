@@ -11,9 +11,9 @@ import trio
 import trio._core._run as trio_run  # private: the scheduler's random generator, so that one seed is one history
 import trio.testing
 
+from trmq.common.record import decode_records
 from trmq.log import PullStatus, StoreConfig, StoreService, index_keys, open_store
 from trmq.message import decode_properties, encode_properties, tags_code
-from trmq.record import decode_records
 from trmq.sim.disk import Dead, SimDisk
 
 BORN = bytes((10, 1, 2, 3, 0, 0, 17, 215))

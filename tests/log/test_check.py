@@ -6,12 +6,12 @@ import json
 
 import pytest
 
+from trmq.common.record import MAGIC_BLANK, encode_record
 from trmq.log.check.check import check_store
 from trmq.log.check.report import CheckReport
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.index.key_index import KeyIndex
 from trmq.message import encode_properties, tags_code
-from trmq.record import MAGIC_BLANK, encode_record
 from trmq.sim.disk import SimDisk
 
 SEGMENT = 2048

@@ -8,11 +8,11 @@ from itertools import product
 import pytest
 
 from log.store_world import Machine, put, serving
+from trmq.common.message_filter import FILTER_COST_MAX, Filter
+from trmq.common.record import decode_record, decode_records
 from trmq.errors import Unreadable
 from trmq.log import PullStatus, StoreConfig
 from trmq.message import tags_code
-from trmq.message_filter import FILTER_COST_MAX, Filter
-from trmq.record import decode_record, decode_records
 
 CONFIG = StoreConfig(segment_size=8192, queue_units=100, index_slots=100, index_entries=1000)
 

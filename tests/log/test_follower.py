@@ -11,12 +11,12 @@ import trio
 
 from log.copying import QUEUES, more, starts
 from log.store_world import BORN, SMALL, Machine, everything, put, run_until_dead, serving
+from trmq.common.record import encode_record
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import StoreConfig, StoreService, index_keys, open_store
 from trmq.log.commitlog.scan import parse_record
 from trmq.log.follower import Follower
 from trmq.message import decode_properties, tags_code
-from trmq.record import encode_record
 from trmq.replica import MasterEnd, SlaveEnd
 from trmq.replica.transfer import PeerRefused, encode_header, encode_report
 

@@ -9,8 +9,9 @@ import pytest
 from trio.testing import MockClock
 
 from log.store_world import BORN, SMALL, WIDE, Machine, put, serving
+from trmq.common.inner_batch import FLAGS
+from trmq.common.record import decode_records
 from trmq.errors import Unreadable
-from trmq.inner_batch import FLAGS
 from trmq.log import StoreService
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT, CorruptIndex
@@ -18,7 +19,6 @@ from trmq.log.base.results import Put
 from trmq.log.check.check import check_store
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import encode_properties
-from trmq.record import decode_records
 from trmq.wire.batch import encode_batch
 
 

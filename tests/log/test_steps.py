@@ -12,6 +12,7 @@ import trio
 from log.store_world import BORN, SMALL, Machine, everything, put, serving
 from log.test_cleaner import QueuesPerStep
 from patching import costly_items
+from trmq.common.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
@@ -23,7 +24,6 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
-from trmq.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.sim.disk import SimDisk, SimFile
 
 WIDE = attrs.evolve(SMALL, segment_size=4 << 20, index_entries=1000, queue_units=50_000)

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from log.store_world import BORN, SMALL, Machine, everything, put, serving
+from trmq.common.message_filter import Filter
 from trmq.errors import DiskFailed, MessageIllegal, StoreLocked, Unreadable
 from trmq.host import File
 from trmq.log import PullStatus, StoreConfig, index_keys, open_store
@@ -17,7 +18,6 @@ from trmq.log.batch import Batch
 from trmq.log.consumequeue.queue_table import REMOVED, QueueIndexSet
 from trmq.log.entries import DISPATCHED_AT_ONCE
 from trmq.message import tags_code
-from trmq.message_filter import Filter
 
 WIDE = StoreConfig(segment_size=64 << 10, queue_units=100, index_slots=100, index_entries=1000)
 

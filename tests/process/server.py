@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 
 SEND, PULL, BROKER_RUNTIME = 310, 11, 28
 START_SECONDS_MAX = 30

@@ -16,7 +16,7 @@ from interop.cluster import Broker, Group, commit_log_end, slaves_at
 from interop.stores import Log, check_equal
 from process.server import PULL, SEND, Answer, Peer, pull_fields, send_fields, trmq, wait_until
 from process.test_disk_full import KEEP, disk  # noqa: F401  # a fixture
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 
 OK, UNAVAILABLE, NO_SLAVE, SLAVE_TIMEOUT = 0, 14, 11, 12
 MIB = 1 << 20

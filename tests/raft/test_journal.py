@@ -7,13 +7,13 @@ from contextlib import closing, suppress
 import msgspec
 import pytest
 
-from trmq.durable_file import replace_file
 from trmq.errors import StoreMismatch
 from trmq.raft.core import Change, merged
 from trmq.raft.entries import Entry, Snapshot
 from trmq.raft.group import parse_group
 from trmq.raft.journal import Journal, _record
 from trmq.raft.messages import Position, Vote
+from trmq.runtime.durable_file import replace_file
 from trmq.sim.disk import Dead
 from trmq.sim.world import World
 

@@ -21,9 +21,9 @@ from real.recorded import Call, read
 from real.replayed import Crash, TimedAck, crashes, history_of, lost, recover
 from store_faults.image import Sent
 from trmq.broker.base.settings import store_config
+from trmq.common.record import MAGIC_BLANK, decode_record
 from trmq.config import load_broker
 from trmq.log import StoreConfig
-from trmq.record import MAGIC_BLANK, decode_record
 from trmq_specs.clause import Verdict
 from trmq_specs.history import PutAccepted
 

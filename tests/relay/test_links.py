@@ -17,8 +17,8 @@ from relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
 from tls.certificates import Authority
 from tls.test_connections import is_closed
 from tls.test_proxied import Balancer
+from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
-from trmq.record import decode_records
 from trmq.relay import Relay
 from trmq.relay.java_ending import EMPTY_FRAME
 from trmq.relay.links import DOUBT_S

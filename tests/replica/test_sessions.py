@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from trmq.common.record import encode_record
 from trmq.config import BrokerConfig
-from trmq.record import encode_record
 from trmq.replica.master_session import SHOW_TOKEN_S, UNIDENTIFIED_MAX, MasterSession, MasterSessions, SlaveIdentity
 from trmq.replica.quorum import Replicas
 from trmq.replica.slave_session import Backoff, MasterAddress, SlaveSession

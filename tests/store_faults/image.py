@@ -8,11 +8,11 @@ from dataclasses import replace
 
 import attrs
 
+from trmq.common.record import MAGIC_BLANK, decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import StoreService, index_keys
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import StoredMessage, tags_code
-from trmq.record import MAGIC_BLANK, decode_record
 from trmq.sim.disk import SimDisk
 from trmq_specs.history import DiskRecord, QueueEntry, QueueState, StoreSnapshot
 

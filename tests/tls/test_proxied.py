@@ -12,9 +12,9 @@ from grpc_proxy.rig import refused
 from grpc_proxy.test_access import ANN, guarded
 from tls.test_connections import is_closed
 from trmq import ConnectionLost, Tls
+from trmq.common.record import decode_records
 from trmq.config import BrokerConfig, load_broker
 from trmq.errors import ConfigError
-from trmq.record import decode_records
 from trmq.remoting import RemotingClient, parse_address
 from trmq.sim.world import World
 from trmq.tls import client_host, grpc_host, proxied, server_host

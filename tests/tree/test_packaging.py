@@ -25,7 +25,7 @@ from process.server import SMALL_STORE_ENV, Finished
 from source_tree import ROOT
 from trmq.cli.base.commands import NOUNS, VERBS
 from trmq.cli.servers.server_options import SERVERS
-from trmq.installation import VERSION
+from trmq.common.installation import VERSION
 
 pytestmark = pytest.mark.slow
 

@@ -47,7 +47,7 @@ def test_it_has_one_home(subject: str) -> None:
 
 
 def test_no_event_is_armed_again_by_hand() -> None:
-    """`trmq.signals` does that."""
+    """`trmq.runtime.signals` does that."""
     pattern = r"await (self\.\w+)\.wait\(\)\s+\1 = trio\.Event\(\)|(self\.\w+)\.set\(\)\s+\2 = trio\.Event\(\)"
     assert [name for name, code in sources().items() if re.search(pattern, code)] == []
 

@@ -15,9 +15,9 @@ from source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
 VALUES |= {"inner_batch", "kernel", "option_names", "pacing"}
-"""Modules at the top that every room may use."""
+"""Modules that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
-"""Modules at the top that only the shell may use."""
+"""Modules that only the shell may use."""
 ARROWS: dict[str, set[str]] = {
     "errors": set(),
     "host": {"errors"},
@@ -143,7 +143,7 @@ MACHINE = {
 }
 MACHINE_ALLOWED = {
     "real_host": MACHINE,
-    "log_output.py": {"threading"},  # a blocked log must not block the loop
+    "runtime/log_output.py": {"threading"},  # a blocked log must not block the loop
     "faces": {"os", "threading"},  # the thread of a synchronous client, and the process that owns it
     "kernel.py": {"os"},  # the variable that switches it off
     "host.py": {"random"},  # for a type annotation
@@ -204,7 +204,7 @@ def the_core_never_waits(sources: list[Source]) -> Iterator[str]:
     """`host.py` is exempt: its protocols name async methods."""
     for source in under(sources, "src"):
         if source.room not in SHELL_ROOMS | {"host"} and source.name not in SHELL_MODULES:
-            yield from imports_of(source, {"trio", "asyncio", "concurrent", "trmq.remoting", *(f"trmq.{name}" for name in WAITING)})
+            yield from imports_of(source, {"trio", "asyncio", "concurrent", "trmq.remoting", *(f"trmq.runtime.{name}" for name in WAITING)})
             yield from (f"{source.path}:{node.lineno} is async" for node in source.nodes if isinstance(node, ast.AsyncFunctionDef))
 
 
@@ -230,7 +230,7 @@ def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> It
     """Some of them lie in shell rooms, or are coroutines. `host.py` is exempt: its protocols name Trio's stream types."""
     for source, target in import_edges(under(sources, "src", "lab/trmq_lab/event_sim")):
         if source.path.startswith("lab") and target.room != "host":
-            yield from imports_of(target, {"trio", "trmq.signals", "trmq.watermark", "trmq.nursery"})
+            yield from imports_of(target, {"trio", "trmq.runtime.signals", "trmq.runtime.watermark", "trmq.runtime.nursery"})
 
 
 def functions_are_short(sources: list[Source]) -> Iterator[str]:
@@ -245,7 +245,7 @@ def functions_are_short(sources: list[Source]) -> Iterator[str]:
 def the_architecture_page_names_every_room(sources: list[Source]) -> Iterator[str]:
     page = (ROOT / "docs" / "architecture.md").read_text()
     for room in sorted({source.room for source in under(sources, "src")} - {"__init__", "__main__"}):
-        if not re.search(rf"`(trmq[./])?{room}(/|\.py)?`", page):
+        if not re.search(rf"`(trmq[./]|common/|runtime/)?{room}(/|\.py)?`", page):
             yield f"docs/architecture.md does not name `{room}`"
 
 
@@ -270,7 +270,7 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
     },
     imports_follow_the_arrows: {"log must not use broker": {A: "from ..broker.c import C", "src/trmq/broker/c.py": ""}},
     the_product_never_imports_the_lab: {"imports trmq_lab": {A: "def f():\n import trmq_lab"}},
-    the_core_never_waits: {"is async": {A: "async def f(): ..."}, "imports trmq.signals": {A: "from trmq import signals"}},
+    the_core_never_waits: {"is async": {A: "async def f(): ..."}, "imports trmq.runtime.signals": {A: "from trmq.runtime import signals"}},
     only_the_real_host_touches_the_machine: {"imports os": {A: "import os"}, "imports time": {SIM: "import random, time"}},
     the_event_simulator_uses_public_names_and_no_trio: {
         "imports trio": {SIM: "from trio import sleep"},

@@ -12,7 +12,7 @@ from trmq.broker.tables.lost_tail import LostTail
 from trmq.config import BrokerConfig
 from trmq.host import Disk
 from trmq.log import Store
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq_lab.election_sim.store import Files, MemoryStore
 from trmq_lab.election_sim.window import Window
 from trmq_lab.election_sim.world import Wake, World

@@ -11,8 +11,8 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
+from trmq.common.record import encode_record
 from trmq.message import UNIQ_KEY, encode_properties
-from trmq.record import encode_record
 from trmq_lab.election_sim.world import Wake, World, sleep
 
 TOPIC = "queue"

@@ -9,10 +9,10 @@ import trio
 from msgspec.structs import replace
 
 import trmq
+from trmq.common.record import decode_records
 from trmq.credentials import Credentials
 from trmq.errors import TrmqError
 from trmq.message import UNIQ_KEY, encode_properties
-from trmq.record import decode_records
 from trmq.remoting import RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command

@@ -10,8 +10,8 @@ from contextlib import suppress
 
 import trio
 
+from trmq.common.record import decode_records
 from trmq.errors import TrmqError
-from trmq.record import decode_records
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, SubscriptionData

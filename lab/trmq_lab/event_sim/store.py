@@ -8,6 +8,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable
 
+from trmq.common.record import HEAD_V4, MAGIC_BLANK, MAGIC_V1
 from trmq.log import opening
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.results import Put
@@ -20,7 +21,6 @@ from trmq.log.durability.draining import drain, flush_all
 from trmq.log.durability.durability import Durability, FlushGroup
 from trmq.log.recovery.recovery import Recovery, RecoveryReport
 from trmq.log.store import Store
-from trmq.record import HEAD_V4, MAGIC_BLANK, MAGIC_V1
 from trmq_lab.event_sim.disk import EventSimDisk, SyncStart, at_once
 from trmq_specs.history import LogRecord
 

@@ -9,11 +9,11 @@ from itertools import count
 import trio
 
 from trmq.broker.access.users import PATH
+from trmq.common.record import decode_records
 from trmq.credentials import Credentials
-from trmq.durable_file import read_file
 from trmq.errors import TrmqError
-from trmq.record import decode_records
 from trmq.remoting import RemotingClient
+from trmq.runtime.durable_file import read_file
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.access import AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -9,8 +9,8 @@ from itertools import count
 
 import trio
 
+from trmq.common.record import decode_records
 from trmq.message import encode_properties
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import RecallMessage, SendMessageV2

@@ -11,8 +11,8 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
+from trmq.common.record import decode_records
 from trmq.message import KEYS, encode_properties
-from trmq.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage, QueryMessage, UpdateConsumerOffset

@@ -5,9 +5,9 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterator
 
+from trmq.common.record import MAGIC_BLANK, MAGIC_V1, MAGIC_V2, decode_record
 from trmq.errors import CorruptRecord
 from trmq.message import StoredMessage
-from trmq.record import MAGIC_BLANK, MAGIC_V1, MAGIC_V2, decode_record
 from trmq.sim.disk import SimDisk
 from trmq.sim.pages import Pages
 from trmq.sim.platter import SECTOR

@@ -13,8 +13,8 @@ from typing import Protocol
 import attrs
 import trio
 
+from trmq.common.record import decode_record
 from trmq.message import DELAY, RETRY_PREFIX, UNIQ_KEY, decode_properties
-from trmq.record import decode_record
 from trmq.sim.pipe import Pipe
 from trmq.wire import fastjson
 from trmq.wire.bodies.group import SubscriptionGroupConfig

@@ -14,9 +14,9 @@ from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address
 from trmq.log import open_store
 from trmq.log.durability.durability import ReopenNeeded
-from trmq.nursery import first_cause, unless
-from trmq.pacing import step_clock
 from trmq.raft.group import parse_group
+from trmq.runtime.nursery import first_cause, unless
+from trmq.runtime.pacing import step_clock
 
 from .base.reading_rule import remedy, stopping_at_a_failed_read
 from .base.settings import store_config

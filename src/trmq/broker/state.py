@@ -18,11 +18,11 @@ import trio
 from msgspec.structs import astuple
 
 from trmq import kernel
+from trmq.common.inner_batch import inner_count
 from trmq.config import BrokerConfig, Loaded, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import Address, Host, WouldBlock
-from trmq.inner_batch import inner_count
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.base.config_file import load_json_text
 from trmq.log.commitlog.scan import LOST_SECTOR
@@ -46,7 +46,7 @@ from trmq.message import (
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
 from trmq.remoting.local import LocalPort
 from trmq.remoting.lookup import fixed_ip
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import VERSION, ResponseCode

@@ -26,7 +26,7 @@ import attrs
 import trio
 
 from trmq.remoting.meter import NO_CODE, QUICK_MS, Histogram, RequestMeter, code_of
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.names import is_system_topic
 
 from .write.pending_acks import Stored

@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from importlib import import_module
 from importlib.util import find_spec
 
+from trmq.common.installation import needs_extra
 from trmq.errors import ConfigError, TrmqError
-from trmq.installation import needs_extra
 
 from .base.commands import NOUNS, VERBS, plain_help, unknown_command, version_text
 from .base.exit_codes import explain, first_known

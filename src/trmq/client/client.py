@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 import trio
 
+from trmq.common.installation import needs_extra
+from trmq.common.option_names import names_checked
 from trmq.credentials import Credentials
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
 from trmq.host import Address, Host
-from trmq.installation import needs_extra
 from trmq.message import TRACE_TOPIC
-from trmq.option_names import names_checked
 from trmq.route import rebalance
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 from trmq.wire.names import INNER_PRODUCER_GROUP, check_topic
 
 from .admin.admin import Admin

@@ -13,10 +13,10 @@ import posixpath
 
 import attrs
 
-from trmq.broker_roles import ROLES
+from trmq.common.broker_roles import ROLES
+from trmq.common.key_window import KEYS_MAX
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
-from trmq.key_window import KEYS_MAX
 from trmq.message import DELAY_LEVELS_MS, READ, TRACE_TOPIC, WRITE, parse_delay_levels
 
 from . import fields as f

@@ -6,8 +6,8 @@ browser (static/) ─ guard ─ api ─┬─ watcher: samples the cluster as th
 
 from importlib.util import find_spec
 
+from trmq.common.installation import needs_extra
 from trmq.errors import ConfigError
-from trmq.installation import needs_extra
 
 
 def check_installed() -> None:

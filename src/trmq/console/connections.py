@@ -13,7 +13,7 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ASGIFramework
 from starlette.types import ASGIApp
 
-from trmq.nursery import first_cause
+from trmq.runtime.nursery import first_cause
 
 logger = logging.getLogger("trmq.console")
 

@@ -7,8 +7,8 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from trmq.client.values.messages import Received
+from trmq.common.plain_text import printable
 from trmq.errors import MessageIllegal
-from trmq.plain_text import printable
 
 PAGE = 64
 BODY_CHARACTERS_MAX = 32_768

@@ -16,7 +16,7 @@ from trmq.errors import TrmqError
 from trmq.host import Host
 from trmq.raft.node import Node, NotLeader
 from trmq.remoting import Limits, RemotingClient
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.controller import NotifyBrokerRoleChanged

@@ -10,8 +10,8 @@ Source: ref:grpc#1 to #6.
 
 from importlib.util import find_spec
 
+from trmq.common.installation import needs_extra
 from trmq.errors import ConfigError
-from trmq.installation import needs_extra
 
 
 def check_installed() -> None:

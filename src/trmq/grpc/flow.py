@@ -13,7 +13,7 @@ from typing import Any, TypeAlias, TypeVar
 import trio
 
 from trmq.errors import TrmqError
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 
 T = TypeVar("T")
 Resume: TypeAlias = Callable[[Any], None]

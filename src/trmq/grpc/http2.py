@@ -26,7 +26,7 @@ from trmq.host import Address, Host
 from trmq.remoting import Budget
 from trmq.remoting.budget import LARGE_FRAME_BYTES
 from trmq.remoting.connection import CHUNK_BYTES, OVER_BUDGET
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 
 from .descriptors import Proto
 

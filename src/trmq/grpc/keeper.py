@@ -14,7 +14,7 @@ import trio
 
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import RETRY_TOPIC_BYTES_MAX
-from trmq.signals import Signal, paced
+from trmq.runtime.signals import Signal, paced
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.keeping import KeepLeases, KeptBody, Lent

@@ -13,11 +13,11 @@ from trmq.client.core.route_table import POLL_NAME_SERVER
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 from trmq.host import Address, Host, close_and_take
-from trmq.pacing import step_clock
 from trmq.remoting import Budget, parse_address, server_budget
 from trmq.remoting.local import LocalPort
 from trmq.remoting.server import Admission
-from trmq.signals import Broadcast, paced
+from trmq.runtime.pacing import step_clock
+from trmq.runtime.signals import Broadcast, paced
 from trmq.tls import grpc_host
 
 from .access import Access

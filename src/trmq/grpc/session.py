@@ -18,13 +18,13 @@ from trmq.broker.access.policy import on_group, on_topic
 from trmq.client.core.calls import API_TIMEOUT
 from trmq.client.core.instance import Instance
 from trmq.client.core.new_masters import LAST_ANSWERS_S
+from trmq.common.message_filter import ALL_TAGS, SQL92, TAG, split_tags
 from trmq.config import BrokerConfig
 from trmq.errors import TrmqError
 from trmq.host import Address, Host
 from trmq.message import tags_code
-from trmq.message_filter import ALL_TAGS, SQL92, TAG, split_tags
 from trmq.remoting import Limits, RemotingClient
-from trmq.signals import Broadcast, Signal, paced
+from trmq.runtime.signals import Broadcast, Signal, paced
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, ProducerData, SubscriptionData
 from trmq.wire.bodies.group import SubscriptionGroupConfig

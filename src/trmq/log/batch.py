@@ -2,7 +2,7 @@
 
 A batch is appended in one step, because its records are consecutive (P-LOG-6), and it may have 27,000 messages. So `add` first does all
 work that does not depend on the log offset, in any number of steps. Fields are kept in columns, so `place` runs no Python line per message.
-The layout is that of `trmq.record`.
+The layout is that of `trmq.common.record`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate, compress, count, repeat
 from zlib import crc32
 
+from trmq.common.record import CRC_MASK, MAGIC_V1, MAGIC_V2, V1_TOPIC_BYTES_MAX, record_size, with_host_bits
 from trmq.errors import MessageIllegal
 from trmq.host import Buffer
 from trmq.log.base.config import StoreConfig
@@ -21,7 +22,6 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
 from trmq.log.index.key_index import Indexed
 from trmq.message import TRANSACTION_MASK
-from trmq.record import CRC_MASK, MAGIC_V1, MAGIC_V2, V1_TOPIC_BYTES_MAX, record_size, with_host_bits
 
 BatchPart = tuple[int, Buffer, bytes, int, Sequence[str]]
 """One message: flag, body, properties, tags code, keys."""

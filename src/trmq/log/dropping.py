@@ -11,7 +11,6 @@ from contextlib import suppress
 
 import trio
 
-from trmq.durable_file import remove_file, sync_name
 from trmq.host import Disk
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.consumequeue.batch_queues import BATCH_FOLDER
@@ -19,6 +18,7 @@ from trmq.log.consumequeue.queue_ends import ENDS_PATH, topic_names
 from trmq.log.durability.checkpoint import ABORT_PATH, APACHE_PATH, OWN_PATH
 from trmq.log.recovery.recovery import INDEX_FOLDER
 from trmq.log.store import QUEUE_FOLDER
+from trmq.runtime.durable_file import remove_file, sync_name
 
 PATH = "trmq/dropping"
 

@@ -18,6 +18,8 @@ from itertools import accumulate, compress
 from math import ceil
 
 from trmq import kernel
+from trmq.common.message_filter import FILTER_COST_MAX, Filter
+from trmq.common.record import STORE_TIME_END, decode_record, store_time
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.base.config import StoreConfig
@@ -34,8 +36,6 @@ from trmq.log.consumequeue.unpacking import Unpacker
 from trmq.log.entries import Queue
 from trmq.log.index.key_index import QUERY_MAX, KeyIndex
 from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
-from trmq.message_filter import FILTER_COST_MAX, Filter
-from trmq.record import STORE_TIME_END, decode_record, store_time
 
 FILTER_SCAN_BYTES_MAX = 16_000
 PART_KIB, PART_UNITS = 256, 128

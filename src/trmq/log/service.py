@@ -27,9 +27,9 @@ from trmq.log.durability.draining import drain, flush_all, settle_writes
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S, FlushSchedule, WriteBackSchedule
 from trmq.log.recovery.recovery import RecoveryReport
-from trmq.nursery import first_cause
-from trmq.signals import Broadcast, Signal
-from trmq.watermark import Watermark
+from trmq.runtime.nursery import first_cause
+from trmq.runtime.signals import Broadcast, Signal
+from trmq.runtime.watermark import Watermark
 
 STEP_GRACE_S = 10.0
 """While the store closes, one step of the write-back may take this long."""

@@ -22,9 +22,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
+from trmq.common.inner_batch import inner_count
+from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
 from trmq.errors import DiskFull, LogError, MessageIllegal
 from trmq.host import Buffer, Disk, WouldBlock
-from trmq.inner_batch import inner_count
 from trmq.log.base.clock import stamp_ms
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.config import StoreConfig
@@ -42,7 +43,6 @@ from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, LogDispatcher, Queue, Qu
 from trmq.log.index.key_index import WAITING_MAX, Indexed, KeyIndex
 from trmq.log.reader import StoreReader
 from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, RETRY_TOPIC_BYTES_MAX, TRANSACTION_MASK, decode_properties
-from trmq.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
 
 QUEUE_FOLDER = "consumequeue"
 _crc32 = zlib.crc32

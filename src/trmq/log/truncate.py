@@ -13,11 +13,11 @@ from contextlib import closing
 from functools import partial
 from itertools import count
 
-from trmq.durable_file import Replacement
 from trmq.errors import DiskFull, OffsetOutOfRange
 from trmq.host import Disk
 from trmq.log.base.cold_reads import loaded
 from trmq.log.commitlog.commit_log import CommitLog
+from trmq.runtime.durable_file import Replacement
 
 COPY_BYTES = 4 << 20
 UNFINISHED = "trmq/tail.new"

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trmq import kernel
+from trmq.common.inner_batch import inner_count
+from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.inner_batch import inner_count
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys, walker
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
 from trmq.log.commitlog.scan import HEAD_SIZE, Scanned, parse_record
@@ -14,7 +15,6 @@ from trmq.log.commitlog.segment import BLANK, Segment
 from trmq.log.index.key_index import Indexed
 from trmq.log.store import Queue, Store
 from trmq.message import INNER_BATCH, TRANSACTION_MASK
-from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK
 
 
 class UnitRun:

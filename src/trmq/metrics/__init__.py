@@ -10,9 +10,9 @@ Source: ref:features#8.
 
 from importlib.util import find_spec
 
+from trmq.common.installation import needs_extra
 from trmq.config.metrics import MetricsConfig
 from trmq.errors import ConfigError
-from trmq.installation import needs_extra
 
 MODULES = {"metrics": ("prometheus_client", "h11"), "otlp": ("grpc", "opentelemetry", "opentelemetry.proto")}
 

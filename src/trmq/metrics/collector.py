@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 import trio
 
 from trmq.config.metrics import MetricsConfig
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 
 from .family import Family, Member, Point, Points, Source
 from .process import process_points

@@ -11,7 +11,7 @@ import h11
 import trio
 
 from trmq.host import Address, Host
-from trmq.pacing import step_clock
+from trmq.runtime.pacing import step_clock
 
 from .collector import Collector
 from .text import CONTENT_TYPE, Text

@@ -18,8 +18,8 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import AGGREGATION_TEMPORALITY_C
 
 from trmq.config.metrics import MetricsConfig
 from trmq.host import Host
-from trmq.pacing import step_clock
 from trmq.remoting.meter import Histogram
+from trmq.runtime.pacing import step_clock
 
 from .collector import Collector, pairs
 from .family import Family, Point

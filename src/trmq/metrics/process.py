@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trmq import kernel
-from trmq.installation import VERSION
+from trmq.common.installation import VERSION
 from trmq.real_host.usage import process_usage
 from trmq.remoting import loop_delay
 from trmq.remoting.delay_histogram import BUCKETS

@@ -14,9 +14,9 @@ from trmq.client.core.broker_groups import GroupAddresses
 from trmq.client.core.parallel import ask_together
 from trmq.client.core.routes import MASTER
 from trmq.client.fetch.pull_source import plain_pull
+from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost, RemoteRefused
 from trmq.message import PAUSED, PREPARED, READ, SENDS_STATE, WRITE, MessageQueue, StoredMessage
-from trmq.record import decode_records
 from trmq.wire import fastjson
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode

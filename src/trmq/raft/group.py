@@ -11,10 +11,10 @@ from typing import TypeVar
 import attrs
 import msgspec
 
-from trmq.durable_file import read_file
 from trmq.errors import ConfigError, StoreMismatch
 from trmq.host import Address, Disk, address_text
 from trmq.remoting import parse_address
+from trmq.runtime.durable_file import read_file
 
 REMEDY = "remove the file, and this member joins again when all others are reachable"
 

@@ -14,9 +14,9 @@ import zlib
 
 import msgspec
 
-from trmq.durable_file import replace_file
 from trmq.errors import StoreMismatch
 from trmq.host import Disk, File
+from trmq.runtime.durable_file import replace_file
 
 from .core import Change, ids_of, merged
 from .group import Group, Owned

@@ -12,7 +12,7 @@ import trio
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import Host
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 
 from .core import Raft, Ready
 from .election import Timeouts

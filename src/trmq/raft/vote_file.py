@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from trmq.durable_file import replace_file, sync_name
 from trmq.errors import StoreMismatch
 from trmq.host import Address, Disk
+from trmq.runtime.durable_file import replace_file, sync_name
 
 from .group import Group, Owned
 from .messages import Vote

@@ -13,7 +13,7 @@ import trio
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.route.views import MASTER_ID
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 
 from .directory import Directory, Patience
 from .links import Destination

@@ -14,7 +14,7 @@ from trmq.client.core.parallel import NO_ANSWER, ask_each
 from trmq.errors import RemoteRefused
 from trmq.host import Address
 from trmq.remoting import RemotingClient
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode, ResponseCode

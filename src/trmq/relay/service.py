@@ -12,10 +12,10 @@ from trmq.client.core.name_servers import NameServers
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
-from trmq.pacing import step_clock
 from trmq.remoting import Budget, Connection, Limits, RemotingClient, parse_address, serve_remoting, server_budget
 from trmq.route.views import MASTER_ID
-from trmq.signals import Broadcast
+from trmq.runtime.pacing import step_clock
+from trmq.runtime.signals import Broadcast
 from trmq.tls import server_host, without_tls
 from trmq.wire.command import Command
 

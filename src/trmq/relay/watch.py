@@ -17,7 +17,7 @@ from trmq.errors import RemoteRefused, RequestTimeout, TrmqError
 from trmq.host import Address
 from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import ClusterInfo
 from trmq.wire.codes import RequestCode, ResponseCode

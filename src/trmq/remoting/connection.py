@@ -21,7 +21,7 @@ from trmq.host import Address, Buffer, Host
 from trmq.remoting.budget import Budget
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.limits import Limits
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 from trmq.wire.command import Command, encode_request, fields_of
 from trmq.wire.frame import FrameDecoder, FrameRun
 from trmq.wire.hand_over import OWN_LANGUAGE

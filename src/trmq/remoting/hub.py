@@ -18,7 +18,7 @@ from trmq.remoting.connection import Connection
 from trmq.remoting.delay_histogram import LoopDelay
 from trmq.remoting.limits import Limits
 from trmq.remoting.service import Answer, Deferred, HandlerSteps
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.tls import Refusals
 from trmq.wire.frame import FrameDecoder
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 
 
 class Jobs:

@@ -11,7 +11,7 @@ import trio
 from trmq.host import Address, Buffer, Host
 from trmq.remoting.budget import READ_BYTES
 from trmq.remoting.client import parse_address
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 
 
 class Pipe(trio.abc.Stream):

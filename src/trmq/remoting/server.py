@@ -10,7 +10,6 @@ import trio
 
 from trmq.errors import ConnectionLost
 from trmq.host import Address, Host
-from trmq.nursery import name_task_after
 from trmq.remoting.budget import Budget
 from trmq.remoting.connection import Connection
 from trmq.remoting.delay_histogram import loop_delay
@@ -19,6 +18,7 @@ from trmq.remoting.limits import Limits
 from trmq.remoting.meter import RequestMeter, metered
 from trmq.remoting.reader import ConnectionReader
 from trmq.remoting.service import Service
+from trmq.runtime.nursery import name_task_after
 from trmq.tls import when_proxied
 
 log = logging.getLogger("trmq.remoting")

@@ -14,7 +14,7 @@ from trmq.errors import CorruptRecord, DiskFull, Unreadable
 from trmq.host import WouldBlock
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .slave_session import PAUSE_MAX_S, TruncationNeeded, repair_for
 

@@ -19,9 +19,9 @@ from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed
 from trmq.host import Address, Host, NotInMemory
 from trmq.log import StoreService
-from trmq.nursery import first_cause, name_task_after
 from trmq.replica.transfer import MasterEnd
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.nursery import first_cause, name_task_after
+from trmq.runtime.signals import Broadcast, Signal
 
 from .master_session import MasterSession, MasterSessions
 from .quorum import Quorum, Replicas

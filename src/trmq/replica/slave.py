@@ -22,8 +22,8 @@ from trmq.host import Host, WouldBlock
 from trmq.log import StoreService
 from trmq.log.base.retention import copying_stops
 from trmq.log.follower import Follower
-from trmq.nursery import first_cause
-from trmq.signals import Signal
+from trmq.runtime.nursery import first_cause
+from trmq.runtime.signals import Signal
 from trmq.tls import without_tls
 
 from .dispatcher import Dispatcher

@@ -23,10 +23,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from trmq import kernel
+from trmq.common.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
-from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 
 REPORT = struct.Struct(">q")
 HEADER = struct.Struct(">qi")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 import attrs
 import trio
 
-from trmq.record import CRC_MASK
+from trmq.common.record import CRC_MASK
 from trmq.remoting import Connection, HandlerSteps
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body, in_order

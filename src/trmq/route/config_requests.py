@@ -8,9 +8,9 @@ from posixpath import basename
 import trio
 
 from trmq.config import properties_text
-from trmq.durable_file import read_file, replace_file
 from trmq.host import Disk
 from trmq.remoting import Connection, HandlerSteps, Job
+from trmq.runtime.durable_file import read_file, replace_file
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers

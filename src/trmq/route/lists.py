@@ -9,7 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from trmq.errors import RemoteProtocolError
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import BrokerData, QueueData, TopicList
 from trmq.wire.codes import ResponseCode

@@ -13,7 +13,7 @@ import msgspec
 import trio
 
 from trmq.remoting import Connection
-from trmq.signals import Signal, paced
+from trmq.runtime.signals import Signal, paced
 from trmq.wire.codes import RequestCode
 
 GROUPS_A_NOTICE, GROUPS_MAX = 100, 10_000

@@ -11,7 +11,7 @@ import trio
 from trmq.errors import TrmqError
 from trmq.host import Host
 from trmq.remoting import Limits, RemotingClient
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers import route as headers
 

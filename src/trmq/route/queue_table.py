@@ -9,7 +9,7 @@ import attrs
 import msgspec
 
 from trmq.message import READ, UNIT, UNIT_SUBSCRIPTION, WRITE
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies.route import QueueData, TopicList
 from trmq.wire.fastjson import Steps
 

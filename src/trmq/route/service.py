@@ -21,10 +21,10 @@ import trio
 from trmq.config import NamesrvConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
-from trmq.pacing import step_clock
 from trmq.remoting import Answer, Budget, Connection, Deferred, HandlerSteps, Limits, serve_remoting, server_budget
 from trmq.remoting.audit import Change, audited, fields_in, settings_in
 from trmq.remoting.meter import RequestMeter
+from trmq.runtime.pacing import step_clock
 from trmq.tls import server_host
 from trmq.wire import fastjson
 from trmq.wire.bodies import encode_in_steps

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 import trio
 
 from trmq.remoting import Connection
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.fastjson import Steps, step
 
 from .registry import Registry

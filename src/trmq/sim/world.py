@@ -24,7 +24,7 @@ import trio
 
 from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
-from trmq.pacing import STEP_S
+from trmq.runtime.pacing import STEP_S
 from trmq.sim import determinism
 from trmq.sim.disk import Crash, Dead, SimDisk
 from trmq.sim.net import SimNet

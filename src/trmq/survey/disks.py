@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from trmq.plain_text import amount
+from trmq.common.plain_text import amount
 
 HOLDERS_NAMED = 3
 NEAR_PERCENT = 5

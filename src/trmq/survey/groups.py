@@ -13,7 +13,7 @@ from trmq.client.admin.group_states import GroupStates
 from trmq.client.core.parallel import ask_each
 from trmq.errors import ConfigError, RouteNotFound
 from trmq.message import RETRY_PREFIX
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.group_state import UNKNOWN, GroupState, MemberState
 from trmq.wire.names import is_system_group
 

@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Any
 
 from trmq.client.admin.elections import ControllerReport
-from trmq.plain_text import amount
+from trmq.common.plain_text import amount
 from trmq.wire.bodies.report import HARuntimeInfo
 
 from .disks import describe_deletions, disk_problem

@@ -14,8 +14,8 @@ import trio
 from trmq.config.shape import ClusterShape
 from trmq.errors import ConfigError
 from trmq.host import T
-from trmq.nursery import first_cause
 from trmq.real_host import SteadyClock
+from trmq.runtime.nursery import first_cause
 
 from .loopback import Loopback, own_offsets
 from .nodes import WAIT_S, Cluster, Topics, create_topics, open_cluster, settle

@@ -19,13 +19,13 @@ from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig, load_brok
 from trmq.config.shape import ClusterShape
 from trmq.controller.service import Controller
 from trmq.credentials import Credentials
-from trmq.durable_file import Replacement, read_file
 from trmq.entry import connect
 from trmq.errors import ConfigError, TrmqError
 from trmq.grpc import check_installed
 from trmq.host import Address, Disk, Host
-from trmq.nursery import first_cause, unless
 from trmq.route import NameServer
+from trmq.runtime.durable_file import Replacement, read_file
+from trmq.runtime.nursery import first_cause, unless
 from trmq.tls import configured_host
 
 if TYPE_CHECKING:

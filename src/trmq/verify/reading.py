@@ -8,9 +8,9 @@ import attrs
 import trio
 
 from trmq.client.values.messages import Received, decode_received
+from trmq.common.message_filter import TAG
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import MessageQueue
-from trmq.message_filter import TAG
 from trmq.remoting import RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessageResponse

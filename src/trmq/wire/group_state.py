@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from msgspec import field
 
+from trmq.common.message_filter import ALL_TAGS, TAG
 from trmq.message import RETRY_PREFIX
-from trmq.message_filter import ALL_TAGS, TAG
 from trmq.wire.bodies.base import Body
 from trmq.wire.bodies.client import SubscriptionData
 from trmq.wire.headers.base import Header

@@ -18,8 +18,8 @@ from trmq.broker.access import users
 from trmq.broker.access.policy import Entry
 from trmq.broker.access.seal import Seal
 from trmq.config import BrokerConfig
-from trmq.durable_file import read_file
 from trmq.errors import ConfigError
+from trmq.runtime.durable_file import read_file
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode
 

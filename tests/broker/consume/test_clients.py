@@ -10,9 +10,9 @@ from broker.harness import running
 from trmq.broker.clients import housekeeping, registry
 from trmq.broker.clients.registry import ClientMembership, Clients
 from trmq.broker.clients.subscription import from_heartbeat, parse
+from trmq.common.message_filter import Filter
 from trmq.errors import ConnectionLost, RemoteProtocolError
 from trmq.message import tags_code
-from trmq.message_filter import Filter
 from trmq.remoting import Connection
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, ProducerData, SubscriptionData

@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from broker.harness import Client, bodies, numbers, running
 from broker.pair import Pair, pair, put
 from trmq.broker.tables.offset_guard import Compared, ConnectionHistory, OffsetGuard, compare
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import OFFSET_CHOSEN, QueryConsumerOffset, UpdateConsumerOffset
 from trmq.wire.trail import MARKS_MAX, Mark, Trail, read_trail

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from broker.harness import Client, running
 from trmq.broker.clients.sql_filter import sql_filter
-from trmq.record import decode_records, encode_record
+from trmq.common.record import decode_records, encode_record
 from trmq.sql92 import Selector, read_selector
 from trmq.wire import fastjson
 from trmq.wire.bodies import encode_body

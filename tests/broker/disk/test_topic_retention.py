@@ -19,10 +19,10 @@ from client import lab as cluster
 from trmq.broker.retention.holding import Holder
 from trmq.broker.retention.service import STEP_MIN_S
 from trmq.broker.tables.deletion import PURGED
+from trmq.common.record import decode_records
 from trmq.errors import RemoteRefused
 from trmq.log.check.check import check_store
 from trmq.metrics.broker.storage import HELD, DiskForecast, storage_points
-from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.survey.disks import disk_problem
 from trmq.survey.topics import topic_row

@@ -14,9 +14,9 @@ from broker.pair import pair
 from client.lab import take
 from trmq.broker.compaction import writer
 from trmq.broker.service import Broker
+from trmq.common.record import decode_records
 from trmq.log.check.check import check_store
 from trmq.message import COMPACTED_TOPIC, KEYS, TAGS
-from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command

@@ -17,9 +17,9 @@ from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.roles.loading import COMPACTION_LOGS
 from trmq.broker.service import Broker
+from trmq.common.record import decode_records
 from trmq.errors import ConfigError, TooManyFiles
 from trmq.message import COMPACTED_TOPIC, KEYS
-from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 

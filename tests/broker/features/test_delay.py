@@ -8,8 +8,8 @@ from trio.testing import MockClock
 
 from broker.delayed import QUICK, lateness, send_delayed
 from broker.harness import bodies, running
+from trmq.common.record import decode_records
 from trmq.message import PROPERTIES_BYTES_MAX
-from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper

@@ -12,8 +12,8 @@ from broker.delayed import QUICK, lateness, send_delayed
 from broker.harness import bodies, running
 from broker.stopping import stops
 from trmq.broker.delay import service as delay
-from trmq.durable_file import replace_file
 from trmq.errors import DiskFull
+from trmq.runtime.durable_file import replace_file
 from trmq.sim.world import World
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper

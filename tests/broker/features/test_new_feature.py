@@ -14,8 +14,8 @@ from trmq.broker.base.reading_rule import must_read
 from trmq.broker.feature import BrokerServices, Feature, Features
 from trmq.broker.state import BrokerState
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
-from trmq.record import decode_records
-from trmq.signals import Signal
+from trmq.common.record import decode_records
+from trmq.runtime.signals import Signal
 from trmq.sim.world import World
 from trmq.wire.codes import ResponseCode
 

@@ -15,8 +15,8 @@ from broker.popping import STALE, Popped, ack, ask, change, fill, pop, seen
 from patching import costly_items
 from trmq.broker.pop import search
 from trmq.broker.write.batcher import WriteBatcher
+from trmq.common.record import decode_records
 from trmq.message import PRIORITY
-from trmq.record import decode_records
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 

@@ -13,9 +13,9 @@ from trmq.broker.base.queue_cursor import Cursor, QueueUnit
 from trmq.broker.delay.queue_worker import BATCH_MAX, QueueWork, QueueWorker
 from trmq.broker.state import BrokerState
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
+from trmq.common.record import decode_records
 from trmq.errors import DiskFull
 from trmq.message import DELAY, HALF_TOPIC, OP_HALF_TOPIC, TIMER_DELAY_SEC, TRAN_MSG, StoredMessage
-from trmq.record import decode_records
 
 
 class Halves(QueueWork[Cursor]):

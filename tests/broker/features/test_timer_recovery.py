@@ -17,9 +17,9 @@ from trmq.broker.timers import wheel, worker
 from trmq.broker.timers.heap import BLOCK, TimerHeap
 from trmq.broker.timers.wheel import Checkpoint
 from trmq.broker.write.put_hooks import PutRequest
-from trmq.durable_file import read_file
 from trmq.log.base import dispatch
 from trmq.message import TIMER_TOPIC
+from trmq.runtime.durable_file import read_file
 from trmq.sim.world import World
 
 LOG = f"commitlog/{0:020d}"

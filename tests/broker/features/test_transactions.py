@@ -13,8 +13,8 @@ from broker.harness import BrokerRig, Client, running
 from broker.stopping import stops
 from trmq.broker.roles.truncation import end_tables
 from trmq.broker.transactions import half, ledger, service
+from trmq.common.record import decode_record, decode_records
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, StoredMessage, encode_host, message_id
-from trmq.record import decode_record, decode_records
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command

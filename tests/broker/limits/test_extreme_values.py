@@ -19,7 +19,7 @@ from broker.produce.test_batch_topics import create
 from broker.timed import recall
 from trmq import message as m
 from trmq.broker.transactions.half import OF_A_COPY
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode as Code

@@ -321,7 +321,7 @@ async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer(autoju
 
 
 async def test_many_counts_are_taken_up_in_steps_after_a_quiet_time(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.pacing.UNTIMED_ITEMS", 20)
+    monkeypatch.setattr("trmq.runtime.pacing.UNTIMED_ITEMS", 20)
     stats = BrokerStats(lambda: 10**12)
     for number in range(300):
         stats.pulled(f"T@g{number}", 1, 1)

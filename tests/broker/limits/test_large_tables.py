@@ -11,8 +11,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from broker.harness import running
 from broker.limits.test_large_requests import name_server, short_steps, topics, who
+from trmq.common.message_filter import Filter
 from trmq.message import tags_code
-from trmq.message_filter import Filter
 from trmq.route.kv import KeyValues
 from trmq.route.registry import Registry
 from trmq.route.values import BrokerMember

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from broker.ack_probe import flush_acks, probe
 from trmq.broker.write.pending_acks import ANSWERED_AT_ONCE, AckBoard
-from trmq.watermark import Watermark
+from trmq.runtime.watermark import Watermark
 
 
 def test_an_end_exactly_at_the_mark_is_reached() -> None:

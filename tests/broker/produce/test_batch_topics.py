@@ -14,9 +14,9 @@ from broker.pair import pair
 from broker.popping import ack, pop, seen
 from client.lab import take
 from trmq.client.values.messages import Received, decode_pulled
+from trmq.common.record import decode_records
 from trmq.log.consumequeue.unpacking import Unpacker
 from trmq.message import MessageQueue, encode_properties
-from trmq.record import decode_records
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command

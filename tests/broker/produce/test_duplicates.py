@@ -12,10 +12,10 @@ from trio.testing import MockClock
 from broker.harness import Client, bodies, running, send_header
 from trmq.broker.dedup import duplicates, recent_keys
 from trmq.broker.handlers.produce import repeats, send
-from trmq.key_window import KeyWindow
+from trmq.common.key_window import KeyWindow
+from trmq.common.record import decode_records, encode_record
 from trmq.log import Store
 from trmq.log.commitlog.scan import HEAD_SIZE
-from trmq.record import decode_records, encode_record
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode

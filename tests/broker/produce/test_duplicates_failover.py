@@ -12,7 +12,7 @@ from broker.produce.test_duplicates import ON, put, put_batch
 from broker.replication.test_role_change import members, switch
 from failover.group import group
 from trmq.broker.dedup import recent_keys
-from trmq.record import HEAD_V4, MAGIC_V1, decode_records
+from trmq.common.record import HEAD_V4, MAGIC_V1, decode_records
 
 
 async def test_a_retry_is_not_ok_before_a_slave_has_the_first_copy(autojump_clock: MockClock) -> None:

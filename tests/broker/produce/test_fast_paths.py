@@ -14,10 +14,10 @@ from broker.harness import running
 from trmq import kernel
 from trmq.broker.handlers.produce import send
 from trmq.broker.transactions import half, service
+from trmq.common.record import decode_records
 from trmq.log import Store
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import HALF_TOPIC, OP_HALF_TOPIC, TIMER_TOPIC, StoredMessage
-from trmq.record import decode_records
 from trmq.sim.world import World
 
 HALF = {"TRAN_MSG": "true", "PGROUP": "p"}

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, running, send_header
+from trmq.common.record import decode_record
 from trmq.message import decode_message_id, decode_properties, property_of
-from trmq.record import decode_record
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_request

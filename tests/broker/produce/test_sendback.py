@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock
 
 from broker.harness import BrokerRig, Client, bodies, running
+from trmq.common.record import decode_records
 from trmq.message import StoredMessage, decode_message_id, encode_host, message_id
-from trmq.record import decode_records
 from trmq.sim.world import World
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig

@@ -15,9 +15,9 @@ from broker.stopping import last_words
 from client.lab import NAMES, running
 from trmq.broker.roles import master_role
 from trmq.broker.service import Broker
+from trmq.common.record import decode_records
 from trmq.errors import ConfigError
 from trmq.log.commitlog.segment import segment_name
-from trmq.record import decode_records
 from trmq.remoting import RemotingClient
 from trmq.replica.master_session import UNIDENTIFIED_MAX
 from trmq.replica.quorum import Quorum, Replicas

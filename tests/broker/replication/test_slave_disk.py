@@ -14,10 +14,10 @@ from broker.pair import NO_SLAVE, OK, pair, put
 from broker.stopping import last_words
 from trmq.broker.roles.truncation import RETRY_S
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.common.record import encode_record
 from trmq.log.commitlog import limits
 from trmq.log.commitlog.scan import look_torn
 from trmq.log.commitlog.segment import blank
-from trmq.record import encode_record
 from trmq.wire.codes import RequestCode
 
 LOG = f"commitlog/{0:020d}"

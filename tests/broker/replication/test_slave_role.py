@@ -15,8 +15,8 @@ from broker.pair import OK, pair, put
 from patching import costly_items
 from trmq.broker.service import Broker
 from trmq.broker.tables import offsets, topics
+from trmq.common.record import encode_record
 from trmq.message import BORN_HOST_V6
-from trmq.record import encode_record
 from trmq.replica.transfer import PeerRefused, SlaveEnd, encode_header
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_response

@@ -12,8 +12,8 @@ from trio.testing import MockClock
 
 from broker.harness import bodies, numbers
 from broker.pair import NO_SLAVE, OK, Pair, pair, put
+from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost
-from trmq.record import decode_records
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode, ResponseCode

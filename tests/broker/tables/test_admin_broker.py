@@ -9,7 +9,7 @@ from trio.testing import MockClock
 from broker.admin_requests import Code, get, refused
 from broker.harness import running
 from trmq.broker.stats import BrokerStats
-from trmq.pacing import UNTIMED_ITEMS
+from trmq.runtime.pacing import UNTIMED_ITEMS
 from trmq.sim.world import World
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.group import ConsumerOffsetWrapper, DelayOffsetWrapper

@@ -78,7 +78,7 @@ async def test_a_consumer_that_leaves_takes_no_offset_into_the_next_life(autojum
 
 async def test_a_reset_under_way_takes_no_offset_into_the_next_life(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """The topic is deleted and recreated while the reset waits. Regression: the group skipped the first new messages."""
-    monkeypatch.setattr("trmq.pacing.UNTIMED_ITEMS", 1)
+    monkeypatch.setattr("trmq.runtime.pacing.UNTIMED_ITEMS", 1)
     async with running() as lab:
         client = await lab.client()
         await consumed(client, 5)

@@ -24,7 +24,7 @@ from trmq.broker.service import Broker
 from trmq.broker.tables.deletion import PATH, DeletedTopics
 from trmq.broker.tables.offset_keys import of_topic
 from trmq.broker.write import put_hooks as detours
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 from trmq.replica.dispatcher import Dispatcher
 from trmq.sim.disk import SimDisk
 from trmq.sim.world import World

@@ -12,7 +12,7 @@ from trmq.broker.handlers.produce import repeats, send
 from trmq.client.consume.dedup_window import DedupWindow
 from trmq.client.send.group_retry import GroupSender
 from trmq.client.send.sender import Sender
-from trmq.key_window import KeyWindow
+from trmq.common.key_window import KeyWindow
 from trmq.route.master_notices import MasterNotices
 
 __all__ = ["MUTANTS"]

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 import trmq
 from client.lab import pair, running
 from trmq.client.pop.lite_requests import SYNC_S, LiteRequests
-from trmq.record import HEAD_V4
+from trmq.common.record import HEAD_V4
 
 
 async def prepare(mq: trmq.Client, **attributes: str) -> None:

@@ -19,8 +19,8 @@ from trmq.broker.tables import mappings
 from trmq.broker.tables.topics import TopicEntry, TopicTable, queues
 from trmq.client.fetch.pull_source import plain_pull
 from trmq.config import BrokerConfig
-from trmq.durable_file import read_file
 from trmq.errors import ConfigError, RemoteRefused, SendFailed
+from trmq.runtime.durable_file import read_file
 from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.codes import RequestCode as Code
 

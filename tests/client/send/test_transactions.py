@@ -11,8 +11,8 @@ from trio.testing import MockClock
 
 import trmq
 from client.lab import ClusterRig, running
+from trmq.common.record import decode_records
 from trmq.message import decode_properties
-from trmq.record import decode_records
 
 
 class Checker:

@@ -9,9 +9,9 @@ from trio.testing import MockClock
 from broker.popping import ack, pop, seen
 from broker.produce.test_batch_topics import JAVA_5, batch, filled
 from failover.group import MODES, OK, group
+from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost
 from trmq.log.check.check import check_store
-from trmq.record import decode_records
 
 pytestmark = pytest.mark.parametrize("mode", MODES)
 

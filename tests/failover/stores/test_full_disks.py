@@ -11,7 +11,7 @@ from broker.features import test_compaction as compaction
 from broker.timed import later, messages
 from failover.group import MODES, OK, Group, group, until
 from trmq.broker.failover import change_reader
-from trmq.durable_file import replace_file
+from trmq.runtime.durable_file import replace_file
 
 SEGMENT = 1 << 16
 BODY = bytes(20_000)

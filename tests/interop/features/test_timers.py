@@ -15,7 +15,7 @@ import trmq.sync
 from interop import jvm
 from interop.clients.test_java_client import wait_until
 from interop.cluster import Broker, Cluster, Group, call
-from trmq.record import decode_records
+from trmq.common.record import decode_records
 
 TIMERS: dict[str, Any] = {
     "timerWheelEnable": "true",

@@ -7,7 +7,7 @@ import json
 from interop import jvm
 from interop.cluster import Cluster
 from process.server import trmq
-from trmq.installation import VERSION
+from trmq.common.installation import VERSION
 
 
 def test_cluster_list_shows_the_release_of_each_kind_of_broker(cluster: Cluster) -> None:

@@ -7,10 +7,10 @@ import pytest
 
 from log.store_world import SMALL, Machine, put, serving
 from trmq.broker.base.queue_cursor import unit_at
+from trmq.common.message_filter import Filter
 from trmq.errors import Unreadable
 from trmq.log.base.index_files import CorruptIndex
 from trmq.message import tags_code
-from trmq.message_filter import Filter
 
 CONFIG = attrs.evolve(SMALL, queue_units=200, index_enabled=False, delete_batch_max=1)
 REMEDY = "remove the whole consumequeue folder"

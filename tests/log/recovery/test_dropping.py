@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
-from trmq.durable_file import replace_file
 from trmq.log import open_store
+from trmq.runtime.durable_file import replace_file
 
 KEPT = ("trmq/vote.json", "trmq/tail-0-1.log", "config/topics.json", "brokerIdentity", "consumequeue/aside-1/files/T/0/0")
 BODIES = [b"%d" % number + bytes(100) for number in range(12)]

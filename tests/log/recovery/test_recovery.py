@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from log.store_world import BORN, SMALL, WIDE, Machine, everything, put, serving
+from trmq.common.record import encode_record
 from trmq.errors import CorruptRecord, MessageIllegal, StoreMismatch
 from trmq.log import StoreConfig, open_store
 from trmq.log.base.index_files import UNIT
@@ -17,7 +18,6 @@ from trmq.log.batch import Batch
 from trmq.log.check.check import check_store
 from trmq.log.commitlog.segment import blank
 from trmq.log.durability.checkpoint import ApacheMarks
-from trmq.record import encode_record
 from trmq.sim.disk import Dead, SimDisk
 
 LOG = "commitlog/00000000000000000000"

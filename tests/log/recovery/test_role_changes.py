@@ -14,6 +14,7 @@ import trio
 
 from log.copying import more, starts
 from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
+from trmq.common.record import decode_record
 from trmq.errors import DiskFailed, DiskFull, LogError
 from trmq.log import StoreService, open_store
 from trmq.log.check.check import check_store
@@ -21,7 +22,6 @@ from trmq.log.commitlog.checksums import checks_until, read_groups
 from trmq.log.commitlog.scan import Scan
 from trmq.log.follower import Follower
 from trmq.log.truncate import save_tail, tail_path
-from trmq.record import decode_record
 from trmq.sim.disk import Call
 
 LARGE = attrs.evolve(SMALL, segment_size=1 << 20, queue_units=100, index_slots=5000, index_entries=10_000)

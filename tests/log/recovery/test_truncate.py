@@ -12,11 +12,11 @@ import pytest
 from log.copying import more, starts
 from log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
 from log.truncating import truncate_store
+from trmq.common.record import decode_records
 from trmq.errors import DiskFailed, DiskFull
 from trmq.log import StoreService
 from trmq.log.commitlog.scan import Scan
 from trmq.log.truncate import tail_path
-from trmq.record import decode_records
 from trmq.sim.disk import Call
 
 

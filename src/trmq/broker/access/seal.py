@@ -12,9 +12,9 @@ from functools import lru_cache
 
 import msgspec
 
+from trmq.common.installation import needs_extra
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
-from trmq.installation import needs_extra
 
 try:
     from cryptography.exceptions import InvalidTag

@@ -22,7 +22,7 @@ from trmq.config import BrokerConfig
 from trmq.config.broker import FIRST_USER
 from trmq.config.fields import INNER_USER, parse_credentials
 from trmq.credentials import Credentials
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import Body, body_pieces, decode_body, decode_table
 from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps

@@ -18,6 +18,7 @@ from typing import NamedTuple, Protocol
 import attrs
 import trio
 
+from trmq.common.record import properties_of, store_time
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
@@ -33,8 +34,7 @@ from trmq.message import (
     UNIQ_KEY,
     decode_properties,
 )
-from trmq.record import properties_of, store_time
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 
 BLOCK = 4096
 """As in the heap of timers."""

@@ -13,14 +13,14 @@ from typing import TypeVar
 
 import trio
 
-from trmq.durable_file import Replacement, read_file
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFailed, ReadFailed, TooManyFiles, TrmqError, Unreadable
 from trmq.host import Disk
 from trmq.log import Store, StoreService
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config_file import IF_UNREADABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
-from trmq.record import decode_record
+from trmq.runtime.durable_file import Replacement, read_file
 
 from .queue_cursor import QueueUnit
 

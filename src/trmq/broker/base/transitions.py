@@ -10,7 +10,7 @@ import trio
 from trmq.errors import ConfigError, DiskFailed
 from trmq.remoting import Connection
 from trmq.replica.slave_session import TruncationNeeded
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 STOP_GRACE_S = 10.0
 """The time limit for an orderly stop. After it, the broker leaves the store as after a crash."""

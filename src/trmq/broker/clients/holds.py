@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 import trio
 from msgspec import Struct
 
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 if TYPE_CHECKING:
     from trmq._kernel import HeldPulls

@@ -14,7 +14,7 @@ from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.remoting import Connection, close_by_turns
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .holds import SuspendedPulls
 from .notices import RebalanceNotifier

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from trmq.pacing import Pace
 from trmq.remoting import Connection
-from trmq.signals import Signal, paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import Signal, paced
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_request
 from trmq.wire.headers.pull import NotifyConsumerIdsChanged

@@ -11,7 +11,7 @@ from msgspec import Struct, field
 
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.message import RETRY_PREFIX
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 
 from .registry import Clients

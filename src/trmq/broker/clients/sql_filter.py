@@ -11,10 +11,10 @@ from itertools import repeat
 from operator import is_, not_, or_
 
 from trmq import kernel
+from trmq.common.message_filter import SQL92, Filter
+from trmq.common.record import properties_of
 from trmq.errors import RemoteProtocolError
 from trmq.message import decode_properties
-from trmq.message_filter import SQL92, Filter
-from trmq.record import properties_of
 from trmq.sql92 import BadSelector, read_selector
 from trmq.wire.codes import ResponseCode
 

@@ -10,9 +10,9 @@ from functools import lru_cache
 
 import attrs
 
+from trmq.common.message_filter import ALL_TAGS, TAG, Filter, split_tags
 from trmq.errors import RemoteProtocolError
 from trmq.message import tags_code
-from trmq.message_filter import ALL_TAGS, TAG, Filter, split_tags
 from trmq.wire.bodies.client import SubscriptionData
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps

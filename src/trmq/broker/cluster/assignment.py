@@ -14,7 +14,6 @@ import attrs
 import trio
 
 from trmq.broker.tables.lost_tail import LostTail
-from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import DiskFull, StoreMismatch, Unreadable
 from trmq.host import Disk
 from trmq.log import Store
@@ -22,7 +21,8 @@ from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_session import common_end
 from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave_session import CannotFollow
-from trmq.signals import Signal
+from trmq.runtime.durable_file import read_file, remove_file, replace_file
+from trmq.runtime.signals import Signal
 
 PATH = "epochFileCheckpoint"
 NEWCOMER_PATH = "trmq/newcomer"

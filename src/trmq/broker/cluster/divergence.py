@@ -13,11 +13,11 @@ from functools import partial
 
 import trio
 
+from trmq.common.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2, decode_record
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.base.cold_reads import loaded
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import Segment
-from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2, decode_record
 
 STEP = 1024
 """The number of records that are read between two checkpoints."""

@@ -22,14 +22,14 @@ import trio
 
 from trmq.broker.base.turns import finished, joined_in_steps
 from trmq.broker.tables.topics import TopicTable
+from trmq.common.record import CRC_MASK
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.host import Address, Host
-from trmq.record import CRC_MASK
 from trmq.remoting import Answer, Connection, RemotingClient, parse_address
 from trmq.remoting.lookup import ServerNames, has_names
-from trmq.signals import Signal
-from trmq.watermark import Watermark
+from trmq.runtime.signals import Signal
+from trmq.runtime.watermark import Watermark
 from trmq.wire.bodies import body_pieces, decode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, RegisterBrokerBody, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode, ResponseCode

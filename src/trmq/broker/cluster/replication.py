@@ -22,7 +22,7 @@ from trmq.replica.master_session import SlaveIdentity
 from trmq.replica.quorum import Replicas, TooFewCopies
 from trmq.replica.slave import Slave
 from trmq.replica.write_policy import ElectedPolicy, WritePolicy
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.replica import MetadataChanged
 

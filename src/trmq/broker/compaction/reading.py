@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from trmq.common.message_filter import FILTER_COST_MAX, Filter
 from trmq.log import Pull, PullStatus
 from trmq.log.base.index_files import first_true
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.unpacking import selects
-from trmq.message_filter import FILTER_COST_MAX, Filter
 
 from .snapshots import Seal, Snapshots, offset_of, time_of
 

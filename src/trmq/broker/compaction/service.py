@@ -19,6 +19,7 @@ from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.tables.attributes import is_compacted
+from trmq.common.message_filter import Filter
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
 from trmq.log import Pull
 from trmq.log.base.cold_reads import loaded
@@ -26,9 +27,8 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.time_search import Boundary
 from trmq.message import COMPACTED_TOPIC
-from trmq.message_filter import Filter
-from trmq.pacing import Pace
-from trmq.signals import Signal, paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import Signal, paced
 
 from . import reading
 from .snapshots import SEALS, Seal, Snapshots

@@ -17,10 +17,10 @@ import msgspec
 
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.tables.deletion import DeletedTopics
+from trmq.common.record import FIXED_SIZE, STORE_TIME_END, decode_record, store_time
 from trmq.errors import CorruptRecord
 from trmq.log import Queue, Store
 from trmq.message import COMPACTED_TOPIC
-from trmq.record import FIXED_SIZE, STORE_TIME_END, decode_record, store_time
 
 CHUNKS, SEALS = 0, 1
 DIGITS = 19

@@ -19,12 +19,12 @@ import trio
 from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.common.record import decode_record, properties_of, record_size
 from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
 from trmq.log import Put, Queue
 from trmq.log.base.cold_reads import loaded
 from trmq.message import COMPACTED_TOPIC, HOST_V6_SIZE, KEYS, decode_properties, encode_properties
-from trmq.record import decode_record, properties_of, record_size
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .snapshots import CHUNKS, SEALS, Last, Seal, Snapshots, offset_of, time_of
 

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from trmq.common.key_window import KeyWindow
 from trmq.config import BrokerConfig
-from trmq.key_window import KeyWindow
 from trmq.log import StoreService
 
 from .recent_keys import read_keys

@@ -22,8 +22,9 @@ import trio
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.base.turns import finished
 from trmq.broker.transactions.half import OF_A_COPY
+from trmq.common.key_window import KeyWindow
+from trmq.common.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.errors import CorruptRecord
-from trmq.key_window import KeyWindow
 from trmq.log import Store
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksums import group_before
@@ -41,7 +42,6 @@ from trmq.message import (
     decode_properties,
     property_of,
 )
-from trmq.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.wire.fastjson import Steps
 from trmq.wire.transaction import TRANSACTION_ID
 

@@ -8,11 +8,11 @@ from contextlib import suppress
 import trio
 
 from trmq.broker.base.queue_cursor import Cursor, unit_at
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import Store
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import SCHEDULE_TOPIC
-from trmq.record import decode_record
 
 SEEN_STEPS = 64
 """A level records arrival times with a precision of its delay divided by this number."""

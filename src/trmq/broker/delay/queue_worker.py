@@ -24,6 +24,7 @@ import trio
 
 from trmq.broker.base.master_work import with_room
 from trmq.broker.base.queue_cursor import Cursor, QueueUnit, unit_at
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import WouldBlock
 from trmq.log import StoreService
@@ -31,8 +32,7 @@ from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import StoredMessage
-from trmq.record import decode_record
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .skipped import Skipped
 

@@ -29,13 +29,13 @@ from trmq.broker.base.queue_cursor import QueueUnit
 from trmq.broker.base.version import next_version
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
+from trmq.common.record import decode_record, record_size
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.dispatch import level_of
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import Scanned
 from trmq.message import DELAY, HOST_V6_SIZE, REAL_TOPIC, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
-from trmq.record import decode_record, record_size
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import DelayOffsetWrapper
 from trmq.wire.bodies.route import DataVersion

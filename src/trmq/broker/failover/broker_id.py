@@ -11,10 +11,10 @@ from __future__ import annotations
 import logging
 
 from trmq.config import BrokerConfig
-from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import StoreMismatch
 from trmq.host import Disk
 from trmq.route.controller_client import ControllerClient
+from trmq.runtime.durable_file import read_file, remove_file, replace_file
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.controller import ApplyBrokerId, GetNextBrokerId, GetNextBrokerIdResponse
 

@@ -26,12 +26,12 @@ from trmq.broker.state import BrokerState
 from trmq.broker.table_log.changes import Change, ChangeDecoder, Deletion, log_topic
 from trmq.broker.tables import offsets
 from trmq.broker.tables.offset_keys import of_any
-from trmq.durable_file import read_file, remove_file, replace_file, sync_name
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
-from trmq.pacing import Pace
-from trmq.signals import Signal
+from trmq.runtime.durable_file import read_file, remove_file, replace_file, sync_name
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import Signal
 
 logger = logging.getLogger("trmq.replica")
 

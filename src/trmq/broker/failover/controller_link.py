@@ -27,13 +27,13 @@ from trmq.broker.cluster.cluster_lookup import has_run, is_master
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
 from trmq.config import BrokerConfig
-from trmq.durable_file import remove_file
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
 from trmq.log import Store
 from trmq.raft.election import COMPARE_S
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.route.controller_client import ControllerClient
-from trmq.signals import Broadcast
+from trmq.runtime.durable_file import remove_file
+from trmq.runtime.signals import Broadcast
 from trmq.wire.bodies import controller as bodies
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.codes import RequestCode, ResponseCode

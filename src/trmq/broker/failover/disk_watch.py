@@ -23,10 +23,10 @@ from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.join_protocol import ASK_S
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.log_start import ELECTION_BYTES
-from trmq.durable_file import replace_file
 from trmq.errors import DiskFull, TrmqError
 from trmq.log.base.retention import Pressure
 from trmq.replica.commit import CommitRule
+from trmq.runtime.durable_file import replace_file
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode

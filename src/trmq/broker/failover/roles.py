@@ -14,7 +14,7 @@ from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
 from trmq.errors import DiskFull
-from trmq.nursery import unless
+from trmq.runtime.nursery import unless
 
 from .broker_id import forget_id
 from .change_reader import ChangeReader, forget_position

@@ -19,7 +19,6 @@ from trmq.broker.base.transitions import STOP_GRACE_S
 from trmq.broker.cluster.assignment import NEWCOMER_PATH, Failover
 from trmq.broker.state import BrokerState
 from trmq.config.broker import is_loopback
-from trmq.durable_file import sync_name
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
 from trmq.raft.election import Election, Timeouts
@@ -32,7 +31,8 @@ from trmq.raft.roster import VOTER_ID, View
 from trmq.raft.vote_file import VoteFile
 from trmq.raft.voter_peers import VoterPeers
 from trmq.replica.commit import CommitRule
-from trmq.signals import Broadcast
+from trmq.runtime.durable_file import sync_name
+from trmq.runtime.signals import Broadcast
 
 from .voter import MasterHeartbeat, Voter, broker_id_of
 

@@ -24,13 +24,13 @@ import msgspec
 import trio
 
 from trmq.broker.tables.deletion import GROUP, DeletedTopics
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.host import NotInMemory, WouldBlock
 from trmq.log import Put, Store
 from trmq.log.base.cold_reads import read_in_steps, read_nowait
 from trmq.log.base.dispatch import lite_keys
 from trmq.message import KEYS, LITE_OFFSET, LITE_SINCE, LITE_TOPIC, encode_properties
-from trmq.record import decode_record
 from trmq.remoting.service import Wait
 
 POSITION_QUEUE = 98

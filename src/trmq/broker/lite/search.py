@@ -12,12 +12,12 @@ import trio
 from trmq.broker.pop.progress import Lease, Progress
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.offsets import OffsetTable
+from trmq.common.record import decode_records
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import LITE_SINCE, LITE_TOPIC
-from trmq.record import decode_records
 from trmq.wire.codes import ResponseCode
 
 from .index import Entry

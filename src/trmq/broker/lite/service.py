@@ -22,8 +22,8 @@ from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log import Put
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, REVIVE_TOPIC_PREFIX, TRANSACTION_MASK
-from trmq.pacing import Pace
-from trmq.signals import Signal, paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import Signal, paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.lite import EXPIRATION, check_lite_topic, lmq_name
 from trmq.wire.pop import MESSAGES_MAX

@@ -14,6 +14,7 @@ from trmq.broker.base.census import recall_mark
 from trmq.broker.state import BrokerState
 from trmq.broker.transactions import half
 from trmq.broker.transactions.ledger import State
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.host import NotInMemory
 from trmq.log.base.dispatch import delivery_ms
@@ -30,7 +31,6 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.record import decode_record
 from trmq.remoting import Wait
 from trmq.wire.fate import Detour, DetourState
 from trmq.wire.recall import first_offset

@@ -21,7 +21,7 @@ from trmq.errors import ConnectionLost, RequestTimeout, TrmqError
 from trmq.host import WouldBlock
 from trmq.remoting import Connection
 from trmq.remoting.service import failure
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import OWN_LANGUAGE, master_is_changing

@@ -25,8 +25,8 @@ from trmq.log import Queue
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import READ, MessageQueue
-from trmq.pacing import Pace
 from trmq.remoting import Connection
+from trmq.runtime.pacing import Pace
 from trmq.wire.group_state import SHOWN_TOPICS_MAX, UNKNOWN, GroupState, MemberState, QueueState, TopicState
 from trmq.wire.names import dlq_topic, retry_topic
 

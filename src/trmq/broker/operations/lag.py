@@ -15,7 +15,7 @@ from trmq.broker.pop.search import YOUNG_BYTES
 from trmq.broker.state import BrokerState
 from trmq.log import Queue
 from trmq.message import RETRY_PREFIX
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 from trmq.wire.lite import BIND_TOPIC
 

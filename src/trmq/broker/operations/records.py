@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from trmq.broker.access.policy import is_internal
 from trmq.broker.state import BrokerState
+from trmq.common.record import decode_record
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, REAL_TOPIC
-from trmq.record import decode_record
 from trmq.remoting import Connection
 from trmq.wire.command import Command
 from trmq.wire.pop import asked_topic

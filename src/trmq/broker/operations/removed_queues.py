@@ -17,7 +17,7 @@ from trmq.broker.tables.topics import width
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 
 

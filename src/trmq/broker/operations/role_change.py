@@ -14,7 +14,7 @@ from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.cluster_lookup import refuse_duplicate_broker
 from trmq.broker.state import BrokerState
-from trmq.broker_roles import ROLES
+from trmq.common.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
 from trmq.errors import ConfigError
 

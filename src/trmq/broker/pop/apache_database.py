@@ -16,11 +16,11 @@ from trmq.broker.base.turns import finished
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.offsets import PATH as OFFSETS_PATH
 from trmq.broker.tables.offsets import OffsetTable
-from trmq.durable_file import read_file, replace_file
 from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk
 from trmq.log import Store
-from trmq.pacing import Pace
+from trmq.runtime.durable_file import read_file, replace_file
+from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 
 from .progress import Place

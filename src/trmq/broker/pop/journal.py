@@ -25,14 +25,14 @@ import trio
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.tables.deletion import GROUP, DeletedTopics
 from trmq.broker.tables.offsets import OffsetTable
+from trmq.common.record import decode_records
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX
-from trmq.record import decode_records
-from trmq.signals import paced
-from trmq.watermark import Watermark
+from trmq.runtime.signals import paced
+from trmq.runtime.watermark import Watermark
 from trmq.wire.names import REVIVE_GROUP
 
 from .progress import Lease, Place, Progress

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import trio
 
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .progress import Lease, Place, Progress
 

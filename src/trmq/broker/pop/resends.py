@@ -16,7 +16,7 @@ from trmq.broker.feature import BrokerServices
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.message import RETRY_PREFIX, RETRY_TOPIC, RETRY_TOPIC_BYTES_MAX
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fate import FOR_POPS
 from trmq.wire.pop import RETRY_V2, real_topic

@@ -23,11 +23,11 @@ from msgspec import field
 from trmq.broker.base.master_work import with_room
 from trmq.broker.feature import BrokerServices
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX, TAGS, StoredMessage
-from trmq.record import decode_record
-from trmq.signals import Broadcast, paced
+from trmq.runtime.signals import Broadcast, paced
 from trmq.wire.pop import MESSAGES_MAX, RETRY_V1, real_topic
 
 from .journal import READER, record_at

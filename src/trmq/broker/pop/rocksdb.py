@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from typing import NamedTuple
 
 from trmq.host import Disk, File
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 
 LOG_BLOCK, LOG_HEAD = 32 << 10, struct.Struct("<4xHB")

@@ -15,14 +15,14 @@ import msgspec
 import trio
 
 from trmq.broker.write.put_hooks import RECONSUME_TIMES_MAX
+from trmq.common.message_filter import Filter
+from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, NotInMemory, WouldBlock
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
-from trmq.message_filter import Filter
-from trmq.record import HEADS, SYS_FLAG_AT
 from trmq.wire.pop import SPREAD_MAX
 
 from .journal import Span, record_at, span

@@ -24,6 +24,7 @@ import trio
 from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Queue
@@ -32,8 +33,7 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_PREFIX, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, encode_host, message_id
-from trmq.record import decode_record
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fate import FOR_POPS

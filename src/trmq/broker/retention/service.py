@@ -21,8 +21,8 @@ from trmq.broker.tables.attributes import takes_retention
 from trmq.broker.tables.deletion import AGED
 from trmq.broker.tables.topics import width
 from trmq.log.base.index_files import UNUSABLE
-from trmq.pacing import Pace
-from trmq.signals import paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.retention import HOUR_MS, NO_RULE, RetentionRule
 

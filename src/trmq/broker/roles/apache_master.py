@@ -15,12 +15,12 @@ from trmq.broker.cluster.cluster_lookup import broker_config
 from trmq.broker.cluster.divergence import Records
 from trmq.broker.cluster.join_protocol import ASK_S
 from trmq.broker.pop.apache_database import EXPORT
+from trmq.common.record import decode_record
 from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RequestTimeout, Unreadable
 from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.log.follower import Follower
-from trmq.record import decode_record
 from trmq.remoting import RemotingClient
 from trmq.replica.slave_session import CannotFollow
 from trmq.wire.bodies import decode_body

@@ -26,7 +26,7 @@ from trmq.broker.tables.topics import Copied, width
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import COMPACTED_TOPIC
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, TopicsAndDeleted
 from trmq.wire.codes import RequestCode

@@ -21,7 +21,7 @@ from trmq.config import BrokerConfig
 from trmq.remoting.lookup import ips_of
 from trmq.replica.master import Master
 from trmq.replica.transfer import MasterEnd
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .loading import prepare_master_tables
 from .moved_queues import watch_mappings

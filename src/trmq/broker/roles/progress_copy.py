@@ -19,8 +19,8 @@ from trmq.broker.tables import offsets
 from trmq.broker.timers.wheel import Checkpoint, save_apache_progress
 from trmq.log.follower import Follower
 from trmq.message import TIMER_TOPIC
-from trmq.pacing import Pace
 from trmq.replica.slave_session import CannotFollow
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import OffsetsAndResets
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -25,11 +25,11 @@ from trmq.broker.tables import deletion, offsets, topics
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError, Unreadable
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
-from trmq.nursery import first_cause
 from trmq.remoting import Answer, Connection, Job, Limits, RemotingClient
 from trmq.replica.slave import Slave
 from trmq.replica.slave_session import MasterAddress, TruncationNeeded, repair_for
-from trmq.signals import Signal
+from trmq.runtime.nursery import first_cause
+from trmq.runtime.signals import Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX

@@ -28,7 +28,7 @@ from trmq.log.durability.durability import ReopenNeeded
 from trmq.log.truncate import remove_tail, save_tail
 from trmq.message import TRANSACTION_MASK
 from trmq.replica.slave_session import NewCopyNeeded, TruncationNeeded
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 
 logger = logging.getLogger("trmq.replica")
 

@@ -14,8 +14,8 @@ from trmq.broker.server.send_runs import SEND_CODES
 from trmq.broker.state import BrokerState
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Service
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response

@@ -22,7 +22,7 @@ from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
 from trmq.message import encode_host
 from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Job, Service, close_by_turns, serve_remoting, server_budget
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import NeedsMaster

@@ -23,10 +23,10 @@ from trmq.broker.clients.holds import Hold
 from trmq.broker.handlers.consume import pull
 from trmq.broker.operations.offset_check import doubts_log, in_doubt
 from trmq.broker.state import BrokerState
+from trmq.common.message_filter import TAG
 from trmq.errors import TrmqError
 from trmq.log.base.index_files import UNIT_SIZE
 from trmq.log.reader import FILTER_SCAN_BYTES_MAX
-from trmq.message_filter import TAG
 from trmq.remoting import Connection
 from trmq.wire.codes import JSON, VERSION, RequestCode
 from trmq.wire.command import Command

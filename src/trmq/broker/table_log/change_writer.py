@@ -37,8 +37,8 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Job
 from trmq.replica.commit import DEPOSED, CommitRule
-from trmq.signals import Signal, paced
-from trmq.watermark import Watermark
+from trmq.runtime.signals import Signal, paced
+from trmq.runtime.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 

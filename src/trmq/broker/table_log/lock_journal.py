@@ -30,8 +30,8 @@ from trmq.log import StoreService
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import MessageQueue
 from trmq.replica.commit import DEPOSED, CommitRule
-from trmq.signals import Signal, paced
-from trmq.watermark import Watermark
+from trmq.runtime.signals import Signal, paced
+from trmq.runtime.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 
 from .changes import log_topic

@@ -27,15 +27,15 @@ from itertools import takewhile
 import trio
 from msgspec.structs import replace
 
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import Pull, PullStatus, Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.deleted_topics import AGED, PATH, PURGED, DeletedTopicsFile
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_TOPIC
-from trmq.pacing import Pace
-from trmq.record import decode_record
-from trmq.signals import paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import body_pieces
 
 __all__ = ["AGED", "PATH", "PURGED", "DeletedTopics", "remove_deleted_queues"]

@@ -16,9 +16,9 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from trmq.durable_file import read_file, replace_file
 from trmq.errors import DiskFull, StoreMismatch, Unreadable
 from trmq.log import Store
+from trmq.runtime.durable_file import read_file, replace_file
 
 PATH = "trmq/group.json"
 GIVE_UP = f"to give them up, stop all brokers of the group and remove {PATH} from their stores"

@@ -25,8 +25,8 @@ from trmq.errors import DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
-from trmq.pacing import Pace
-from trmq.signals import paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import paced
 from trmq.wire.names import is_system_topic
 from trmq.wire.retention import RetentionRule
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import msgspec
 
-from trmq.durable_file import read_file, remove_file, replace_file
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
+from trmq.runtime.durable_file import read_file, remove_file, replace_file
 
 PATH = "trmq/lost.json"
 GIVE_UP = f"to give those records up, stop this broker and remove {PATH} from its store"

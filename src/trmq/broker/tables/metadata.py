@@ -19,11 +19,11 @@ from typing import Protocol
 import trio
 
 from trmq.broker.base.turns import gathered
-from trmq.durable_file import Replacement
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
-from trmq.signals import Signal
-from trmq.watermark import Watermark
+from trmq.runtime.durable_file import Replacement
+from trmq.runtime.signals import Signal
+from trmq.runtime.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 
 logger = logging.getLogger("trmq.broker")

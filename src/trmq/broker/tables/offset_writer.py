@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import trio
 
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .metadata import Metadata
 from .offsets import PATH, OffsetTable

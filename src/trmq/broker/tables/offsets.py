@@ -23,7 +23,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 
 from trmq.broker.base.version import next_version
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import OffsetsAndResets
 from trmq.wire.bodies.route import DataVersion

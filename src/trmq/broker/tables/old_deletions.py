@@ -10,7 +10,7 @@ import logging
 
 from trmq.log import Store
 from trmq.log.commitlog.scan import Scan
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 from trmq.wire.names import is_system_topic
 

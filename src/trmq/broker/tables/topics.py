@@ -44,7 +44,7 @@ from trmq.message import (
     TIMER_TOPIC,
     WRITE,
 )
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import Body, body_pieces, decode_body
 from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import DataVersion, TopicConfig, TopicConfigSerializeWrapper

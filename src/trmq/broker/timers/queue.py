@@ -10,6 +10,7 @@ from itertools import pairwise
 import msgspec
 import trio
 
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log import Store
@@ -18,7 +19,6 @@ from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import record_front
 from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, timer_code
 from trmq.message import TIMER_TOPIC, StoredMessage
-from trmq.record import decode_record
 
 from .admission import QUEUE
 from .clock import ClockSegments

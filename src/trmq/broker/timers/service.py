@@ -16,6 +16,7 @@ from trmq.broker.base.census import Census
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, Event
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
+from trmq.common.record import record_size
 from trmq.errors import LogError, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Put
@@ -23,8 +24,7 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_OUT_MS, TIMER_TOPIC, TIMERS, encode_properties
-from trmq.record import record_size
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.recall import FIRST_OFFSET
 

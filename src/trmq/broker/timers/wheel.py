@@ -17,9 +17,9 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import closing
 from typing import NamedTuple, TypeAlias
 
-from trmq.durable_file import replace_file
+from trmq.common.record import MAGIC_BLANK
 from trmq.host import Disk
-from trmq.record import MAGIC_BLANK
+from trmq.runtime.durable_file import replace_file
 
 CHECK_PATH, LOG_FOLDER, WHEEL_NAME = "config/timercheck", "timerlog", "timerwheel"
 CHECK_FILE_SIZE, COPY_AT, KEPT_AT = 4096, 64, 128

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.write.put_hooks import Encoded, PutRequest
+from trmq.common.record import CRC_MASK, decode_record, encode_record
 from trmq.errors import CorruptRecord, MessageIllegal
 from trmq.log import Store, index_keys
 from trmq.log.consumequeue.queue_index import QueueIndex
@@ -29,7 +30,6 @@ from trmq.message import (
     encode_properties,
     tags_code,
 )
-from trmq.record import CRC_MASK, decode_record, encode_record
 from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, HELD, RELEASED, TRANSACTION_ID, renamed
 
 WAIT_LEFT_MS = "TRMQ_CHECK_AFTER_MS"

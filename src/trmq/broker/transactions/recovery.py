@@ -10,6 +10,7 @@ import trio
 from trmq.broker.base.queue_cursor import unit_at
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.tables.offsets import OffsetTable
+from trmq.common.record import decode_record
 from trmq.errors import TooManyFiles
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded, read_nowait
@@ -29,8 +30,7 @@ from trmq.message import (
     UNIQ_KEY,
     StoredMessage,
 )
-from trmq.record import decode_record
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.names import TRANSACTION_GROUP
 from trmq.wire.transaction import RELEASED
 

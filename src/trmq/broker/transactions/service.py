@@ -22,6 +22,7 @@ from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import Event
 from trmq.broker.write.put_hooks import Encoded, PutRequest, RealTopics
+from trmq.common.record import decode_record, record_size
 from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Put
@@ -45,9 +46,8 @@ from trmq.message import (
     encode_properties,
     message_id,
 )
-from trmq.record import decode_record, record_size
 from trmq.remoting import Connection
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.send import CheckTransactionState
 from trmq.wire.transaction import CHECK_TIMES, RELEASED, TRANSACTION_ID, renamed

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import trio
 
 from trmq.config import BrokerConfig
-from trmq.signals import Broadcast, Signal
-from trmq.watermark import Watermark
+from trmq.runtime.signals import Broadcast, Signal
+from trmq.runtime.watermark import Watermark
 
 from .pending_acks import Count, Frames, Holders, PendingAcks, PendingBatch
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import trio
 
 from trmq.errors import TooManyFiles
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 logger = logging.getLogger("trmq.broker")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trmq.installation import VERSION, needs_extra
+from trmq.common.installation import VERSION, needs_extra
 
 SUMMARY = "Apache RocketMQ's broker, name server and tools in Python. `trmq serve` starts both on loopback."
 EPILOGUE = """\

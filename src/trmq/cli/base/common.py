@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 from pathlib import Path
 
+from trmq.common.plain_text import amount as amount
 from trmq.errors import ConfigError
-from trmq.plain_text import amount as amount
 
 DEFAULT_STORE = "~/.trmq/store"
 

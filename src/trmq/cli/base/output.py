@@ -11,7 +11,7 @@ from enum import StrEnum
 from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Any
 
-from trmq.plain_text import inert
+from trmq.common.plain_text import inert
 
 if TYPE_CHECKING:
     from rich.table import Table

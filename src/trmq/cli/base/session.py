@@ -13,10 +13,10 @@ from typing import TypeVar
 import trio
 
 from trmq.client import Client, connect
+from trmq.common.plain_text import inert
 from trmq.config import load_tls
 from trmq.errors import RemoteRefused
 from trmq.host import Host
-from trmq.plain_text import inert
 from trmq.real_host import RealHost, environment_credentials
 from trmq.tls import configured_host
 from trmq.wire.codes import ResponseCode

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from trmq.common.plain_text import inert
 from trmq.errors import RemoteRefused
 from trmq.message import SENDS_STATE, WRITE
-from trmq.plain_text import inert
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 

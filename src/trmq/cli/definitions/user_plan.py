@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from trmq.broker.access.policy import Entry
 from trmq.client.admin.access import Access
+from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
-from trmq.plain_text import inert
 from trmq.wire.bodies.access import SUBJECT_PREFIX, AclInfo, PolicyInfo
 from trmq.wire.codes import RequestCode
 

@@ -18,7 +18,7 @@ from trmq.cli.servers.supervisor import Supervisor
 from trmq.client import Client, Consumer, FromWhere, Producer, connect
 from trmq.errors import SendFailed, TrmqError
 from trmq.real_host import RealHost
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 
 from .delivery_account import OK, Account, summary
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 GARBAGE = gc.get_threshold()
 GARBAGE_AT_START = 100_000

@@ -10,10 +10,10 @@ import trio
 from trmq.config import BrokerConfig, Loaded, load_namesrv
 from trmq.errors import ConfigError
 from trmq.host import Address, address_text
-from trmq.nursery import first_cause
 from trmq.real_host import RealHost
 from trmq.remoting import Budget, Connection
 from trmq.route import NameServer
+from trmq.runtime.nursery import first_cause
 
 from .running import say_namesrv
 

@@ -16,9 +16,9 @@ from trmq.cli.base.exit_codes import EXIT_FAILED, EXIT_INTERRUPTED
 from trmq.config import Loaded
 from trmq.errors import ConfigError
 from trmq.host import address_text
-from trmq.log_output import background_log
 from trmq.metrics import exporter_warnings
 from trmq.real_host import SteadyClock
+from trmq.runtime.log_output import background_log
 
 from .garbage import collect_young
 

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn, get_args
 
-from trmq.broker_roles import ROLES
 from trmq.cli.base.commands import VERBS
 from trmq.cli.base.common import DEFAULT_STORE, pairs_of
+from trmq.common.broker_roles import ROLES
 from trmq.errors import ConfigError
-from trmq.log_output import Format, Level
+from trmq.runtime.log_output import Format, Level
 
 
 class Option(NamedTuple):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 if TYPE_CHECKING:
     from trmq.broker.state import BrokerState

@@ -27,7 +27,7 @@ import trio
 from trmq.config.shape import ClusterShape
 from trmq.errors import ConfigError, StoreLocked
 from trmq.real_host import RealDisk
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 
 from .nodes import PORT_STEP, NodePlan, wanted_ports
 

@@ -26,7 +26,7 @@ def testserver(options: Namespace) -> int:
     parent = os.getppid() if options.parent is None else options.parent  # before the slow imports: an orphan gets another parent
     if options.parent is not None and (parent < 1 or not _exists(parent)):
         raise ConfigError(f"--parent {parent}: give the id of a running process")
-    from trmq.nursery import first_cause
+    from trmq.runtime.nursery import first_cause
     from trmq.testing import BrokerCrashed
 
     from .running import run_until_signal
@@ -52,8 +52,8 @@ def topics_of(text: str, usual_queues: int) -> dict[str, int]:
 
 
 async def _serve(parent: int, options: Namespace, stop: trio.Event) -> None:
-    from trmq.nursery import unless
     from trmq.real_host import raise_file_limit
+    from trmq.runtime.nursery import unless
     from trmq.testing.api import on_loopback, single
     from trmq.testing.nodes import QUEUES
 

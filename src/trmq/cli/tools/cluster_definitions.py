@@ -12,8 +12,8 @@ from trmq.cli.base.exit_codes import EXIT_DIFFERENT
 from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
-from trmq.plain_text import inert
 
 from .user import BrokerGroup
 

@@ -13,11 +13,11 @@ from trmq.cli.base.options import NameServer
 from trmq.cli.base.progress import progress_line
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
 from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
 from trmq.moving.drain import MOVE_AFTER_S
 from trmq.moving.session import ROUTES_S
-from trmq.plain_text import inert
 
 BAR = 20
 LOGGED_S = 10.0

@@ -17,8 +17,8 @@ from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, as_json, reader_left
 from trmq.cli.base.session import with_client
 from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
+from trmq.common.plain_text import inert, printable
 from trmq.errors import ConfigError, RemoteRefused, RouteNotFound, TrmqError
-from trmq.plain_text import inert, printable
 
 GROUP_CHARS_MAX = 120
 """The longest group name that every broker accepts."""

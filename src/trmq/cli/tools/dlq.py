@@ -18,9 +18,9 @@ from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import unless_denied, with_client
 from trmq.client import Client
 from trmq.client.admin.dead_letters import DeadLetter, DeadLetters, Outcome
+from trmq.common.plain_text import printable
 from trmq.config.fields import LONG_MAX
 from trmq.errors import ConfigError, CorruptRecord
-from trmq.plain_text import printable
 
 from .message import fields
 

@@ -10,8 +10,8 @@ from trmq.cli.base.options import Change, Format, NameServer
 from trmq.cli.base.output import Output, as_json, show
 from trmq.cli.base.session import unless_denied, with_client
 from trmq.client import Client
+from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
-from trmq.plain_text import inert
 from trmq.survey.causes import duration
 from trmq.survey.groups import group_rows, group_view
 

@@ -12,8 +12,8 @@ from cyclopts import Parameter
 from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.common.plain_text import inert
 from trmq.errors import ConfigError, TrmqError
-from trmq.plain_text import inert
 from trmq.survey.changes import topic_settings
 from trmq.wire.limits import RATES
 

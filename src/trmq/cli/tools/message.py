@@ -15,9 +15,9 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin.offset_query import MessageExpired
 from trmq.client.values.messages import Received
+from trmq.common.plain_text import inert, printable
 from trmq.errors import ConfigError, MessageIllegal, RouteNotFound
 from trmq.message import HALF_TOPIC, TRACE_TOPIC, MessageQueue
-from trmq.plain_text import inert, printable
 from trmq.survey.fate import fate_at, fate_of
 from trmq.survey.waiting import open_transactions, pending_timers
 from trmq.wire.waiting import WAITING_TOPICS

@@ -12,6 +12,8 @@ from trmq.cli.base.common import folder_of, when
 from trmq.cli.base.options import Format
 from trmq.cli.base.output import Output, as_json, show
 from trmq.client.values.messages import Received, decode_received
+from trmq.common.plain_text import printable
+from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 from trmq.errors import ConfigError, CorruptRecord
 from trmq.log.base.timer_code import KIND_BITS, timer_code
 from trmq.message import (
@@ -26,9 +28,7 @@ from trmq.message import (
     TIMER_TOPIC,
     MessageQueue,
 )
-from trmq.plain_text import printable
 from trmq.real_host import RealDisk
-from trmq.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 
 
 def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.table) -> int:

@@ -13,8 +13,8 @@ from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin.admin import NEW_TOPIC_QUEUES
+from trmq.common.plain_text import amount, inert
 from trmq.errors import ConfigError
-from trmq.plain_text import amount, inert
 from trmq.survey.topics import queue_row, topic_row, topic_rows
 
 from .limits import limit_topic as limit_topic

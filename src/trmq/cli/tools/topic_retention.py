@@ -11,8 +11,8 @@ from typing import Any
 
 from trmq.client import Client
 from trmq.client.admin.retention import count_before
+from trmq.common.plain_text import amount, inert
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.plain_text import amount, inert
 from trmq.wire.retention import BROKERS_TIME, GROUP_SEPARATOR, HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule, check_retention
 
 SECONDS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}

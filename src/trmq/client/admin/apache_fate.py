@@ -13,6 +13,7 @@ from typing import Any
 from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Received, decode_received
+from trmq.common.message_filter import TAG, split_tags
 from trmq.errors import RemoteRefused
 from trmq.message import (
     CHECK_MAX_TOPIC,
@@ -32,7 +33,6 @@ from trmq.message import (
     MessageQueue,
     parse_delay_levels,
 )
-from trmq.message_filter import TAG, split_tags
 from trmq.sql92 import BadSelector, read_selector
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode

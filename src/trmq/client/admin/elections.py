@@ -13,8 +13,8 @@ import trio
 
 from trmq.client.core.instance import Instance
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
-from trmq.nursery import first_cause
 from trmq.route.controller_client import ASK_S, ControllerClient
+from trmq.runtime.nursery import first_cause
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import BrokerReplicasInfo, EpochEntryCache, ReplicasInfo
 from trmq.wire.codes import RequestCode, ResponseCode

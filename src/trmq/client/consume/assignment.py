@@ -30,7 +30,7 @@ from trmq.client.values.process_queue import Lease, ProcessQueue, by_broker, cac
 from trmq.errors import TrmqError
 from trmq.message import MessageQueue
 from trmq.remoting import Connection
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 
 from .queue_locks import QueueLocks
 from .start_offsets import CLOCKS_APART_MS, StartOffsets

@@ -8,7 +8,7 @@ from functools import partial
 
 import trio
 
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 
 
 class BrokerTasks:

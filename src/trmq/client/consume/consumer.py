@@ -33,8 +33,8 @@ from trmq.client.values.filters import Subscription, subscribe
 from trmq.client.values.options import ConsumerOptions
 from trmq.client.values.process_queue import ProcessQueue, caches_by_broker
 from trmq.client.values.retry import reason_of
+from trmq.common.key_window import KeyWindow
 from trmq.errors import CLIENT_CLOSED, ConfigError, ConnectionLost
-from trmq.key_window import KeyWindow
 from trmq.message import MessageQueue
 
 from .assignment import Assignment

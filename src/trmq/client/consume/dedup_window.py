@@ -18,8 +18,8 @@ import trio
 from trmq import message as names
 from trmq.client.values.delivery import Delivery
 from trmq.client.values.process_queue import ProcessQueue
+from trmq.common.key_window import KeyWindow
 from trmq.errors import MessageIllegal
-from trmq.key_window import KeyWindow
 
 from .ready_queues import ReadyQueues
 

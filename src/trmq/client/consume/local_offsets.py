@@ -30,10 +30,10 @@ import attrs
 import trio
 
 from trmq.client.fetch.offsets import NO_TRAILS
-from trmq.durable_file import Replacement, read_file, replace_file
 from trmq.errors import ConfigError, LogError, RemoteProtocolError, StoreLocked, Unreadable
 from trmq.host import Host
 from trmq.message import MessageQueue
+from trmq.runtime.durable_file import Replacement, read_file, replace_file
 from trmq.wire import fastjson
 from trmq.wire.trail import Trail, newest_ms
 

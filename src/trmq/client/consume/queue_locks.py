@@ -20,7 +20,7 @@ from trmq.client.values.delivery import Delivery
 from trmq.client.values.process_queue import FOR_EVER, Lease, ProcessQueue, caches_by_broker
 from trmq.errors import ConnectionLost, TrmqError
 from trmq.message import QUEUE_LOCK_MS, MessageQueue
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode
 

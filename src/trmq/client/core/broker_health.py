@@ -35,7 +35,7 @@ import trio
 
 from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.remoting import Connection, RemotingClient
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.signature import BROKER_NAME, NOT_AUTHENTICATED

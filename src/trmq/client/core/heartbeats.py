@@ -18,7 +18,7 @@ import trio
 
 from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteRefused
 from trmq.remoting import RemotingClient
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode
 

@@ -13,7 +13,7 @@ import trio
 
 from trmq.host import Address
 from trmq.remoting import Connection, RemotingClient
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.command import Command
 
 from .broker_health import BrokerHealth

@@ -20,7 +20,7 @@ import trio
 
 from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import AUTO_CREATE_TOPIC
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import ResponseCode
 

@@ -12,8 +12,8 @@ from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.values.filters import Subscription
+from trmq.common.message_filter import TAG
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.message_filter import TAG
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode
 

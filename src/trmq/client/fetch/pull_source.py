@@ -22,9 +22,9 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.routes import MASTER
 from trmq.client.values.filters import Subscription
 from trmq.client.values.messages import R, Received, decode_pulled, set_namespace
+from trmq.common.message_filter import TAG
 from trmq.errors import ConnectionLost, CorruptRecord, RemoteProtocolError, RequestTimeout
 from trmq.message import MessageQueue
-from trmq.message_filter import TAG
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, OFFSET_RESET, OWN_PLACE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessageResponse

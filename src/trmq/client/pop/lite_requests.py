@@ -22,9 +22,9 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.values.delivery import OPEN, Delivery
 from trmq.client.values.messages import decode_intact, set_namespace
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, RemoteProtocolError, TrmqError
 from trmq.message import LITE_OFFSET, LITE_TOPIC
-from trmq.record import decode_record
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -21,7 +21,7 @@ from trmq.client.fetch.stall_warnings import REMEDIES
 from trmq.client.values.delivery import Delivery
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import RETRY_PREFIX
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.hand_over import NotTheMaster
 from trmq.wire.headers.pop import PopMessage

@@ -16,7 +16,7 @@ from trmq.client.core.parallel import ask_together
 from trmq.client.fetch.group_policy import GroupPolicy
 from trmq.client.values.delivery import Delivery
 from trmq.errors import TrmqError
-from trmq.signals import Broadcast
+from trmq.runtime.signals import Broadcast
 
 from .pop_requests import PopRequests
 

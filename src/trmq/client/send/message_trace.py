@@ -18,7 +18,7 @@ from trmq.client.values.messages import SendStatus, make_message
 from trmq.client.values.namespace import short_name
 from trmq.errors import TrmqError
 from trmq.message import KEYS, MSG_REGION, TAGS, TRACE_ON, TRAN_MSG, UNIQ_KEY, decode_properties
-from trmq.signals import Signal
+from trmq.runtime.signals import Signal
 from trmq.wire.batch import decode_batch
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command

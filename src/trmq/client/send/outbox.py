@@ -22,7 +22,7 @@ from trmq.client.values.messages import Message, SendResult, SendStatus
 from trmq.client.values.retry import Verdict, judge_send
 from trmq.errors import RemoteRefused, SendFailed
 from trmq.message import MessageQueue
-from trmq.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 
 from .batch_send import send_together

@@ -11,9 +11,9 @@ from typing import Any
 
 import attrs
 
+from trmq.common.message_filter import ALL_TAGS, SQL92, TAG, TAG_SEPARATOR, split_tags
 from trmq.errors import ConfigError
 from trmq.message import tags_code
-from trmq.message_filter import ALL_TAGS, SQL92, TAG, TAG_SEPARATOR, split_tags
 from trmq.sql92 import BadSelector, read_selector
 
 SQL = re.compile(r"[<>=]|\s(and|or|is|in|not|like|between)\s", re.IGNORECASE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from trmq.message_filter import SQL92
+from trmq.common.message_filter import SQL92
 from trmq.sql92 import read_selector
 
 from .filters import subscribe

@@ -15,9 +15,12 @@ from typing import Any, TypedDict, TypeVar
 
 import attrs
 
+from trmq.common.inner_batch import InnerBatch
+from trmq.common.message_filter import TAG_SEPARATOR
+from trmq.common.option_names import unknown_option
+from trmq.common.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
 from trmq.errors import CorruptRecord, MessageIllegal
 from trmq.host import address_text
-from trmq.inner_batch import InnerBatch
 from trmq.message import (
     COMPRESSED,
     COMPRESSION_MASK,
@@ -48,9 +51,6 @@ from trmq.message import (
     encode_properties,
     message_id,
 )
-from trmq.message_filter import TAG_SEPARATOR
-from trmq.option_names import unknown_option
-from trmq.record import CRC_MASK, HEAD_V4, MAGIC_V1, decode_record
 from trmq.wire.lite import check_lite_topic
 from trmq.wire.names import check_topic
 

@@ -9,8 +9,8 @@ from typing import TypedDict
 
 import attrs
 
+from trmq.common.key_window import KEYS_MAX
 from trmq.errors import ConfigError
-from trmq.key_window import KEYS_MAX
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire.names import check_group, check_topic
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import zlib
 from typing import Any
 
+from trmq.common.installation import needs_extra
 from trmq.errors import MessageIllegal
-from trmq.installation import needs_extra
 from trmq.message import COMPRESSED, COMPRESSION_LZ4, COMPRESSION_MASK, COMPRESSION_ZLIB, COMPRESSION_ZSTD
 
 UNPACKED_BYTES_MAX = 64 << 20

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
+from trmq.common.record import BLANK_SIZE_MIN
 from trmq.message import DELAY_LEVELS_MS
-from trmq.record import BLANK_SIZE_MIN
 
 HOUR_MS = 3_600_000
 

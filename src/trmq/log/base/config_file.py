@@ -1,7 +1,7 @@
 """The JSON files under `config/`: at any moment either the old or the new content can be loaded (P-REC-9).
 
 Apache renames the file to `.bak` and writes a new one. After a crash before the new one is complete, `.bak` is valid. trmq makes the new
-content durable under a third name before it renames anything (`trmq.durable_file`). Reading follows Apache's rule, so each broker can read
+content durable under a third name before it renames anything (`durable_file`). Reading follows Apache's rule, so each broker can read
 the other's files.
 
 Source: `ConfigManager#persist`, `#load`; ref:store#9.
@@ -13,9 +13,9 @@ import re
 
 import msgspec
 
-from trmq.durable_file import read_file, replace_file
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
+from trmq.runtime.durable_file import read_file, replace_file
 
 IF_UNREADABLE = "check the disk, and restore the file from a replica or a backup, or move it away to go on without its last changes"
 _MARKS = re.compile(rb'"(?:[^"\\]|\\.)*"|["{}\[\]]', re.DOTALL)

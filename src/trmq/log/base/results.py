@@ -7,7 +7,7 @@ import struct
 
 import msgspec
 
-from trmq.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
+from trmq.common.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
 
 _FRONT = struct.Struct(">II20xq")
 FRONT_SIZE = _FRONT.size

@@ -16,13 +16,13 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
+from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 from trmq.host import Disk, File
 from trmq.log.check.check_checksums import ChecksumCheck
 from trmq.log.check.check_index import IndexCheck
 from trmq.log.check.check_queues import QueueCheck
 from trmq.log.check.report import CheckReport, Progress
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
-from trmq.record import CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 
 REPAIR = "refetch the data from a replica or restore a copy; recovery must not cut here"
 _WINDOW = 16 << 20

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from trmq.common.inner_batch import inner_count
 from trmq.errors import StoreMismatch
 from trmq.host import Disk, File
-from trmq.inner_batch import inner_count
 from trmq.log.base.deleted_topics import PATH as DELETED_PATH
 from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, TIMED_TOPICS, UNQUEUED

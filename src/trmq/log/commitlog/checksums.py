@@ -24,11 +24,11 @@ from contextlib import closing, suppress
 from itertools import takewhile
 from typing import NamedTuple
 
+from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import DiskFull, Unreadable
 from trmq.host import Disk, File, WouldBlock
 from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
-from trmq.record import HEADS, SYS_FLAG_AT
 
 FOLDER = "trmq/checksums"
 _GROUP = struct.Struct(">QII")

@@ -20,13 +20,13 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple, NoReturn
 
+from trmq.common.record import BLANK_SIZE_MIN
 from trmq.errors import DiskFailed, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Disk, File, WouldBlock, Write
 from trmq.log.base.retention import too_small
 from trmq.log.commitlog.blocks import Blocks
 from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, encode_group
 from trmq.log.commitlog.segment import OpenSegments, Segment, blank, zero_again, zero_out
-from trmq.record import BLANK_SIZE_MIN
 
 ZEROED_AT_ONCE = 4 << 20
 HELD_BYTES_MAX = 512 << 10

@@ -15,12 +15,12 @@ from collections.abc import Generator, Iterator, Sequence
 from typing import NamedTuple, cast
 
 from trmq import kernel
+from trmq.common.record import BLANK_SIZE_MIN, CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 from trmq.log.base.dispatch import walker
 from trmq.log.commitlog.checksums import GroupCursor, read_groups
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import BLANK, Segment
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
-from trmq.record import BLANK_SIZE_MIN, CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 
 HEAD_SIZE = HEAD_V4.size
 INDEXED_HEAD = struct.Struct(">IIIi4xqqi16xq20xi")

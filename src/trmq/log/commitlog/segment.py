@@ -18,9 +18,9 @@ import struct
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 
+from trmq.common.record import MAGIC_BLANK
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch, Unreadable
 from trmq.host import Disk, File
-from trmq.record import MAGIC_BLANK
 
 NAME = re.compile(r"\d{20}\Z")
 BLANK = struct.Struct(">II")

@@ -1,4 +1,4 @@
-"""Pulls from a queue that has inner batches (`trmq.inner_batch`).
+"""Pulls from a queue that has inner batches (`trmq.common.inner_batch`).
 
 A batch of n messages has n equal units with the tags code `INNER_TAGS`. So a unit's number is still its queue offset, and truncation,
 retention and the search by time need no code for batches.
@@ -9,17 +9,17 @@ record for each message. So filters, pop and a pull from the middle of a batch s
 
 from __future__ import annotations
 
+from trmq.common.inner_batch import InnerBatch, inner_count
+from trmq.common.message_filter import FILTER_COST_MAX, Filter
+from trmq.common.record import HEAD_V4, decode_record, properties_of
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
-from trmq.inner_batch import InnerBatch, inner_count
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import Pull, PullStatus
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
 from trmq.message import INNER_BATCH, TAGS, decode_properties, tags_code
-from trmq.message_filter import FILTER_COST_MAX, Filter
-from trmq.record import HEAD_V4, decode_record, properties_of
 
 MESSAGE_COST = 16
 KEPT_MAX = 4

@@ -31,7 +31,7 @@ from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deleta
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import segment_name
 from trmq.log.durability.durability import Durability
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 
 PATH = "trmq/clock.json"
 NOTE_S = 600.0

@@ -13,7 +13,7 @@ from trmq.log.commitlog.scan import Scan
 from trmq.log.durability.slices import Slices
 from trmq.log.index.key_index import KeyIndex
 from trmq.log.store import Store
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 
 Pause = Callable[[], Awaitable[None]]
 

@@ -27,9 +27,9 @@ from itertools import takewhile
 
 import attrs
 
+from trmq.common.inner_batch import inner_count
 from trmq.errors import CorruptRecord, StoreMismatch, Unreadable
 from trmq.host import Disk, File
-from trmq.inner_batch import inner_count
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys

@@ -9,7 +9,7 @@ Source: ref:store#7 (ref:store#S19).
 
 from __future__ import annotations
 
-from trmq.inner_batch import inner_count
+from trmq.common.inner_batch import inner_count
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import parse_record
 from trmq.log.consumequeue.queue_index import QueueIndex

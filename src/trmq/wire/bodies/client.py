@@ -10,8 +10,8 @@ from typing import Annotated
 import msgspec
 from msgspec import field
 
+from trmq.common.message_filter import TAG
 from trmq.message import MessageQueue
-from trmq.message_filter import TAG
 from trmq.wire.headers.base import EnumName
 
 from .base import Body

@@ -22,8 +22,8 @@ from trmq.broker.access.policy import SUPER, Entry, checked_entry, checked_resou
 from trmq.broker.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
+from trmq.runtime.pacing import Pace
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.access import REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyInfo, UserInfo

@@ -22,8 +22,8 @@ from trmq.config.fields import LONG_MAX
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_body, encode_in_steps
 from trmq.wire.bodies.client import WireQueue
 from trmq.wire.bodies.report import (

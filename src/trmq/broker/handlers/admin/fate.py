@@ -20,6 +20,7 @@ from trmq.broker.operations.detours import Work, detour_of, due_ms, is_unfinishe
 from trmq.broker.pop.journal import record_at
 from trmq.broker.pop.progress import Place, Progress
 from trmq.broker.state import BrokerState
+from trmq.common.record import decode_record, encode_record
 from trmq.errors import RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import read_in_steps
@@ -42,9 +43,8 @@ from trmq.message import (
     encode_properties,
     tags_code,
 )
-from trmq.pacing import Pace
-from trmq.record import decode_record, encode_record
 from trmq.remoting import Connection, HandlerSteps
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response

@@ -13,8 +13,8 @@ from trmq.broker.tables import attributes, groups, offsets
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.offset_keys import of_group
 from trmq.errors import RemoteProtocolError
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps, in_order
 from trmq.wire.bodies.group import DeleteGroupList, GroupForbidden, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper
 from trmq.wire.codes import ResponseCode

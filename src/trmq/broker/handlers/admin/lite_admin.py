@@ -20,8 +20,8 @@ from trmq.broker.lite.service import A_STEP
 from trmq.broker.state import BrokerState
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import java_hash
-from trmq.pacing import Pace
 from trmq.remoting import Connection, HandlerSteps, Job
+from trmq.runtime.pacing import Pace
 from trmq.wire import lite as wire
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.base import Body

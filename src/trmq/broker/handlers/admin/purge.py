@@ -13,7 +13,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Answer, Connection, Job
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response

@@ -20,9 +20,9 @@ from trmq.errors import ConnectionLost, MessageIllegal, RemoteProtocolError, Req
 from trmq.host import address_text
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue, decode_message_id
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
-from trmq.signals import paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import Connection as ConnectionBody
 from trmq.wire.bodies.report import ConsumerConnection, GetConsumerStatusBody, ProducerConnection, ProducerInfo, ProducerTableInfo

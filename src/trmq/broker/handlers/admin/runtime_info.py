@@ -8,11 +8,11 @@ Source: ref:protocol#11.6; `AdminBrokerProcessor#prepareRuntimeInfo`, `StoreStat
 
 from __future__ import annotations
 
-from trmq import installation
 from trmq.broker.operations import late_log
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
+from trmq.common import installation
 from trmq.message import TIMER_TOPIC
 from trmq.remoting import Answer, Connection, loop_delay
 from trmq.wire.bodies import encode_body

@@ -20,8 +20,8 @@ from trmq.broker.tables.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import RETRY_PREFIX, MessageQueue
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_body, decode_in_steps, encode_body, encode_in_steps
 from trmq.wire.bodies.report import TopicOffset, TopicStatsTable
 from trmq.wire.bodies.route import (

@@ -15,8 +15,8 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.sizes import queue_bytes
-from trmq.pacing import Pace
 from trmq.remoting import Connection, HandlerSteps
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode

@@ -17,6 +17,7 @@ from trmq.broker.operations.waiting import census_of
 from trmq.broker.pop.journal import record_at
 from trmq.broker.state import BrokerState
 from trmq.broker.transactions import half
+from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log.base.cold_reads import loaded, read_in_steps
 from trmq.log.index.key_index import QUERY_MAX
@@ -34,10 +35,9 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.pacing import Pace
-from trmq.record import decode_record
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
-from trmq.signals import paced
+from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response

@@ -25,8 +25,8 @@ from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import AckAnswer, Stored
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_nowait
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, plain_ok

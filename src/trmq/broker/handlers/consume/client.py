@@ -14,11 +14,11 @@ from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.clients.sql_filter import sql_filter, switched_off
 from trmq.broker.clients.subscription import add_codes
 from trmq.broker.state import BrokerState
+from trmq.common.message_filter import TAG
 from trmq.errors import RemoteProtocolError
 from trmq.message import UNIT_SUBSCRIPTION, MessageQueue
-from trmq.message_filter import TAG
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.client import (
     CheckClientRequestBody,

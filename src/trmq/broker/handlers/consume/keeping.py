@@ -16,8 +16,8 @@ from trmq.broker.pop.journal import span
 from trmq.broker.pop.progress import Lease, Place, Progress
 from trmq.broker.state import BrokerState
 from trmq.errors import RemoteProtocolError
-from trmq.pacing import Pace
 from trmq.remoting import Connection, HandlerSteps
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response

@@ -26,8 +26,8 @@ from trmq.broker.write.pending_acks import AckAnswer
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.message import READ
-from trmq.pacing import Pace
 from trmq.remoting import Answer, Connection, HandlerSteps, failure
+from trmq.runtime.pacing import Pace
 from trmq.wire import lite as wire
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.route import TopicConfig

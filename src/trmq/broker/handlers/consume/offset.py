@@ -16,7 +16,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Answer, Connection, Job
-from trmq.signals import paced
+from trmq.runtime.signals import paced
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header

@@ -40,12 +40,12 @@ from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.deletion import without_deleted
 from trmq.broker.tables.mappings import led_parts, place_of, readable_parts
 from trmq.broker.tables.offset_guard import resume_at
+from trmq.common.message_filter import ALL_TAGS, TAG
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
 from trmq.message import READ, RETRY_PREFIX
-from trmq.message_filter import ALL_TAGS, TAG
 from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode

@@ -26,9 +26,10 @@ from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import recall_field
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.common.key_window import ABSENT
+from trmq.common.record import decode_record, record_size
 from trmq.errors import CorruptRecord, DiskFailed, DiskFull
 from trmq.host import Buffer, WouldBlock
-from trmq.key_window import ABSENT
 from trmq.log import Store
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.dispatch import UNQUEUED
@@ -61,7 +62,6 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.record import decode_record, record_size
 from trmq.wire.batch import PARTS_MAX, batch_parts
 from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessage

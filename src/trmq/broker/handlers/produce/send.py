@@ -28,9 +28,10 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.broker.write.put_hooks import Encoded, PutHooks, PutRequest
+from trmq.common.inner_batch import COUNT_MAX, FLAGS
+from trmq.common.record import FIXED_SIZE
 from trmq.errors import RemoteProtocolError
 from trmq.host import WouldBlock
-from trmq.inner_batch import COUNT_MAX, FLAGS
 from trmq.log.base.dispatch import index_keys
 from trmq.log.batch import Batch, BatchPart
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
@@ -66,7 +67,6 @@ from trmq.message import (
     encode_properties,
     tags_code,
 )
-from trmq.record import FIXED_SIZE
 from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
@@ -379,7 +379,7 @@ def _can_be_inner(broker: BrokerState, header: SendMessage) -> bool:
 def _inner_in_steps(
     broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
 ) -> HandlerSteps:
-    """Store a batch as one record (`trmq.inner_batch`). Only the batch's own keys are indexed."""
+    """Store a batch as one record (`trmq.common.inner_batch`). Only the batch's own keys are indexed."""
     topic, text, count, read = header.topic, header.properties or "", 0, 0
     for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
         if _read(own.decode("utf-8", "replace"), broker.put_hooks).alone:

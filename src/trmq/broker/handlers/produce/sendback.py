@@ -24,9 +24,10 @@ from trmq.broker.operations.records import permitted_record
 from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import Stored
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.common.inner_batch import InnerBatch
+from trmq.common.record import decode_record
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
-from trmq.inner_batch import InnerBatch
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.dispatch import index_keys
 from trmq.message import (
@@ -46,7 +47,6 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.record import decode_record
 from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode

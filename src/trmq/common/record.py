@@ -16,8 +16,8 @@ import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 
-from .errors import CorruptRecord
-from .message import BORN_HOST_V6, HOST_V4_SIZE, HOST_V6_SIZE, HOSTS_V6, STORE_HOST_V6, StoredMessage, decode_host, decode_properties
+from trmq.errors import CorruptRecord
+from trmq.message import BORN_HOST_V6, HOST_V4_SIZE, HOST_V6_SIZE, HOSTS_V6, STORE_HOST_V6, StoredMessage, decode_host, decode_properties
 
 MAGIC_V1 = 0xDAA320A7
 MAGIC_V2 = 0xDAA320AB

@@ -7,7 +7,7 @@ from typing import Generic, Self, TypeVar
 
 import trio
 
-from trmq.pacing import Pace
+from trmq.runtime.pacing import Pace
 
 Item = TypeVar("Item")
 

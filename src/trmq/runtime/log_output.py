@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Literal
 
 from trmq.errors import ConfigError
-from trmq.plain_text import inert
+from trmq.common.plain_text import inert
 
 LINES_MAX = 1000
 LINE_CHARS_MAX, SHORT_CHARS = 32 * 1024, 1000

@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 
-from .message import (
+from trmq.message import (
     INNER_BASE,
     INNER_BATCH,
     INNER_NUM,
@@ -22,7 +22,7 @@ from .message import (
     encode_host,
     encode_properties,
 )
-from .record import encode_record
+from trmq.common.record import encode_record
 
 COUNT_MAX = (1 << 15) - 1
 """Apache's queues hold the number in two bytes."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from .host import Buffer, Disk
+from trmq.host import Buffer, Disk
 
 
 class Replacement:

@@ -13,7 +13,7 @@ from itertools import count
 
 import trio
 
-from .errors import OffsetOutOfRange
+from trmq.errors import OffsetOutOfRange
 
 
 class Watermark:
