@@ -53,7 +53,8 @@ plugins:
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
-  - Use: [client.md, grpc.md, services.md, testing.md, features.md]
+  - Concepts: concepts.md
+  - Use: [client.md, java.md, grpc.md, services.md, testing.md, features.md]
   - Run: [deploy.md, moving.md, definitions.md, retention.md, rate-limits.md, proxy.md, operate.md, diagnose.md, monitoring.md, console.md, from-apache.md, guarantees.md, security.md]
   - Look up: [configuration.md, benchmarks.md, known-defects.md, compatibility.md, changelog.md, glossary.md]
   - Python API: [api/client.md, api/send.md, api/consume.md, api/typed.md, api/admin.md, api/testing.md, api/errors.md]
@@ -85,4 +86,14 @@ nav:
       - reference/features.md
       - reference/design.md
       - reference/articles.md
-  - 中文: [简介: zh/index.md, 教程: zh/tutorial.md]
+  - 中文:
+      - 简介: zh/index.md
+      - 教程: zh/tutorial.md
+      - zh/concepts.md
+      - zh/client.md
+      - zh/grpc.md
+      - zh/deploy.md
+      - zh/operate.md
+      - zh/guarantees.md
+      - zh/from-apache.md
+      - zh/glossary.md

@@ -14,6 +14,8 @@ from mkdocs.structure.pages import Page
 DOCS = Path(__file__).resolve().parent
 ROOT = DOCS.parent
 NAMED = {ROOT / "README.md": "index.md", ROOT / "README.zh.md": "zh/index.md", ROOT / "CHANGELOG.md": "changelog.md"}
+IMAGES = (".png", ".svg")
+CHINESE = "zh/"
 LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]*`|\]\((?![a-z]+:|#)(?P<path>[^)\s#]+)(?P<anchor>#[^)\s]*)?\)")
 """Code, which is skipped, or a link to a file."""
 
@@ -21,7 +23,7 @@ _sources: dict[str, Path] = {}
 
 
 def place_of(path: Path) -> str:
-    if path.is_relative_to(DOCS) and path.suffix in (".md", ".png"):
+    if path.is_relative_to(DOCS) and path.suffix in (".md", *IMAGES):
         return path.relative_to(DOCS).as_posix()
     return NAMED.get(path) or f"repository/{path.relative_to(ROOT).as_posix().removesuffix('.md')}.md"
 
@@ -48,7 +50,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     unread = list(_sources.values())
 
     def add(path: Path) -> str:
-        if (place := place_of(path)) not in _sources and path.suffix != ".png":
+        if (place := place_of(path)) not in _sources and path.suffix not in IMAGES:
             _sources[place] = path
             unread.append(path)
             inclusion = InclusionLevel.INCLUDED if path in NAMED else InclusionLevel.NOT_IN_NAV
@@ -67,3 +69,13 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     source, folder = _sources[page.file.src_uri], os.path.dirname(page.file.src_uri)
     return relink(markdown, source, lambda path: os.path.relpath(place_of(path), folder or ".")) if source.suffix == ".md" else markdown
+
+
+def on_page_content(html: str, page: Page, **_: object) -> str:
+    """A page that exists in both languages begins with a link to the other."""
+    place = page.file.src_uri
+    other, name = (place.removeprefix(CHINESE), "English") if place.startswith(CHINESE) else (CHINESE + place, "中文")
+    if other not in _sources:
+        return html
+    link = os.path.relpath(other, os.path.dirname(place) or ".").removesuffix(".md") + ".html"
+    return f'<p style="float: right"><a class="language" href="{link}">{name}</a></p>\n{html}'

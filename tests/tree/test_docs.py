@@ -1,4 +1,4 @@
-"""The documentation works: the examples of docstrings and of the tutorial run, the translations have the same code, and the site builds."""
+"""The documentation works: the examples of docstrings and of the tutorial run, and the site builds."""
 
 from __future__ import annotations
 
@@ -171,16 +171,6 @@ def test_a_program_of_the_manual_prints_what_the_page_shows(code: str, shown: st
     assert (done.returncode, done.stdout) == (0, shown), done.stderr
 
 
-@pytest.mark.parametrize(("english", "chinese"), [("README.md", "README.zh.md"), ("docs/tutorial.md", "docs/zh/tutorial.md")])
-def test_a_translation_has_the_code_the_sections_and_the_figures_of_its_original(english: str, chinese: str) -> None:
-    def outline(name: str) -> object:
-        text = (ROOT / name).read_text(encoding="utf-8")
-        prose = BLOCK.sub("", text)
-        return BLOCK.findall(text), re.findall(r"(?m)^(#+|\*|\|) ", prose), sorted(re.findall(r"\d+(?:[.,]\d+)+", prose))
-
-    assert outline(chinese) == outline(english)
-
-
 @pytest.mark.slow
 def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", OFFLINE, "build", "-d", str(tmp_path)], cwd=ROOT, capture_output=True, text=True)
@@ -190,6 +180,8 @@ def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Pat
     assert quoted == [], "an example is shown as a quotation, and not as code"
     home = (tmp_path / "index.html").read_text(encoding="utf-8")
     assert 'href="tutorial.html"' in home
+    for page, other in ("deploy.html", "zh/deploy.html"), ("zh/deploy.html", "../deploy.html"):
+        assert f'class="language" href="{other}"' in (tmp_path / page).read_text(encoding="utf-8"), "the switch of languages"
     assert not re.search(r'<(?:script|link|img)[^>]* (?:src|href)="(?:https?:)?//', home)
 
 

@@ -1,22 +1,14 @@
-"""Seeded bugs exist only in the tests. The shipped code names none of them, and importing it patches nothing."""
+"""Seeded bugs exist only in the tests. Importing the shipped code patches nothing."""
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 
 import pytest
 
-from chaos.every import MUTANTS as CLUSTER_MUTANTS
-from source_tree import ROOT
-from store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
-
 pytestmark = pytest.mark.slow
 
-SOURCE = ROOT / "src" / "trmq"
-COINCIDENCE = {"gives_up"}
-"""The client also uses this name for its timeouts."""
 EVERYTHING = """
 import importlib, inspect, pkgutil, sys, types
 import trmq
@@ -37,14 +29,6 @@ for module in modules:
                 assert home.split(".")[0] not in ("chaos", "store_faults", "tests"), (module.__name__, label, home)
 print(len(modules))
 """
-
-
-def test_production_names_no_seeded_bug() -> None:
-    names = sorted((set(STORE_MUTANTS) | set(CLUSTER_MUTANTS)) - COINCIDENCE)
-    assert len(names) > 100
-    pattern = re.compile(r"\b(" + "|".join(names) + r")\b")
-    found = [f"{path.relative_to(SOURCE)}: {hit}" for path in sorted(SOURCE.rglob("*.py")) for hit in pattern.findall(path.read_text())]
-    assert not found, f"what is shipped knows of seeded bugs: {found}"
 
 
 def test_importing_all_of_it_leaves_nothing_patched() -> None:

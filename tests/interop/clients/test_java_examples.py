@@ -1,0 +1,34 @@
+"""The Maven projects of docs/java.md are those in examples/java, and print what the page says."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from interop import jvm
+from manual_pages import DOCS, section
+from process.server import trmq as command
+
+PROJECTS = DOCS.parent / "examples" / "java"
+
+
+def test_the_page_shows_each_file_of_the_projects():
+    shown = dict(re.findall(r'(?ms)^```\w+ title="([^"]+)"\n(.*?)^```', (DOCS / "java.md").read_text()))
+    files = [path for path in PROJECTS.rglob("*") if path.is_file() and "target" not in path.relative_to(PROJECTS).parts]
+    assert shown == {path.relative_to(PROJECTS).as_posix(): path.read_text() for path in files}
+
+
+@pytest.mark.parametrize("heading", ["The classic client", "Spring Boot"])
+def test_a_project_sends_and_receives(trmq, tmp_path, heading):
+    text = section("java.md", heading)
+    project, maven = re.search(r"cd examples/java/(\w+)\n(mvn .*)", text).groups()
+    shutil.copytree(PROJECTS / project, tmp_path / project)
+    assert command("topic", "create", "orders", "-n", trmq.name_server).code == 0
+    environment = os.environ | {"NAMESRV_ADDR": trmq.name_server, "JAVA_TOOL_OPTIONS": f"-Drocketmq.log.root={tmp_path}"}
+    with jvm.locked("examples"):
+        done = subprocess.run([*maven.split(), "-B"], cwd=tmp_path / project, env=environment, capture_output=True, text=True, timeout=600)
+    promised = re.findall(r"`((?:sent|received) [^`]+)`", text)
+    assert (done.returncode, len(promised)) == (0, 2), done.stdout + done.stderr
+    assert set(promised) <= set(done.stdout.splitlines())
