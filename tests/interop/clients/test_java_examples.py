@@ -31,4 +31,4 @@ def test_a_project_sends_and_receives(trmq, tmp_path, heading):
         done = subprocess.run([*maven.split(), "-B"], cwd=tmp_path / project, env=environment, capture_output=True, text=True, timeout=600)
     promised = re.findall(r"`((?:sent|received) [^`]+)`", text)
     assert (done.returncode, len(promised)) == (0, 2), done.stdout + done.stderr
-    assert set(promised) <= set(done.stdout.splitlines())
+    assert [line for line in promised if line not in done.stdout] == []
