@@ -6,10 +6,15 @@ import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
+import trio
 
+from broker.disk.test_topic_retention import EXPIRING
+from client import lab as cluster
 from process.server import Server, trmq, wait_until
+from trmq.cli.tools import topic as commands
 from trmq.cli.tools.topic_retention import retention_attributes
 from trmq.errors import ConfigError
 from trmq.sync import connect
@@ -33,6 +38,33 @@ def test_a_time_becomes_hours(keep: str, hours: str) -> None:
 def test_a_wrong_flag_is_explained(keep: str | None, groups: str | None, said: str) -> None:
     with pytest.raises(ConfigError, match=said):
         retention_attributes(keep, groups)
+
+
+async def create(mq: Any, **flags: Any) -> None:
+    """`trmq topic create T` with this client."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(commands, "with_client", lambda work, namesrv: work)
+        work: Any = commands.create_topic("T", **flags)
+    await work(mq)
+
+
+async def test_a_rule_does_not_bring_its_topic_to_other_broker_groups(autojump_clock: object) -> None:
+    async with cluster.running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=2, broker=lab.address("a"))
+        await create(mq, keep="30d")
+        assert (lab.brokers["a"].topics.table["T"].attributes, "T" in lab.brokers["b"].topics) == ({"reserve.time": "720"}, False)
+
+
+@pytest.mark.parametrize(("rule", "removal"), [({"keep": "30d"}, {"keep": "default"}), ({"until_read": "g"}, {"until_read": ""})])
+async def test_a_rule_that_keeps_expired_messages_is_not_removed_without_yes(autojump_clock: object, rule: Any, removal: Any) -> None:
+    async with cluster.running("other") as lab, lab.connect() as mq, mq.producer() as producer:
+        await lab.start_broker("a", **EXPIRING)
+        await create(mq, queues=1, broker=lab.address("a"), **rule)
+        await producer.send("T", b"kept")
+        await trio.sleep(5)
+        with pytest.raises(ConfigError, match=r"has 1 messages that are older .* lets the broker delete them: add --yes"):
+            await create(mq, **removal)
+        await create(mq, yes=True, **removal)
 
 
 @pytest.mark.slow

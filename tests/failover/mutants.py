@@ -194,7 +194,7 @@ def a_start_skips_the_changes_in_its_log(patch: Patch) -> None:
 
 @mutant("P-EL-12", story=CHANGED)
 def changes_are_answered_before_their_commit(patch: Patch) -> None:
-    patch.setattr(ChangeWriter, "_commit_all", lambda self, probe=False: self.write())
+    patch.setattr(ChangeWriter, "commit_all", lambda self, probe=False: self.write())
 
 
 @mutant("P-EL-12", story=CHANGED)

@@ -51,7 +51,8 @@ def a_purge_reaches_beyond_the_log(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("P-KEEP-2")
 def a_step_hides_young_messages(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(service, "expired_part", lambda store, topic, queue_id, ms: holding.expired_part(store, topic, queue_id, ms + 12_000))
+    limit = service.TopicRetention._limit
+    patch.setattr(service.TopicRetention, "_limit", lambda self, kept_ms: limit(self, kept_ms - 12_000))
 
 
 def _slaves_ignore(patch: pytest.MonkeyPatch, prefix: str) -> None:

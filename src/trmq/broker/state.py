@@ -246,9 +246,19 @@ class BrokerState:
         parts = self.store, self.offsets, self.topics, self.group_file
         self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
         cleaner.may_remove, cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
-        self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self._deletions_shared)
+        self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self.note_hidden, self._deletions_shared)
+        self.log_start.holders_below = self.retention.holders_below
+
+    def note_hidden(self, name: str, end: int) -> None:
+        """Enter a purge or an expiry into the table of deletions. An elected master does that when its group has committed it."""
+        if self.changes is None:
+            self.deleted.note(name, end)
+        else:
+            self.changes.note_when_committed(name, end)
 
     async def _deletions_shared(self) -> None:
+        if self.changes is not None:
+            await self.changes.commit_all()
         await self.metadata.saved()
         await self.replication.slaves_know()
 

@@ -30,6 +30,13 @@ class RetentionRule(NamedTuple):
         groups = dict.fromkeys(filter(None, attributes.get(UNTIL_READ, "").split(GROUP_SEPARATOR)))
         return cls(_hours(attributes.get(RESERVE_TIME, "")), tuple(groups))
 
+    def hours_or(self, brokers_hours: float) -> float:
+        return brokers_hours if self.hours is None else self.hours
+
+    def is_stricter(self, old: RetentionRule, brokers_hours: float) -> bool:
+        """Whether this rule may lose a message that `old` keeps."""
+        return self.hours_or(brokers_hours) < old.hours_or(brokers_hours) or not set(old.groups) <= set(self.groups)
+
 
 NO_RULE = RetentionRule()
 

@@ -16,11 +16,14 @@ from broker.produce.test_batch_topics import batch
 from broker.secured import DENIED, SECURED, member
 from broker.timed import after, later
 from client import lab as cluster
+from trmq import connect, testing
+from trmq.broker.handlers.admin import purge as purging
+from trmq.broker.retention.ages import ENDS_MAX, AgeLimit, LogEnds
 from trmq.broker.retention.holding import Holder
-from trmq.broker.retention.service import STEP_MIN_S
+from trmq.broker.retention.service import MEASURE_S, STEP_MIN_S
 from trmq.broker.tables.deletion import PURGED
 from trmq.common.record import decode_records
-from trmq.errors import RemoteRefused
+from trmq.errors import RemoteRefused, TrmqError
 from trmq.log.check.check import check_store
 from trmq.metrics.broker.storage import HELD, DiskForecast, storage_points
 from trmq.sim.world import World
@@ -190,6 +193,87 @@ async def test_a_named_group_that_starts_late_begins_with_what_was_kept_for_it(a
         assert starts == ["1", "4"]
 
 
+@pytest.mark.parametrize("history", ["deleted", "older"])
+async def test_a_named_group_starts_with_the_first_message_whatever_it_did_before(autojump_clock, history):
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T", b"purged")
+        await purge(client)
+        await popping.fill(client, 3)
+        await trio.sleep(5)
+        await client.heartbeat("g")
+        await define(client, "+reserve.until.read=g;pops")
+        for group in ("g", "pops") if history == "deleted" else ():
+            assert (await client.ask(Code.DELETE_SUBSCRIPTIONGROUP, {"groupName": group, "cleanOffset": "true"})).code == 0
+        await client.heartbeat("g")
+        assert (await client.ask(Code.QUERY_CONSUMER_OFFSET, {"consumerGroup": "g", "topic": "T", "queueId": "0"})).ext["offset"] == "1"
+        assert [one.message.body for one in await popping.pop(client, consumerGroup="pops", initMode=1)] == [b"0", b"1", b"2"]
+
+
+async def test_a_name_that_has_left_the_rule_is_no_group_of_the_topic(autojump_clock):
+    async with cluster.running("a") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1, attributes={"reserve.until.read": "biling"})
+        await mq.admin.create_topic("T", attributes={"reserve.until.read": ""})
+        assert (await topic_row(mq, "T"))["groups"] == []
+
+
+@pytest.mark.parametrize("restart", [False, True])
+async def test_a_store_time_in_the_future_does_not_stop_the_expiry(autojump_clock, restart):
+    async with running(world := World(7), **SMALL) as lab:
+        client, clock = await lab.client(), world.host("broker").clock
+        await define(client, "+reserve.time=0.1")
+        clock.skew_ms += 365 * 86_400_000
+        await client.send("T", b"future")
+        clock.skew_ms -= 365 * 86_400_000
+        await popping.fill(client, 2, queue_id=1)
+        if restart:  # then only the files tell its age
+            await add_files(client, 2)
+        else:
+            await trio.sleep(2 * STEP_MIN_S + 20)
+            client = await lab.client()
+            assert await visible(client) + await visible(client, queue_id=1) == []
+            return
+    async with running(world, **SMALL) as lab:
+        await trio.sleep(2 * STEP_MIN_S + 20)
+        client = await lab.client()
+        assert await visible(client) + await visible(client, queue_id=1) == []
+
+
+async def test_a_clock_that_was_back_for_a_moment_hides_no_young_message(autojump_clock):
+    async with running() as lab:
+        client, clock = await lab.client(), lab.world.host("broker").clock
+        await define(client, "+reserve.time=1")
+        await client.send("T", b"old")
+        await trio.sleep(3591)
+        await popping.fill(client := await lab.client(), 3)
+        clock.skew_ms -= 86_400_000
+        await popping.fill(client, 3, first=3)
+        clock.skew_ms += 86_400_000
+        await popping.fill(client, 3, first=6)
+        await trio.sleep(400)
+        assert await visible(await lab.client()) == [b"%d" % number for number in range(9)]
+
+
+def test_the_ends_of_a_long_run_are_few_and_still_tell_each_age():
+    ends, now = LogEnds(), 600_000
+    for at in range(0, now + 1, 10):
+        ends.note(at, at)
+    assert len(list(ends.points(now))) <= ENDS_MAX
+    for kept_s in 100, 3600, 86_400, 500_000:
+        limit = AgeLimit.of(0, kept_s * 1000, ends.points(now))
+        assert limit.old_below < now - kept_s <= limit.young_from <= limit.old_below + 10 + kept_s * 0.03
+
+
+async def test_the_lease_of_a_purged_message_does_not_lock_an_orderly_queue(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await popping.fill(client, 2)
+        assert len(await popping.pop(client, order="true", maxMsgNums=1, invisibleTime=3_600_000)) == 1
+        await purge(client)
+        await client.send("T", b"new")
+        assert [one.message.body for one in await popping.pop(client, order="true")] == [b"new"]
+
+
 async def test_a_purge_ends_leases_and_retries_but_not_timers(autojump_clock):
     async with running() as lab:
         client = await lab.client()
@@ -272,7 +356,56 @@ async def test_a_purge_needs_the_right_to_delete(autojump_clock):
         assert await purge(owner) == 1
 
 
+async def test_a_stricter_rule_needs_the_right_to_delete(autojump_clock):
+    async with cluster.running("other") as lab:
+        await lab.start_broker("a", **SECURED)
+        shop, owner = await member(lab, "shop", "Topic:T Get Create Update"), await member(lab, "owner", "Topic:T All")
+        changes = {None: 0, MINUTE: DENIED, "+reserve.time=100": 0, "+reserve.time=-1": DENIED, "-reserve.time": DENIED}
+        changes |= {"+reserve.until.read=g": 0, "+reserve.until.read=h": DENIED}
+        assert {change: (await define(shop, change)).code for change in changes} == changes
+        assert (await define(owner, MINUTE)).code == 0
+
+
 # --- second lives
+
+
+async def test_an_elected_master_keeps_only_a_purge_that_its_group_has_committed(autojump_clock, monkeypatch):
+    async with testing.cluster(mode="raft", seed=3, topics={"T": 1}) as group, connect(group.namesrv) as mq, mq.producer() as producer:
+        await producer.send("T", b"purged")
+        assert await mq.admin.purge_topic("T") == 1
+        await producer.send("T", b"kept")
+        old, first_offsets = await group.master(), purging._first_offsets
+        others = [name for name in group.brokers if name != old]
+
+        async def cut_off(*arguments: Any) -> int:
+            monkeypatch.undo()
+            for name in others:
+                await group.kill(name)
+            return await first_offsets(*arguments)
+
+        monkeypatch.setattr(purging, "_first_offsets", cut_off)
+        with pytest.raises(TrmqError):
+            await mq.admin.purge_topic("T")
+        await group.kill(old)
+        for name in others:
+            await group.restart(name)
+        await trio.sleep(20)
+        await producer.send("T", b"new")
+        await group.restart(old)
+        await trio.sleep(60)
+        brokers = [group._nodes[name].server for name in group.brokers]
+        assert [broker.store.queue("T", 0).min_offset for broker in brokers] == [1, 1, 1]
+        assert len({broker.deleted.hidden_below("T") for broker in brokers}) == 1
+
+
+async def test_each_member_of_an_electing_group_hides_what_has_expired(autojump_clock):
+    async with testing.cluster(mode="raft", seed=3, topics={"T": 1}) as group, connect(group.namesrv) as mq, mq.producer() as producer:
+        await producer.send("T", b"old")
+        await trio.sleep(61)
+        await producer.send("T", b"new")
+        await mq.admin.create_topic("T", attributes={"reserve.time": "0.0166667"})
+        await trio.sleep(12)
+        assert [group._nodes[name].server.store.queue("T", 0).min_offset for name in group.brokers] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("stop", ["clean", "power"])
@@ -409,6 +542,35 @@ async def test_a_full_disk_takes_no_more_held_files_than_it_must(autojump_clock,
         (told,) = deletions(caplog)
         assert "because the disk is too full" in told
         assert "3 of topic T by group g" in told
+        assert ("the files were kept until group g has read topic T" in told, "fileReservedTime" in told) == (True, False)
+
+
+async def test_a_retry_topic_is_named_for_the_files_that_it_holds_and_its_purge_releases_them(autojump_clock):
+    async with running(**EXPIRING) as lab:
+        client = await lab.client()
+        await define(client, "+reserve.until.read=g")
+        await give_back(client, log_offset(await client.send("T", b"failed")))
+        await trio.sleep(3)
+        await purge(client)
+        assert await expire(lab, client) == 3
+        assert (lab.broker.retention.held_by("T"), lab.broker.retention.held_by("%RETRY%g")) == ({}, {"g": 2 << 16})
+        await purge(client, "%RETRY%g")
+        assert await expire(lab, client, 0) == 1
+
+
+@pytest.mark.parametrize(("is_hour", "passes_max"), [(True, 12), (False, 120 / MEASURE_S + 1)])
+async def test_the_queues_are_read_once_in_a_round_that_deletes_and_rarely_otherwise(autojump_clock, monkeypatch, is_hour, passes_max):
+    async with running(**EXPIRING) as lab:
+        client, retention, passes = await lab.client(), lab.broker.retention, []
+        monkeypatch.setattr(lab.broker.store_service.cleaner, "_is_hour", lambda ms: is_hour)
+        await define(client, "+reserve.until.read=g")
+        await add_files(client, 5)
+        await client.send("T", b"kept")
+        await add_files(client, 2)
+        reads = retention._reads
+        monkeypatch.setattr(retention, "_reads", lambda: passes.append(1) or reads())
+        await trio.sleep(119)
+        assert (list(retention.held), len(passes) <= passes_max) == ([Holder("T", "g")], True)
 
 
 async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import logging
+import random
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 import trio
@@ -13,11 +16,14 @@ from broker.pair import OK, pair
 from broker.secured import DENIED, ROOT, SECURED, member, signing
 from failover.group import group
 from trmq.broker.handlers.admin.topic import DELETIONS_MAX
+from trmq.broker.tables.offset_keys import of_any
+from trmq.broker.tables.offsets import OffsetTable
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import DeleteGroupList
 from trmq.wire.bodies.route import DeleteTopicList
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
+from trmq.wire.fastjson import run
 
 TOPICS, GROUPS = ("A", "B", "C"), ("a", "b", "c")
 
@@ -52,6 +58,48 @@ async def test_the_slave_has_the_deletions_at_the_answer(autojump_clock: MockClo
             assert ({topic for topic, _ in broker.store.queues()}, broker.offsets.table) == ({"C"}, {"C@c": {0: 1}})
         assert await delete_groups(client, "c", clean=False) == OK
         assert (master.groups.table.keys() & GROUPS, master.offsets.table) == (set(), {"C@c": {0: 1}})
+
+
+class Counting(dict[str, dict[int, int]]):
+    searches = 0
+
+    def __iter__(self) -> Iterator[str]:
+        self.searches += 1
+        return super().__iter__()
+
+
+@pytest.mark.parametrize("delete", [delete_topics, delete_groups])
+async def test_the_names_of_a_request_share_one_search_of_the_offsets(autojump_clock: MockClock, delete: Any) -> None:
+    async with running() as lab:
+        client, offsets, names = await lab.client(), lab.broker.offsets, [f"n{number}" for number in range(50)]
+        for name in *names, "stays":
+            offsets.commit(name, name, 0, 1)
+        table = offsets.table = Counting(offsets.table)
+        assert await delete(client, *names) == OK
+        assert (table.searches < 10, list(table)) == (True, ["stays@stays"])
+
+
+def test_each_removal_of_a_batch_takes_the_keys_of_that_moment(seed: int) -> None:
+    rng = random.Random(seed)
+
+    def disturb() -> None:
+        for _ in range(rng.randrange(3)):
+            table.commit(rng.choice("abcdefgh"), rng.choice("ABCDEF"), 0, 1)
+        if rng.random() < 0.1:
+            run(table.removal(of_any({"@" + rng.choice("abcdefgh")})))()
+
+    for _ in range(300):
+        table = OffsetTable(lambda: 0)
+        for _ in range(rng.randrange(20)):
+            disturb()
+        removal = table.removals(set("ABCD"))
+        for topic in "ABCD":
+            disturb()
+            remove = run(removal(topic))
+            disturb()
+            others = [key for key in table.table if not key.startswith(topic)]
+            remove()
+            assert list(table.table) == others
 
 
 async def test_the_next_elected_master_has_the_deletions(autojump_clock: MockClock, seed: int) -> None:

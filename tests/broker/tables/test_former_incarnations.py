@@ -22,7 +22,7 @@ from trmq.broker.roles import loading, slave_role
 from trmq.broker.roles.topic_copy import TopicCopy
 from trmq.broker.service import Broker
 from trmq.broker.tables.deletion import PATH, DeletedTopics
-from trmq.broker.tables.offset_keys import of_topic
+from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.write import put_hooks as detours
 from trmq.common.record import decode_records
 from trmq.replica.dispatcher import Dispatcher
@@ -384,7 +384,7 @@ def a_slave_writes_offsets_later(patch: pytest.MonkeyPatch) -> None:
     async def forget(self: TopicCopy, deleted: dict[str, int]) -> bool:
         for name, end in deleted.items():
             self._broker.deleted.note(name, end)
-            fastjson.run(self._broker.offsets.removal(of_topic(name)))()
+            fastjson.run(self._broker.offsets.removal(of_any({name})))()
         return False
 
     patch.setattr(TopicCopy, "forget", forget)

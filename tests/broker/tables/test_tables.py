@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from broker.harness import running
 from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.offset_keys import of_group, of_topic
+from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicFile, TopicTable
 from trmq.config import BrokerConfig
@@ -208,10 +208,10 @@ def test_groups_and_topics_of_offsets() -> None:
     assert run(table.topics_of("g")) == ["%RETRY%g", "T"]
     assert run(table.groups_of("T")) == ["g", "h"]
     table.clone("g", "k", "T")
-    run(table.removal(of_group("g")))()
+    run(table.removal(of_any({"@g"})))()
     assert run(table.topics_of("g")) == []
     assert table.queues_of("k", "T") == {0: 1}
-    run(table.removal(of_topic("T")))()
+    run(table.removal(of_any({"T"})))()
     assert run(table.groups_of("T")) == []
 
 
@@ -222,7 +222,7 @@ def test_offsets_have_a_limit_and_what_is_known_moves_on(monkeypatch: pytest.Mon
     assert [table.commit("g", "T", queue, 1) for queue in range(5)] == [True, True, True, False, False]
     assert table.commit("g", "T", 0, 2)
     assert table.query("g", "T", 0) == 2
-    run(table.removal(of_topic("T")))()
+    run(table.removal(of_any({"T"})))()
     assert [table.commit("g", "U", queue, 1) for queue in range(5)].count(True) == 3
 
 
@@ -305,9 +305,9 @@ def test_a_removal_takes_the_offsets_that_came_after_its_search(shrinks: bool) -
     table = OffsetTable(lambda: 0)
     for group, topic in ("aT", "bT", "bU"):
         table.commit(group, topic, 0, 1)
-    remove = run(table.removal(of_topic("T")))
+    remove = run(table.removal(of_any({"T"})))
     if shrinks:
-        run(table.removal(of_group("a")))()
+        run(table.removal(of_any({"@a"})))()
     table.commit("c", "T", 0, 1)
     remove()
     assert list(table.table) == list(table.began) == ["U@b"]

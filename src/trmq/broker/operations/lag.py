@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from trmq.broker.pop.progress import Place, Progress
 from trmq.broker.pop.search import YOUNG_BYTES
+from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.log import Queue
 from trmq.message import RETRY_PREFIX
@@ -79,7 +80,7 @@ def owed(broker: BrokerState, group: str, topic: str, queue: Queue) -> Owed:
 
 def _start(broker: BrokerState, group: str, topic: str, queue: Queue) -> int:
     """A group without an offset gets all of a young queue, and of another one the messages since it has subscribed."""
-    index, since_ms = queue.index, broker.offsets.since_ms(group, topic)
+    index, since_ms = queue.index, reads_since_ms(broker.topics, broker.offsets, group, topic)
     first = index.unit(0) if index.min_offset == 0 else None
     if not since_ms or topic.startswith(RETRY_PREFIX) or (first is not None and broker.store.max_phy - first[0] <= YOUNG_BYTES):
         return 0

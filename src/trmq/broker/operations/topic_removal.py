@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
 
 import trio
@@ -12,9 +12,9 @@ from trmq.broker.state import BrokerState
 from trmq.broker.table_log.change_writer import ChangeWriter
 from trmq.broker.tables import offsets
 from trmq.broker.tables.deletion import PATH
-from trmq.broker.tables.offset_keys import of_topic
 from trmq.errors import ConfigError, DiskFull, RemoteProtocolError
 from trmq.wire.codes import ResponseCode
+from trmq.wire.fastjson import Steps
 
 FORGET_S = 15.0
 """How long a deletion waits for the offset file to be written without its topics."""
@@ -45,9 +45,10 @@ async def _delete_committed(broker: BrokerState, changes: ChangeWriter, names: l
             async with broker.deleted.turn:
                 await broker.host.disk.ready()
                 broker.deleted.expire(broker.store.min_phy)
+                removal = broker.offsets.removals(set(names))
                 for name in names:
                     async with changes.deleting(name) if "/" not in name else nullcontext():
-                        await _delete(broker, name, unused=False)
+                        await _delete(broker, name, removal, unused=False)
                         broker.metadata.mark(offsets.PATH)
         except (RemoteProtocolError, DiskFull, ConfigError, OSError) as error:
             errors.append(error)
@@ -69,15 +70,16 @@ async def _delete_all(broker: BrokerState, names: list[str], unused: bool) -> No
             await _forget_offsets(broker, names)
             await broker.host.disk.ready()
             broker.deleted.expire(broker.store.min_phy)
+            removal = broker.offsets.removals(set(names))
             for name in names:
-                await _delete(broker, name, unused)
+                await _delete(broker, name, removal, unused)
         finally:  # also after an error, or the offsets of a re-created topic would never be written
             broker.offsets.unwritten.difference_update(names)
 
 
-async def _delete(broker: BrokerState, name: str, unused: bool) -> None:
+async def _delete(broker: BrokerState, name: str, removal: Callable[[str], Steps[Callable[[], None]]], unused: bool) -> None:
     await trio.lowlevel.checkpoint()  # there may be thousands
-    remove_offsets = await finished(broker.offsets.removal(of_topic(name)))
+    remove_offsets = await finished(removal(name))
     with suppress(DiskFull):
         while len(broker.commits):  # the messages sent so far belong to the deleted topic
             await broker.commit()

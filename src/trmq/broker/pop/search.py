@@ -14,6 +14,7 @@ from operator import lt
 import msgspec
 import trio
 
+from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.write.put_hooks import RECONSUME_TIMES_MAX
 from trmq.common.message_filter import Filter
 from trmq.common.record import HEADS, SYS_FLAG_AT
@@ -119,6 +120,7 @@ class Search:
         progress = pops.progress(place, queue) or self._begin(place, queue)
         if progress is None or (pops.stands_in and progress.floor < queue.index.min_offset):
             return  # the master may have the messages that this slave lacks, and would skip them at the slave's commit
+        pops.finish_below(progress, queue.index.min_offset)  # the lease of a purged message would lock an orderly queue
         locked = terms.orderly and progress.locked
         found = Taken(progress, [], [])
         if progress.leases and not self._full:
@@ -140,7 +142,7 @@ class Search:
         pops, store, index = self._pops, self._store, queue.index
         start, first = index.min_offset, index.unit(0) if index.min_offset == 0 else None
         if not self._terms.from_first and (first is None or store.max_phy - first[0] > YOUNG_BYTES):
-            since_ms = pops.offsets.since_ms(place.group, place.topic)
+            since_ms = reads_since_ms(pops.broker.topics, pops.offsets, place.group, place.topic)
             since = index.max_offset if since_ms is None else store.offset_by_time(place.topic, place.queue_id, since_ms)
             start = max(start, min(since, index.max_offset - 1))
         if pops.stands_in and start == index.min_offset > 0:

@@ -187,6 +187,11 @@ class Pops(Feature):
         self.table.finish(progress, offsets)
         self.moved(progress)
 
+    def finish_below(self, progress: Progress, min_offset: int) -> None:
+        """End the leases of the messages that have left the queue."""
+        if progress.floor < min_offset:
+            self.finish(progress, list(takewhile(min_offset.__gt__, progress.leases)))
+
     def moved(self, progress: Progress) -> None:
         """Call this after each change."""
         floor, offsets, (group, topic, queue_id) = progress.floor, self.offsets, progress.place
@@ -439,8 +444,8 @@ class Pops(Feature):
                 self.table.drop(progress.place)
                 continue
             queue = self.store.queue(progress.place.topic, progress.place.queue_id)
-            if queue is not None and progress.floor < queue.min_offset:
-                self.finish(progress, list(takewhile(queue.min_offset.__gt__, progress.leases)))
+            if queue is not None:
+                self.finish_below(progress, queue.min_offset)
             progress.used = False
             if not progress.leases:
                 self._changed.set()

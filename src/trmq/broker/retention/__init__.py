@@ -1,5 +1,6 @@
 """The retention of single topics: purges, `reserve.time`, and `reserve.until.read`.
 
+    ages      which records are older than a topic's time
     holding   how far back the rule of a topic needs the log
     service   `TopicRetention`: the cleaner calls it in each round
 

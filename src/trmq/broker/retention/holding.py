@@ -9,14 +9,31 @@ from trmq.broker.feature import NOTHING
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
 from trmq.log import Store
+from trmq.log.base.index_files import first_true
 from trmq.wire.fate import retry_topics
+from trmq.wire.retention import UNTIL_READ, RetentionRule
+
+from .ages import AgeLimit
+
+BEFORE_ALL_MS = 1
+"""A group that began at this time starts with the first message. 0 would mean an unknown time."""
 
 
 class Holder(NamedTuple):
-    """Without `group`, the topic's own time holds the log."""
+    """Without `group`, the topic's own time holds the log. A group's retries are held by their retry topic."""
 
     topic: str
     group: str = ""
+
+    def __str__(self) -> str:
+        return f"until group {self.group} has read topic {self.topic}" if self.group else f"for the time of topic {self.topic}"
+
+
+def reads_since_ms(topics: TopicTable, offsets: OffsetTable, group: str, topic: str) -> int | None:
+    """Where a group without an offset starts, as `OffsetTable.since_ms`. A group that the rule names must not skip what was kept for it."""
+    config = topics.get(topic)
+    is_named = config is not None and UNTIL_READ in config.attributes and group in RetentionRule.of(config.attributes).groups
+    return BEFORE_ALL_MS if is_named else offsets.since_ms(group, topic)
 
 
 def first_needed(store: Store, topic: str, queue_id: int, offset: int = 0) -> int:
@@ -39,12 +56,16 @@ def queues_to_read(topics: TopicTable, offsets: OffsetTable, group: str, topic: 
             yield from ((name, queue_id) for queue_id in range(config.read_queue_nums))
 
 
-def expired_part(store: Store, topic: str, queue_id: int, before_ms: int) -> tuple[int, int]:
-    """The end of the queue's last visible record that was stored before `before_ms`, or 0. And the log offset of the next record."""
+def expired_part(store: Store, topic: str, queue_id: int, limit: AgeLimit) -> tuple[int, int]:
+    """The end of the queue's last visible record that is too old, or 0. And the log offset of the next record."""
     index = store.queue(topic, queue_id)
     if index is None:
         return 0, NOTHING
-    first_ms = store.store_time(topic, queue_id, index.min_offset)
-    young = index.min_offset if first_ms is not None and first_ms >= before_ms else store.offset_by_time(topic, queue_id, before_ms)
+
+    def is_young(offset: int) -> bool:
+        unit = index.unit(offset)
+        return unit is None or limit.keeps(unit[0], store.time_at(unit[0]))
+
+    young = index.min_offset if is_young(index.min_offset) else first_true(index.min_offset, index.max_offset, is_young)
     last = index.unit(young - 1) if young > index.min_offset else None
     return 0 if last is None else last[0] + last[1], first_needed(store, topic, queue_id, young)

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from math import inf
 
 import trio
 
@@ -26,24 +27,40 @@ from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.retention import HOUR_MS, NO_RULE, RetentionRule
 
+from .ages import AgeLimit, LogEnds
 from .holding import Holder, expired_part, first_needed, first_unread, queues_to_read
 
 STEP_MIN_S, STEP_MAX_S = 300.0, 3600.0
 """Between these limits, a step is a tenth of the topic's time."""
+MEASURE_S = 60.0
+"""How often the holders are measured, unless the cleaner has asked for them anyway."""
 HOLDERS_MAX = 20
 """Reports name those that hold the most."""
 
 
 class TopicRetention:
-    """Lives as long as the open store. `is_working_master` tells whether this broker may hide messages by their age. `shared` returns when
-    the disk and the connected slaves have the table of deletions, or after some seconds."""
+    """Lives as long as the open store. `is_working_master` tells whether this broker may hide messages by their age. `note` enters a log
+    offset into the table of deletions. `shared` returns when the disk and the connected slaves have it, or after some seconds."""
 
-    def __init__(self, broker: BrokerServices, is_working_master: Callable[[], bool], shared: Callable[[], Awaitable[None]]) -> None:
-        self._broker, self._is_working_master, self._shared = broker, is_working_master, shared
+    def __init__(
+        self,
+        broker: BrokerServices,
+        is_working_master: Callable[[], bool],
+        note: Callable[[str, int], None],
+        shared: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._broker, self._is_working_master, self._note, self._shared = broker, is_working_master, note, shared
         self._store, self._cleaner = broker.store, broker.store_service.cleaner
         self._followed = broker.deleted.changes
         self._steps: dict[str, tuple[RetentionRule, float]] = {}
         """For each topic with its own time: the rule of its last step, and when the next one is due."""
+        self._ends = LogEnds()
+        self._needed: dict[Holder, int] = {}
+        """The result of the last pass through the queues."""
+        self._needed_in, self._needed_with = -1, tuple[object, ...]()
+        """The cleaner's round of that pass, and what else must be the same to use it again."""
+        self._measure_at = -inf
+        self._held_by_topic: dict[str, dict[str, int]] = {}
         self.held: dict[Holder, int] = {}
         """The bytes of expired files that each holder keeps, the most first. Several may keep the same file."""
         self._store.indexes.hidden_below = broker.deleted.hidden_below
@@ -62,6 +79,8 @@ class TopicRetention:
         if self._broker.topics.with_retention or self.held:
             await self._expire()
             await self._measure()
+        else:
+            self._ends.clear()
         if self._followed != self._broker.deleted.changes:  # also finishes a purge whose client has disconnected
             await self.hide()
 
@@ -81,7 +100,10 @@ class TopicRetention:
         """Hide what is too old in the topics whose step is due. The slaves learn it first, so that a failover brings nothing back."""
         if not self._is_working_master():
             self._steps.clear()
+            self._ends.clear()  # a slave may get its records late, and lose some
             return
+        self._ends.note(self._store.max_phy, trio.current_time())
+        limits = dict[int, AgeLimit]()
         deleted, steps, noted, pace = self._broker.deleted, dict[str, tuple[RetentionRule, float]](), False, Pace()
         async for config, rule in paced(self._rules(), pace):
             if rule.hours is None:
@@ -92,21 +114,29 @@ class TopicRetention:
                 continue
             steps[topic] = rule, now + min(max(rule.hours * 360, STEP_MIN_S), STEP_MAX_S)
             with suppress(*UNUSABLE):  # the damaged queue may have younger messages
-                end = await self._expired_below(config, round(rule.hours * HOUR_MS), rule.groups, pace)
+                if (kept_ms := round(rule.hours * HOUR_MS)) not in limits:
+                    limits[kept_ms] = await self._limit(kept_ms)
+                end = await self._expired_below(config, limits[kept_ms], rule.groups, pace)
                 is_unchanged = self._broker.topics.get(topic) is config and self._is_working_master()
                 if is_unchanged and deleted.hidden_below(topic) < end <= self._store.max_phy:
-                    deleted.note(AGED + topic, end)
+                    self._note(AGED + topic, end)
                     noted = True
         self._steps = steps
         if noted:
             await self._shared()
 
-    async def _expired_below(self, config: TopicConfig, kept_ms: int, groups: tuple[str, ...], pace: Pace) -> int:
+    async def _limit(self, kept_ms: int) -> AgeLimit:
+        now_ms, noted = self._cleaner.now_ms(kept_ms), list(self._ends.points(trio.current_time()))
+        ages = await self._cleaner.segment_ages(now_ms)
+        ends = [(segment.end, age) for segment, age in zip(self._store.log.segments, ages, strict=False) if age is not None]
+        return AgeLimit.of(now_ms, kept_ms, noted + ends)
+
+    async def _expired_below(self, config: TopicConfig, limit: AgeLimit, groups: tuple[str, ...], pace: Pace) -> int:
         """A log offset below which each message of the topic is old enough, and read by these groups."""
-        store, topic, before_ms = self._store, config.topic_name, self._cleaner.now_ms(kept_ms) - kept_ms
+        store, topic = self._store, config.topic_name
         old_end, kept_from = 0, store.dispatched  # a queue may get messages after its turn
         async for queue_id in paced(range(width(config)), pace):
-            end, young_from = await must_read(store.disk, partial(expired_part, store, topic, queue_id, before_ms))
+            end, young_from = await must_read(store.disk, partial(expired_part, store, topic, queue_id, limit))
             old_end, kept_from = max(old_end, end), min(kept_from, young_from)
         unread = (partial(first_unread, store, self._broker.offsets, group, topic) for group in groups if old_end)
         async for read in paced((partial(one, queue_id) for one in unread for queue_id in range(config.read_queue_nums)), pace):
@@ -120,10 +150,15 @@ class TopicRetention:
         return min((await self._needs()).values(), default=NOTHING) if self._broker.topics.with_retention else NOTHING
 
     async def _needs(self) -> dict[Holder, int]:
-        needs = dict[Holder, int]()
+        """One pass serves a whole round of the cleaner, unless a rule, a deletion or the role comes between."""
+        topics, needs, rounds = self._broker.topics, dict[Holder, int](), self._cleaner.rounds
+        inputs = self._is_working_master(), self._broker.deleted.changes, self._store.config, *map(topics.get, topics.with_retention)
+        if (rounds, inputs) == (self._needed_in, self._needed_with):
+            return self._needed
         async for holder, read in paced(self._reads()):
             with suppress(*UNUSABLE):  # nobody can read a damaged queue
                 needs[holder] = min(needs.get(holder, NOTHING), await must_read(self._store.disk, read))
+        self._needed, self._needed_in, self._needed_with = needs, rounds, inputs
         return needs
 
     def _reads(self) -> Iterator[tuple[Holder, Callable[[], int]]]:
@@ -136,15 +171,34 @@ class TopicRetention:
             else:
                 yield Holder(topic), lambda: NOTHING  # many topics without a read must give way too
             for group in rule.groups:
-                for queue in queues_to_read(topics, offsets, group, topic):
-                    yield Holder(topic, group), partial(first_unread, store, offsets, group, *queue)
+                for name, queue_id in queues_to_read(topics, offsets, group, topic):
+                    yield Holder(name, group), partial(first_unread, store, offsets, group, name, queue_id)
 
     async def _measure(self) -> None:
         store, expired_end = self._store, await self._cleaner.expired_end()
-        needs = await self._needs() if expired_end > store.min_phy else {}
+        if expired_end <= store.min_phy or not self._broker.topics.with_retention:
+            needs = {}
+        elif self._needed_in == self._cleaner.rounds:
+            needs = self._needed
+        elif trio.current_time() >= self._measure_at:
+            needs, self._measure_at = await self._needs(), trio.current_time() + MEASURE_S
+        else:
+            return
         starts = {holder: max(store.min_phy, phy - phy % store.log.segment_size) for holder, phy in needs.items() if phy < expired_end}
         most = sorted(starts, key=lambda holder: (starts[holder], not holder.group))  # an unread message explains more than its time
         self.held = {holder: expired_end - starts[holder] for holder in most if starts[holder] < expired_end}
+        self._held_by_topic = {}
+        for (topic, group), size in self.held.items():
+            self._held_by_topic.setdefault(topic, {})[group] = size
+
+    def held_by(self, topic: str) -> dict[str, int]:
+        """The topic's part of `held`, by group."""
+        return dict(sorted(self._held_by_topic.get(topic, {}).items()))
+
+    def holders_below(self, end: int) -> list[str]:
+        """Those that needed the log below `end` in this round of the cleaner, in words. Groups come first."""
+        needs = self._needed if self._needed_in == self._cleaner.rounds else {}
+        return list(map(str, sorted((holder for holder, phy in needs.items() if phy < end), key=lambda holder: not holder.group)))
 
     def most_held(self) -> list[tuple[Holder, int]]:
         return list(islice(self.held.items(), HOLDERS_MAX))

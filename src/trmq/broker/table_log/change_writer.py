@@ -4,6 +4,7 @@
     a new or changed topic              appended in the same step, so it comes before the topic's next message
     other changes without an answer     written in the next step
     an offset lowered to its queue      written before the round's first message
+    a purge or an expiry                written first, and applied when its record is committed
     a commit without an answer          gathered for `GATHER_S`, unless it is the group's first offset of that queue
 
 A slave with an empty log may never get the older records, and some entries may be older than the elections. So the master writes all
@@ -23,7 +24,7 @@ import msgspec
 import trio
 
 from trmq.broker.delay.service import DelayService
-from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.deletion import HIDING, DeletedTopics
 from trmq.broker.tables.offsets import OffsetEntry, OffsetTable
 from trmq.broker.tables.table import WHOLE, Key, Tables
 from trmq.broker.tables.topics import TopicTable
@@ -91,6 +92,8 @@ class ChangeWriter:
         self._taken: dict[Key, set[Any]] = {}
         """Those of the write that is under way."""
         self._deletions: deque[Deletion] = deque()
+        self._hiding: deque[tuple[int, Deletion]] = deque()
+        """The purges and expiries that are written and not committed, with the log offsets of their records."""
         self._changed, self._urgent = Signal(), Signal()
         self._turn = trio.Lock()
         self._committed = Watermark()
@@ -125,7 +128,16 @@ class ChangeWriter:
                 self._commits.commit_soon()
 
     def _deletion(self, name: str, end: int) -> None:
-        self._deletions.append(Deletion(name, end))
+        if not name.startswith(HIDING):  # those have their record already
+            self._write_soon(Deletion(name, end))
+
+    def note_when_committed(self, name: str, end: int) -> None:
+        """For a name with a prefix of `HIDING`. An entry without a committed record would outlast the truncation of this log, and hide
+        messages when this broker is elected again."""
+        self._write_soon(Deletion(name, end))
+
+    def _write_soon(self, deletion: Deletion) -> None:
+        self._deletions.append(deletion)
         self._changed.set()
         self._urgent.set()
 
@@ -152,6 +164,10 @@ class ChangeWriter:
                 self._note((OffsetEntry, key), zeros)
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
+        while self._hiding and self._hiding[0][0] < self._store.confirm:
+            _, hidden = self._hiding.popleft()
+            if hidden.end > self._deleted.table.get(hidden.name, 0):
+                self._deleted.note(hidden.name, hidden.end)
         self._committed.advance(max_offset)
 
     # --- answers
@@ -168,14 +184,14 @@ class ChangeWriter:
 
     async def answer(self, answer: bytes | None) -> bytes | None:
         """Return `answer` when all changes so far are committed. Raises `RemoteProtocolError`."""
-        if (problem := await self._commit_all()) is not None:
+        if (problem := await self.commit_all()) is not None:
             remark = f"the change is in effect, but a failover may undo it, because {problem}; repeat the request"
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
         return answer
 
     async def check(self) -> None:
         """Raises `RemoteProtocolError` unless the group commits a record now. Call it before a change that cannot be undone."""
-        if (problem := await self._commit_all(probe=True)) is not None:
+        if (problem := await self.commit_all(probe=True)) is not None:
             raise RemoteProtocolError(f"nothing was changed, because {problem}; repeat the request", ResponseCode.SYSTEM_ERROR)
 
     @asynccontextmanager
@@ -211,7 +227,7 @@ class ChangeWriter:
                 return end
         raise _undecided(topic)
 
-    async def _commit_all(self, *, probe: bool = False) -> str | None:
+    async def commit_all(self, *, probe: bool = False) -> str | None:
         """Returns why the changes are not committed, or None."""
         if (problem := self._rule.refusal() or await self.write(probe=probe)) is not None:
             return problem
@@ -292,11 +308,15 @@ class ChangeWriter:
     async def _write_record(self) -> bool:
         """Returns False if the log was busy. Values are read in the step that appends them, or they could follow newer ones."""
         deletions, entries, texts = self._take()
+        hiding = list[tuple[int, Deletion]]()
         try:
-            self._append(texts)
+            put = self._append(texts)
+            hiding += ((put.phy_offset, deletion) for deletion in deletions if deletion.name.startswith(HIDING))
+            self._hiding += hiding
             with trio.CancelScope(shield=True):  # a deletion must not be written twice
                 await self._commits.commit()
         except (WouldBlock, DiskFull, *UNUSABLE) as error:
+            self._hiding = deque(one for one in self._hiding if one not in hiding)
             self._deletions.extendleft(reversed(deletions))
             for key, part in entries:
                 self._taken.setdefault(key, set()).add(part)

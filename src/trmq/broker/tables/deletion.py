@@ -43,6 +43,8 @@ GROUP = "@"
 """The prefix that marks a deleted group in the table. No topic name contains it."""
 QUEUES = "#"
 """Like `GROUP`, for removed queues."""
+HIDING = PURGED, AGED
+"""The prefixes of the entries that only hide messages."""
 TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
 """Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
 
@@ -100,7 +102,7 @@ class DeletedTopics:
         return max(self.table.get(PURGED + topic, 0), self.table.get(AGED + topic, 0))
 
     def with_hidden_messages(self) -> set[str]:
-        return {name[1:] for name in self.table if name.startswith((PURGED, AGED))}
+        return {name[1:] for name in self.table if name.startswith(HIDING)}
 
     def drops_retry(self, topic: str, phy: int) -> bool:
         """Whether a message of `topic` that was given back at `phy` is void. A retry has its own age, so only a purge drops it too."""

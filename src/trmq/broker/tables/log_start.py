@@ -69,6 +69,8 @@ class LogStart:
         self._waited_below: dict[str, int] = {}
         """The kinds of messages that waited in the files of this round."""
         self._deletions, self._last, self._last_ms = 0, "", 0
+        self.holders_below: Callable[[int], list[str]] = lambda end: []
+        """Says for whom the retention of single topics kept the log below an offset."""
         self.unread_deleted = 0
         self.settings_pending = False
         """This broker is elected, and has not applied the changes in its log yet."""
@@ -128,7 +130,7 @@ class LogStart:
         self.unread_deleted += unread.total()
         if unexpired or unread or kinds:
             self._deletions, self._last_ms = self._deletions + 1, self._now_ms()
-            self._last = describe_deletion(start, end, unexpired, unread, kinds)
+            self._last = describe_deletion(start, end, unexpired, unread, kinds, self.holders_below(end))
             logger.warning("%s", self._last)
 
     async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
@@ -162,7 +164,7 @@ class LogStart:
         return {"trmqDeletions": str(self._deletions), "trmqLastDeletion": self._last, "trmqLastDeletionTimestamp": str(self._last_ms)}
 
 
-def describe_deletion(start: int, end: int, unexpired: int, unread: Counter[tuple[str, str]], kinds: list[str]) -> str:
+def describe_deletion(start: int, end: int, unexpired: int, unread: Counter[tuple[str, str]], kinds: list[str], holders: list[str]) -> str:
     text = f"retention deleted the log from offset {start} to {end}"
     if unexpired:
         text += f", {unexpired} of its files before they expired, because the disk is too full (diskSpaceCleanForciblyRatio)"
@@ -172,5 +174,9 @@ def describe_deletion(start: int, end: int, unexpired: int, unread: Counter[tupl
     text += f"; messages that were not consumed: {', '.join(named)}" if named else "; no group's offset was in that part"
     if kinds:
         text += f"; {' and '.join(kinds)} may have waited there"
+    if unexpired and holders:
+        more = f", and for {len(holders) - NAMED_MAX} more" if len(holders) > NAMED_MAX else ""
+        remedy = "free some space, start the group, change the topic's --until-read or --keep, or purge it"
+        return f"{text}; the files were kept {', '.join(holders[:NAMED_MAX])}{more}; {remedy}"
     remedy = "free some space, or lower fileReservedTime" if unexpired or kinds else "start the consumers, or raise fileReservedTime"
     return f"{text}; {remedy}"

@@ -4,23 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 from itertools import islice
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from trmq.wire.fastjson import Steps
 
 Choice: TypeAlias = Callable[[Iterable[str]], list[str]]
 LOOKS_A_STEP = 20_000
 """The number of keys that are checked between two checkpoints."""
-
-
-def of_group(group: str) -> Choice:
-    mark = f"@{group}"
-    return lambda keys: [key for key in keys if key.endswith(mark)]
-
-
-def of_topic(topic: str) -> Choice:
-    mark = f"{topic}@"
-    return lambda keys: [key for key in keys if key.startswith(mark)]
+SORTED_A_STEP = 5_000
 
 
 def of_any(names: Container[str]) -> Choice:
@@ -41,3 +32,46 @@ def prepared(choice: Choice, table: Iterable[str]) -> Steps[Choice]:
         return found + choice(rest) if list(islice(rest, len(seen))) == seen else choice(keys)
 
     return quickly
+
+
+class KeysByName:
+    """The keys of several topics and groups in one table, found by one search, for their removal one name after the other.
+
+    A dict has its new keys at the end. So only those need a look, unless somebody else has removed keys."""
+
+    def __init__(self, names: Container[str]) -> None:
+        self._names = names
+        self._seen: list[str] = []
+        self._found: dict[str, list[str]] = {}
+        self._taken: set[str] = set()
+        """The keys in `_seen` that have left the table."""
+
+    def prepare(self, table: dict[str, Any]) -> Steps[None]:
+        """Search, unless the last search still holds."""
+        if self._seen and self._added(table) is not None:
+            return
+        seen, found, names = list(table), dict[str, list[str]](), self._names
+        for first in range(0, len(seen), SORTED_A_STEP):
+            if first:
+                yield
+            for key in of_any(names)(seen[first : first + SORTED_A_STEP]):
+                found.setdefault(topic if (topic := key[: (at := key.rfind("@"))]) in names else key[at:], []).append(key)
+        self._seen, self._found, self._taken = seen, found, set()
+
+    def take(self, name: str, table: dict[str, Any]) -> list[str]:
+        """The keys of `name`. The caller must remove them. A batch has either topics or groups."""
+        if (added := self._added(table)) is None:
+            return of_any({name})(table)
+        found = self._found.pop(name, [])
+        self._taken.update(found)
+        return found + of_any({name})(added)
+
+    def _added(self, table: dict[str, Any]) -> list[str] | None:
+        """The keys that have come since the search, or None if others have gone."""
+        seen, taken = self._seen, self._taken
+        while seen and seen[-1] in taken:
+            taken.remove(seen.pop())
+        if (count := len(table) - len(seen) + len(taken)) < 0:
+            return None
+        newest = list(islice(reversed(table), count + 1))
+        return newest[:count] if newest[count:] == seen[-1:] else None

@@ -17,7 +17,8 @@ Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Generator, Iterable, Iterator
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, Self, TypeVar
 
 import msgspec
@@ -31,7 +32,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps
 
 from .offset_guard import OffsetGuard
-from .offset_keys import LOOKS_A_STEP, Choice, prepared
+from .offset_keys import LOOKS_A_STEP, Choice, KeysByName, prepared
 from .offset_text import KEYS_MAX, decode_offsets, entries_of, joined
 from .slave_commits import SlaveCommits
 from .table import WHOLE, Entry, Key, Table
@@ -426,6 +427,13 @@ class OffsetTable(Table):
         keys = list(self.table)
         return (keys[first : first + LOOKS_A_STEP] for first in range(0, len(keys), LOOKS_A_STEP))
 
+    def chosen(self, choice: Choice) -> Steps[list[str]]:
+        found = []
+        for keys in self._keys():
+            found += choice(keys)
+            yield
+        return found
+
     def groups_of(self, topic: str) -> Steps[list[str]]:
         """The groups that have committed offsets of a topic, sorted."""
         mark, found = f"{topic}@", []
@@ -458,6 +466,17 @@ class OffsetTable(Table):
             quick = yield from prepared(choice, table)
             choices.append(quick)
         return lambda: self._remove(choices)
+
+    def removals(self, names: Container[str]) -> Callable[[str], Steps[Callable[[], None]]]:
+        """`removal` for each of several topics, or of several groups (as for `of_any`). They share one search."""
+        searches = [KeysByName(names) for _ in self._tables()]
+
+        def removal(name: str) -> Steps[Callable[[], None]]:
+            for search, table in zip(searches, self._tables(), strict=True):
+                yield from search.prepare(table)
+            return lambda: self._remove([partial(search.take, name) for search in searches])
+
+        return removal
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
         yield from (((OffsetEntry, key), set(self.table.get(key, ()))) for key in list(self.table))
@@ -509,7 +528,7 @@ class OffsetTable(Table):
         times = self.began, self.rewound, self.provisional
         return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, *times
 
-    def _remove(self, choices: list[Choice]) -> None:
+    def _remove(self, choices: Sequence[Callable[[dict[str, Any]], list[str]]]) -> None:
         for table, chosen in zip(self._tables(), choices, strict=True):
             for key in chosen(table):
                 del table[key]

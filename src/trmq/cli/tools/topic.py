@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Literal
 
 from trmq.cli.base.common import when
@@ -19,7 +20,7 @@ from trmq.survey.topics import queue_row, topic_row, topic_rows
 
 from .limits import limit_topic as limit_topic
 from .limits import send_limit_for_people
-from .topic_retention import refuse_to_hide, retention_attributes, retention_for_people, tell_retention
+from .topic_retention import masters_with, refuse_to_hide, retention_attributes, retention_for_people, tell_retention
 
 UNKNOWN = "?"
 SORT_KEYS = {"messages": "messages", "bytes": "bytes", "in": "in_per_s", "bytes-in": "bytes_in_per_s", "out": "out_per_s"}
@@ -138,19 +139,24 @@ def create_topic(
                 f"topic {topic} exists with {before} queues on a broker; with {queues} consumers would not see {messages:,} of its "
                 f"messages: add --yes to do it, or --queues {before}"
             )
-        if before and not yes:
-            await refuse_to_hide(mq, topic, retention, cluster, broker)
+        if retention and before and not yes:
+            await refuse_to_hide(mq, topic, retention, [broker] if broker else await masters_with(mq, topic, cluster))
         kind = {"message.type": (type or "priority").upper()} if type or priority else {}
-        await mq.admin.create_topic(
-            topic, queues=queues, perm=perm, order=order, cluster=cluster, broker=broker, attributes=kind | retention, shrink=True
-        )
+        create = partial(mq.admin.create_topic, topic, queues=queues, perm=perm, order=order, attributes=kind | retention, shrink=True)
+        if retention and before and not (broker or kind) and (queues, perm, order) == (None, None, None):
+            addresses = await masters_with(mq, topic, cluster)  # new queues in other broker groups would move the sharding keys
+            for address in addresses:
+                await create(broker=address)
+        else:
+            await create(cluster=cluster, broker=broker)
+            addresses = [broker] if broker else [info.address for info in await mq.admin.masters(cluster)] if retention else []
         if before and queues is None:
             print(f"topic {topic} is set, and keeps its queues")
         else:
             done = f"changed from {before} to" if before else "created with"
             print(f"topic {topic} {done} {queues or NEW_TOPIC_QUEUES} queues on each broker")
         if retention:
-            await tell_retention(mq, topic, retention, cluster, broker)
+            await tell_retention(mq, topic, retention, addresses)
 
     return with_client(work, namesrv)
 

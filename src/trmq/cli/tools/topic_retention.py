@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from math import inf
 from typing import Any
 
 from trmq.client import Client
 from trmq.client.admin.retention import count_before
 from trmq.common.plain_text import amount, inert
+from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, RemoteRefused
+from trmq.survey.changes import masters_of
 from trmq.wire.retention import BROKERS_TIME, GROUP_SEPARATOR, HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule, check_retention
 
 SECONDS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
@@ -40,31 +41,42 @@ def _time(hours: float) -> str:
     return next(f"{seconds // size}{unit}" for unit, size in SECONDS.items() if not seconds % size)
 
 
-async def _attributes(mq: Client, topic: str, cluster: str | None, broker: str | None) -> dict[str, Mapping[str, str]]:
-    """Those of the topic at each master that the command is about, by its address."""
-    addresses = [broker] if broker else [info.address for info in await mq.admin.masters(cluster)]
+async def masters_with(mq: Client, topic: str, cluster: str | None) -> list[str]:
+    """The addresses of the masters that have the topic."""
+    in_cluster = {info.broker_name for info in await mq.admin.masters(cluster)}
+    return [address for name, address in (await masters_of(mq, topic)).items() if name in in_cluster]
+
+
+async def _attributes(mq: Client, topic: str, addresses: Sequence[str]) -> dict[str, Mapping[str, str]]:
     configs = {address: await mq.admin._topic_config(address, topic) for address in addresses}
     return {address: {} if config is None else config.attributes for address, config in configs.items()}
 
 
-async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], cluster: str | None, broker: str | None) -> None:
-    """Raises `ConfigError` if the new rule is stricter, and the topic has messages that are too old for it."""
-    for known in (await _attributes(mq, topic, cluster, broker)).values() if wanted else ():
-        old, new = RetentionRule.of(known), RetentionRule.of({**known, **wanted})
-        if new.hours is not None and (new.hours < (old.hours or inf) or set(old.groups) - set(new.groups)):
-            instance = mq.admin._instance
-            before_ms = instance.host.wall_ms() - round(new.hours * HOUR_MS)
-            if messages := await count_before(instance, await mq.admin.topic_stats(topic), before_ms):
-                raise ConfigError(
-                    f"topic {topic} has {messages:,} messages that are older than {_time(new.hours)}; this hides them for ever"
-                    f"{', once they are read' if new.groups else ''}, and frees no disk: add --yes to do it"
-                )
-            return
+async def _brokers_hours(mq: Client, address: str) -> float:
+    with suppress(RemoteRefused, KeyError, ValueError):  # this user may not ask
+        return float((await mq.admin.broker_config(address))["fileReservedTime"])
+    return BrokerConfig().file_reserved_time
 
 
-async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], cluster: str | None, broker: str | None) -> None:
+async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], addresses: Sequence[str]) -> None:
+    """Raises `ConfigError` if the new rule is stricter at one of these masters, and the topic has messages that are too old for it."""
+    stricter = []
+    for address, known in (await _attributes(mq, topic, addresses)).items():
+        new, brokers_hours = RetentionRule.of({**known, **wanted}), await _brokers_hours(mq, address)
+        if new.is_stricter(RetentionRule.of(known), brokers_hours):
+            stricter.append((new.hours_or(brokers_hours), new))
+    if not stricter:
+        return
+    instance, (hours, new) = mq.admin._instance, min(stricter, key=lambda one: one[0])
+    if messages := await count_before(instance, await mq.admin.topic_stats(topic), instance.host.wall_ms() - round(hours * HOUR_MS)):
+        once = ", once they are read" if new.groups else ""
+        effect = f"lets the broker delete them{once}" if new.hours is None else f"hides them for ever{once}, and frees no disk"
+        raise ConfigError(f"topic {topic} has {messages:,} messages that are older than {_time(hours)}; this {effect}: add --yes to do it")
+
+
+async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addresses: Sequence[str]) -> None:
     """Print the rule that the brokers have now. Raises `ConfigError` if one has ignored it, as Apache's do before version 5."""
-    found = await _attributes(mq, topic, cluster, broker)
+    found = await _attributes(mq, topic, addresses)
     if lacking := [address for address, known in found.items() if not wanted.items() <= known.items()]:
         raise ConfigError(f"{', '.join(lacking)} ignored the retention of topic {topic}: only trmq's brokers have one for each topic")
     rule = RetentionRule.of(next(iter(found.values())))

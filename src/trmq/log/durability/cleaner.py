@@ -57,6 +57,7 @@ class Cleaner:
         """Asked first, if only the full disk allows the removal."""
         self.before_round: Callable[[], Awaitable[None]] | None = None
         self.after_round: Callable[[], Awaitable[None]] | None = None
+        self.rounds = 0
         self.level = Pressure.NONE
         """How full the disk was in the last round."""
         self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
@@ -134,7 +135,7 @@ class Cleaner:
     async def expired_end(self) -> int:
         """The end of the segments that are older than the store's own time, whoever holds them."""
         store = self._store
-        ages = await self._segment_ages(self.now_ms(store.config.reserve_ms))
+        ages = await self.segment_ages(self.now_ms(store.config.reserve_ms))
         return store.min_phy + count_expired(store.config, ages) * store.log.segment_size
 
     def _is_hour(self, wall_ms: int) -> bool:
@@ -148,13 +149,14 @@ class Cleaner:
             return await self._clean(now_ms, at_once, self._is_hour(now_ms) if due is None else due)
 
     async def _clean(self, now_ms: int, at_once: bool, due: bool) -> int:
+        self.rounds += 1
         level = self._admit().level
         if level is not Pressure.NONE:
             self.on_pressure()
         if not (at_once or due or level is not Pressure.NONE):
             return 0
         truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
-        ages, planned_by = await self._segment_ages(now_ms), self._store.config
+        ages, planned_by = await self.segment_ages(now_ms), self._store.config
         expired = await self._not_held(deletable(planned_by, ages, Pressure.EXPIRED))
         spare = 0 if forced and not (expired and self.may_force) else min(expired, await self._unneeded())
         count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
@@ -194,7 +196,7 @@ class Cleaner:
     async def _still_forced(self) -> bool:
         return self.may_force is None or (await self.may_force() and self._pressure().level is Pressure.FORCE)
 
-    async def _segment_ages(self, now_ms: int) -> list[int | None]:
+    async def segment_ages(self, now_ms: int) -> list[int | None]:
         store = self._store
         async for segment in paced([segment for segment in store.log.segments if segment.begun_ms is None]):
             await loaded(store.disk, partial(store.begun_ms, segment, now_ms))

@@ -19,6 +19,7 @@ from trmq.broker.lite.service import loan_place
 from trmq.broker.operations.detours import Work, detour_of, due_ms, is_unfinished, with_key
 from trmq.broker.pop.journal import record_at
 from trmq.broker.pop.progress import Place, Progress
+from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.common.record import decode_record, encode_record
 from trmq.errors import RemoteProtocolError
@@ -237,7 +238,8 @@ class _Inquiry:
         if (moved_ms := offsets.rewound.get(f"{place.topic}@{one.group}", 0)) > message.store_ms:
             one.moved_ms = moved_ms
         from_first = known is not None and known.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
-        one.began_later = not from_first and (offsets.since_ms(one.group, place.topic) or 0) > message.store_ms > 0
+        since_ms = reads_since_ms(broker.topics, offsets, one.group, place.topic) or 0
+        one.began_later = not from_first and since_ms > message.store_ms > 0
         progress = broker.pops.table.get(place)
         if progress is not None and queue is not None and broker.pops.is_unmoved(progress, queue):
             one.pops = True

@@ -11,7 +11,6 @@ from trmq.broker.access.policy import on_group
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import attributes, groups, offsets
 from trmq.broker.tables.deletion import GROUP
-from trmq.broker.tables.offset_keys import of_group
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.runtime.pacing import Pace
@@ -149,7 +148,7 @@ def delete_group_list(broker: BrokerState, conn: Connection, command: Command) -
 
 def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_offsets: bool) -> HandlerSteps:
     """Delete groups durably, and their offsets if requested. The client must delete the retry topics itself."""
-    pace, cleaned = Pace(), False
+    pace, cleaned, removal = Pace(), False, broker.offsets.removals({GROUP + group for group in groups})
     for index, group in enumerate(groups):
         if index and pace.due():
             yield
@@ -159,7 +158,7 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
         if index and pace.due():
             yield
         is_lite = (known := broker.groups.get(group)) is not None and BIND_TOPIC in known.attributes  # Apache always removes its offsets
-        remove_offsets = (yield from broker.offsets.removal(of_group(group))) if clean_offsets or is_lite else None
+        remove_offsets = (yield from removal(GROUP + group)) if clean_offsets or is_lite else None
         broker.groups.delete(group)
         broker.stats.forget(group)
         if remove_offsets is not None:

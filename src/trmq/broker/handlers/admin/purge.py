@@ -41,13 +41,16 @@ async def _purge(broker: BrokerState, command: Command, config: TopicConfig) -> 
     if broker.changes is not None:
         await broker.changes.check()
     before = await _first_offsets(broker, config)
-    broker.deleted.note(deletion.PURGED + config.topic_name, broker.store.max_phy)
+    broker.note_hidden(deletion.PURGED + config.topic_name, broker.store.max_phy)
+    if broker.changes is not None and (problem := await broker.changes.commit_all()) is not None:
+        remark = f"{config.topic_name} may or may not be purged, because {problem}; repeat the request"
+        raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     await broker.retention.hide()
     messages = max(0, await _first_offsets(broker, config) - before)
     if broker.changes is None:
         await broker.metadata.confirmed()
         await _copied(broker)
-    else:  # the answer waits for the commit of the record, and the slaves should serve no purged message after it
+    else:  # the slaves should serve no purged message after the answer
         await broker.replication.slaves_know()
     return encode_response(command, ResponseCode.SUCCESS, PurgeTopicResponse(messages))
 

@@ -16,6 +16,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
 from trmq.broker.tables import attributes
 from trmq.broker.tables.deletion import removal
+from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.tables.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
@@ -46,14 +47,12 @@ from trmq.wire.headers.admin import (
     GetTopicStatsInfo,
 )
 from trmq.wire.names import check_topic, is_system_topic
-from trmq.wire.retention import RetentionRule
+from trmq.wire.retention import HOUR_MS, RetentionRule
 
 QUEUES_MAX = 65_535
 PERM_MAX = 15
 FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
 VERSION_CHARS_MAX = 1_000
-BEFORE_ALL_MS = 1
-"""A group that began at this time starts with the first message. 0 would mean an unknown time."""
 DELETIONS_MAX = 10_000
 """Names in one request. Each is noted in the table of deletions, and other deletions wait meanwhile."""
 
@@ -72,7 +71,7 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
         attributes=attributes.changed(known.attributes if known else {}, attributes.parse(header.attributes), attributes.TOPIC_VALUES),
     )
     check_config(broker, config)
-    broker.guard.check_change(conn, command, on_topic, header.topic, known, config)
+    _check_rights(broker, conn, command, known, config)
     if config == known and broker.changes is None:  # under elections, no committed record may have it yet
         return encode_response(command, ResponseCode.SUCCESS)
     _update(broker, config)
@@ -90,7 +89,7 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Ha
         kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.TOPIC_VALUES)
         config = msgspec.structs.replace(config, attributes=kept)
         check_config(broker, config)
-        broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
+        _check_rights(broker, conn, command, known, config)
         if config != known or broker.changes is not None:
             wanted.append(config)
     for config in wanted:
@@ -100,13 +99,18 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Ha
     return answer_when_published(broker, command)
 
 
+def _check_rights(broker: BrokerState, conn: Connection, command: Command, known: TopicConfig | None, config: TopicConfig) -> None:
+    """A stricter retention loses messages as a purge does, so it needs the same right."""
+    broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
+    brokers_hours = broker.store.config.reserve_ms / HOUR_MS
+    if known is not None and RetentionRule.of(config.attributes).is_stricter(RetentionRule.of(known.attributes), brokers_hours):
+        broker.guard.check_topic(conn, command, config.topic_name, "Delete", hidden=False)
+
+
 def _update(broker: BrokerState, config: TopicConfig) -> None:
     if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
         broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
     broker.topics.update(config)
-    for group in RetentionRule.of(config.attributes).groups:
-        if broker.offsets.since_ms(group, config.topic_name) is None:  # it would start at the end, and skip what was kept for it
-            broker.offsets.begin(group, config.topic_name, BEFORE_ALL_MS)
 
 
 def answer_when_published(broker: BrokerState, command: Command) -> Job:
@@ -181,9 +185,13 @@ def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str
             raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
         if topic not in broker.topics and (complaint := check_topic(topic)) is not None:
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
-        groups = yield from broker.offsets.groups_of(topic)
-        names |= {name: None for group in groups if (name := f"{RETRY_PREFIX}{group}+{topic}") in broker.topics}
         if len(topics) > 1 and pace.due():
+            yield
+    for key in (yield from broker.offsets.chosen(of_any(set(topics)))):
+        topic, _, group = key.rpartition("@")
+        if (name := f"{RETRY_PREFIX}{group}+{topic}") in broker.topics:
+            names[name] = None
+        if pace.due():
             yield
     return _deletion(broker, command, list(names))
 

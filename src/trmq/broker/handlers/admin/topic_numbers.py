@@ -7,7 +7,6 @@ from collections.abc import Container, Generator
 from functools import partial
 from typing import Any
 
-from trmq.broker.retention.holding import Holder
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS, TOPIC_PUT_NUMS, TOPIC_PUT_SIZE
 from trmq.broker.tables.topics import width
@@ -58,9 +57,9 @@ def topic_numbers(broker: BrokerState, conn: Connection, command: Command) -> Ha
 
 
 def _add_retention(broker: BrokerState, config: TopicConfig, numbers: TopicNumbers) -> None:
-    rule, held = RetentionRule.of(config.attributes), broker.retention.held
+    rule = RetentionRule.of(config.attributes)
     numbers.keep_hours, numbers.until_read = rule.hours, list(rule.groups)
-    numbers.held_bytes = {group: held[holder] for group in ("", *rule.groups) if (holder := Holder(config.topic_name, group)) in held}
+    numbers.held_bytes = broker.retention.held_by(config.topic_name)
 
 
 def _first_names(broker: BrokerState, after: str, count: int) -> Steps[list[str]]:

@@ -10,6 +10,7 @@ from functools import partial
 
 from trmq.broker.operations.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.operations.offset_check import commits_a_choice, offset_to_store, store_commit
+from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
 from trmq.errors import RemoteProtocolError
@@ -74,7 +75,8 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
             broker.offsets.begin(group, topic, min(int(began), broker.now_ms()))
         offset = _start(broker, group, topic, queue_id)
         if offset and PROVISIONAL in command.ext and _may_move(broker, conn, header):
-            broker.offsets.start_provisionally(group, topic, queue_id, offset, broker.offsets.since_ms(group, topic) or 0)
+            since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
+            broker.offsets.start_provisionally(group, topic, queue_id, offset, since_ms or 0)
     if offset is None:
         return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark="Not found, maybe this group consumer boot first")
     return encode_response(command, ResponseCode.SUCCESS, OffsetResponse(offset))
@@ -85,7 +87,8 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
     client choose. A group that starts at a time or at the first message chooses, unless the whole queue is newer than the group."""
     if _young(broker, topic, queue_id) or topic.startswith(RETRY_PREFIX):
         return 0
-    known, queue, since_ms = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id), broker.offsets.since_ms(group, topic)
+    known, queue = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id)
+    since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
     if known is None or queue is None or since_ms is None:
         return None
     broker.check_committed()
