@@ -62,8 +62,10 @@ class Broker(Node):
         if assignment.rule is not None:
             assignment.rule.start = await failover.open_epoch(assignment.epoch)
             failover.serving = assignment
+            failover.replica.role_taken(assignment.rule)
             return MasterRound(self, assignment.rule)
         failover.serving = assignment
+        failover.replica.role_taken(None)
         if at is not None:
             self.group.moment("a truncation", self)
             await sleep(self.world.fsync_s())

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, Protocol, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from trmq.broker.cluster.assignment import PATH as EPOCHS
 from trmq.broker.cluster.assignment import Failover
+from trmq.broker.cluster.replica_state import Loss, ReplicaState
 from trmq.broker.failover.vote import PATH as VOTE
+from trmq.broker.tables.group_file import Known
+from trmq.broker.tables.identity import Identity
 from trmq.broker.tables.lost_tail import LostTail
 from trmq.config import BrokerConfig
 from trmq.host import Disk
@@ -51,6 +54,12 @@ class Role(Protocol):
     def end(self) -> None: ...
 
 
+class _StoreFiles(NamedTuple):
+    identity: Identity
+    group_file: Known
+    lost_tail: LostTail
+
+
 class Node(Machine):
     """A broker's machine. Its name is also its address. `role` is None while its ports are closed."""
 
@@ -78,7 +87,9 @@ class Node(Machine):
         found = {path: data for path, data in self.files.now.items() if path != VOTE}
         self.files.durable = found | {path: data for path, data in self.files.durable.items() if path == VOTE}
         self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
-        self.failover = Failover(self.store, LostTail(self.disk), self.leaving.set, rebooted=self.rebooted)
+        replica = ReplicaState(self.store, _StoreFiles(Identity(), Known(), LostTail(self.disk)))
+        loss = Loss.PAGE_CACHE if self.rebooted else Loss.PROCESS_MEMORY
+        self.failover = Failover(self.store, replica, self.leaving.set, loss, rebooted=self.rebooted)
         self.rebooted = False
         self.failover.wake = cast(Signal, self.wake)
 

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
 from trmq.broker.cluster import assignment
+from trmq.broker.cluster.replica_state import ReplicaState
 from trmq.raft.messages import Position
 from trmq.replica.epochs import Epoch, EpochList
 
@@ -33,6 +34,7 @@ class _Failover(assignment.Failover):
         self.newcomer = False
         self._records, self.lost_tail = log.records, cast(Any, SimpleNamespace(damaged_at=None))
         self._store = cast(Any, SimpleNamespace(min_phy=0, max_phy=len(log.records)))
+        self.replica = ReplicaState(self._store, cast(Any, self))
 
     async def _save(self, epochs: EpochList) -> None:
         self.epochs = epochs

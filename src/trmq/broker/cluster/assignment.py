@@ -13,7 +13,8 @@ from contextlib import suppress
 import attrs
 import trio
 
-from trmq.broker.tables.lost_tail import LostTail
+from trmq.broker.cluster.replica_state import Loss, Permission, ReplicaState
+from trmq.broker.cluster.side_by_side import same
 from trmq.errors import DiskFull, StoreMismatch, Unreadable
 from trmq.host import Disk
 from trmq.log import Store
@@ -52,8 +53,16 @@ class Failover:
     """
 
     def __init__(
-        self, store: Store, lost_tail: LostTail, end_round: Callable[[], None], *, intact: bool = False, rebooted: bool = False
+        self,
+        store: Store,
+        replica: ReplicaState,
+        end_round: Callable[[], None],
+        loss: Loss,
+        *,
+        intact: bool = False,
+        rebooted: bool = False,
     ) -> None:
+        self.replica, lost_tail = replica, replica.lost_tail
         self.own_id = 0
         """The broker's id while it is a slave."""
         self.assignment = RoleAssignment()
@@ -85,7 +94,7 @@ class Failover:
         self.late_epoch = -1
         """The last epoch whose master has told this slave that it lacks older records, and so serves no client."""
         self.problem = "no election yet"
-        self.stopping = False
+        self._stopping = False
         """The broker has handed over, and will stop when its producers have moved."""
         self.interim = False
         """This master is about to hand over to a broker with older records. Its own consumers would skip those."""
@@ -93,7 +102,18 @@ class Failover:
         self._store, self._end_round, self._rebooted = store, end_round, rebooted or self._reboot_noted
         self._intact_at = 0 if intact and lost_tail.former is None and not self._reboot_noted else None
         """The first commit that this broker heard of after a possible loss."""
+        replica.elections_began(loss, reboot_marked=self._reboot_noted, newcomer_marked=self.newcomer)
         self.note_reboot()
+
+    @property
+    def stopping(self) -> bool:
+        return self._stopping
+
+    @stopping.setter
+    def stopping(self, stopping: bool) -> None:
+        assert stopping
+        self._stopping = True
+        self.replica.stop_began()
 
     # --- assignments
 
@@ -104,6 +124,8 @@ class Failover:
         if (assignment.master or assignment.rule) and assignment.epoch > self._elected_in:
             self.elections, self._elected_in = self.elections + 1, assignment.epoch
         self._rebooted &= assignment.rule is None
+        if assignment.rule is not None:
+            self.replica.election_won()
         if former.rule is not None:
             former.rule.over, self.spent_epoch = True, max(self.spent_epoch, former.epoch)
         if former.rule is not None or assignment.rule is not None:
@@ -136,7 +158,7 @@ class Failover:
     @property
     def lacks_room(self) -> bool:
         """Whether the disk is so full or so slow, or the log begins so late, that another broker should be the master."""
-        return self.unfit()
+        return not same("stay leader", not self.unfit(), self.replica.may(Permission.STAY_LEADER))
 
     @property
     def begins(self) -> int:
@@ -150,7 +172,7 @@ class Failover:
 
     def lose_tail(self, at: int) -> None:
         """The log is damaged from `at` on, so this broker lacks what it may have been elected for."""
-        self.lost_tail.note(at, *self.position())
+        self.replica.tail_lost(at, *self.position())
         self._intact_at = None
         if self.assignment.rule is not None:
             self.resign(self.assignment.rule)
@@ -158,6 +180,7 @@ class Failover:
         self.wake.set()
 
     def heard(self, committed: int) -> None:
+        self.replica.commit_heard(committed)
         if committed > self.committed:
             self.committed = committed
             if self._intact_at is None:
@@ -166,16 +189,19 @@ class Failover:
     @property
     def intact(self) -> bool:
         """Whether the log has every committed record that this broker has acknowledged."""
-        return self._intact_at is not None and self._store.max_phy >= self._intact_at
+        assert self.committed == self.replica.committed
+        old = self._intact_at is not None and self._store.max_phy >= self._intact_at
+        return same("vouch for commits", old, self.replica.may(Permission.VOUCH_FOR_COMMITS))
 
     @property
     def rebooted(self) -> bool:
         """Whether this broker has neither caught up nor won an election since it lost its page cache, or has moved."""
-        return self._rebooted and not self.intact
+        return not same("decide election", not (self._rebooted and not self.intact), self.replica.may(Permission.DECIDE_ELECTION))
 
     def note_move(self) -> None:
         """A store at a new address may be an old copy. So it counts like one that has lost its page cache."""
         self._rebooted, self._intact_at = True, None
+        self.replica.store_moved()
         self.note_reboot()
 
     def note_reboot(self) -> None:
@@ -192,7 +218,15 @@ class Failover:
     def unsure(self) -> bool:
         """Whether the queues show records that may be uncommitted, as after recovery and the end of a round; or see `interim`."""
         rule = self.serving.rule
-        return self.interim or (self._store.confirm > self.committed and (rule is None or self._store.confirm > rule.committed))
+        old = self.interim or (self._store.confirm > self.committed and (rule is None or self._store.confirm > rule.committed))
+        assert self.replica.may_serve_reads == self.replica.may(Permission.SERVE_READS)
+        return not same("serve reads", not old, self.replica.may_serve_reads)
+
+    def may_lead(self) -> bool:
+        return same("lead", self.lost_tail.former is None, self.replica.may(Permission.LEAD))
+
+    def _by_epochs(self) -> bool:
+        return same("truncate by epochs", not self.newcomer, self.replica.may(Permission.TRUNCATE_BY_EPOCHS))
 
     async def open_epoch(self, number: int) -> int:
         """Begin an epoch at the log's end, durably, and return its start. Raises `DiskFull`."""
@@ -209,13 +243,13 @@ class Failover:
         """`common_end` with a broker's log. Raises `CannotFollow` unless that broker `serves` as the master of `epoch`."""
         if not serves or theirs.last_number != epoch:
             raise CannotFollow(f"the broker at {master} does not serve as the master of epoch {epoch}")
-        return None if self.newcomer else common_end(self.epochs, self._store.max_phy, theirs, their_end)
+        return None if not self._by_epochs() else common_end(self.epochs, self._store.max_phy, theirs, their_end)
 
     async def adopt(self, epoch: int, theirs: EpochList, their_end: int) -> None:
         end = self._store.max_phy
         if theirs.last_number != epoch or not self.is_current(epoch):
             raise CannotFollow(f"the master's last epoch is {theirs.last_number}, but this broker follows epoch {self.assignment.epoch}")
-        if not self.newcomer and common_end(self.epochs, end, theirs, their_end) not in (None, end):
+        if self._by_epochs() and common_end(self.epochs, end, theirs, their_end) not in (None, end):
             raise CannotFollow("the master's log has changed since it was compared with this slave's")
         if theirs.entries != self.epochs.entries:
             await self._save(theirs)
@@ -226,15 +260,18 @@ class Failover:
         if self.position()[0] and not self.newcomer:
             await replace_file(self._store.disk, NEWCOMER_PATH, b"")
             self.newcomer = True
+            self.replica.became_newcomer()
 
     async def _settle_in(self) -> None:
         if self.newcomer:
             await remove_file(self._store.disk, NEWCOMER_PATH)
             self.newcomer = False
+            self.replica.joined_group()
 
     async def trim(self) -> None:
         """Drop the epochs that have no record here. Apache's broker would take them for a part of this log. Raises `DiskFull`."""
         self.committed = min(self.committed, self._store.max_phy)
+        self.replica.log_trimmed()
         if (epochs := self._of_the_log()).entries != self.epochs.entries:
             await self._save(epochs)
 

@@ -24,6 +24,8 @@ import trio
 
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import has_run, is_master
+from trmq.broker.cluster.replica_state import Permission
+from trmq.broker.cluster.side_by_side import same
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
 from trmq.config import BrokerConfig
@@ -126,9 +128,10 @@ class ControllerSession(ABC):
 
     async def _heartbeat(self, address: str) -> None:
         config, failover = self._config, self._failover
-        if failover.lost_tail.former is not None:
+        if not failover.may_lead():
             return
         (epoch, end), declines = failover.position(), failover.stopping or self._clock() < self._declines_until
+        same("take over", not (failover.stopping or failover.lacks_room), failover.replica.may(Permission.TAKE_OVER))
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,
@@ -158,7 +161,7 @@ class ControllerSession(ABC):
         if isinstance(rule := failover.assignment.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
-        if self._beats and failover.lost_tail.former is not None:
+        if self._beats and not failover.may_lead():
             self._beats = False
             await self._controller.hang_up()
         told, members = await self._replica_info()
@@ -211,7 +214,7 @@ class ControllerSession(ABC):
     async def _register(self) -> None:
         if not self._registered:
             broker, failover = self._broker, self._failover
-            store, end, rebooted = self._store_id(), None if failover.lost_tail.former else failover.position()[1], failover.rebooted
+            store, end, rebooted = self._store_id(), None if not failover.may_lead() else failover.position()[1], failover.rebooted
             fields = RegisterToController(*self._group, failover.own_id, broker.public_address, broker.now_ms(), store, end, rebooted)
             taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             moved = () if rebooted else (ResponseCode.CONTROLLER_INVALID_REPLICAS,)
@@ -229,7 +232,7 @@ class ControllerSession(ABC):
                     "has lost its log, do that for all brokers of the group, and start the last master first"
                 )
             self._registered, self._id_taken_since = True, math.inf
-        if not self._beats and self._failover.lost_tail.former is None:
+        if not self._beats and self._failover.may_lead():
             self._beats, self._stepped_down_at = True, -math.inf
             self._beat_soon()
 

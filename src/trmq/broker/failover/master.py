@@ -11,6 +11,8 @@ import trio
 from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
+from trmq.broker.cluster.replica_state import Permission
+from trmq.broker.cluster.side_by_side import same
 from trmq.broker.operations import late_log
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
@@ -70,7 +72,7 @@ class ElectedMaster(MasterRole):
         tables = broker.tables, broker.topics, broker.offsets, broker.delay, broker.deleted
         self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, *tables, locks)
         broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
-        if broker.group_file.lacks_from is not None:
+        if not same("serve as master", broker.group_file.lacks_from is None, broker.replica.may(Permission.SERVE_AS_MASTER)):
             logger.error("%s", late_log.problem(broker))
             broker.handlers |= dict.fromkeys(NEED_THE_WHOLE_LOG, late_log.refuse)
         elif broker.identity.was_master or not broker.store.min_phy:

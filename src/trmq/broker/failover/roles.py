@@ -10,6 +10,8 @@ import trio
 
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.assignment import Failover, RoleAssignment, forget_epochs
+from trmq.broker.cluster.replica_state import Loss, ReplicaState, loss_at_start
+from trmq.broker.cluster.side_by_side import same
 from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
@@ -54,7 +56,7 @@ class ElectedRoles:
         broker, failover = self._broker, self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
-        if (rule := failover.assignment.rule) is not None and broker.lost_tail.former is not None:
+        if (rule := failover.assignment.rule) is not None and not failover.may_lead():
             if broker.config.enable_dleger_commit_log:  # the vote has shown that no other voter has the lost records
                 await broker.lost_tail.forget()
             else:
@@ -68,6 +70,7 @@ class ElectedRoles:
                 self._nursery.start_soon(give_up, failover, assignment.rule, error)
                 assignment = RoleAssignment(assignment.epoch)
         failover.serving = assignment
+        failover.replica.role_taken(assignment.rule)
         broker.log_start.settings_pending = assignment.rule is not None
         _use_role(broker, 0 if assignment.rule is not None else failover.own_id or 1)
 
@@ -108,13 +111,17 @@ async def prepare_store(broker: BrokerState) -> None:
     """Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`."""
     if not broker.config.enable_dleger_commit_log:
         await forget_vote(broker.host.disk)
+    broker.replica = ReplicaState(broker.store, broker)
+    same("lead (start)", broker.lost_tail.refusal, broker.replica.refusal_to_lead)
     if broker.config.elects:
+        loss = loss_at_start(broker.identity, broker.last_stop, broker.host.boot_id, sync_flush=broker.store.config.sync_flush)
         clean = broker.last_stop in CLEAN and not (broker.last_stop == "new" and broker.identity.role)  # a power cut can take a whole log
         intact = (clean or broker.store.config.sync_flush) and not broker.identity.catches_up
         broker.identity.catches_up = not intact  # saved with the new boot id, before a port is opened
         killed = not clean and broker.identity.boot_id == broker.host.boot_id != ""
         rebooted = not (intact or killed or broker.store.config.sync_flush)
-        broker.failover = Failover(broker.store, broker.lost_tail, broker.rounds.restart_role, intact=intact, rebooted=rebooted)
+        same("loss at start", (intact, rebooted), (loss is Loss.NOTHING, loss is Loss.PAGE_CACHE))
+        broker.failover = Failover(broker.store, broker.replica, broker.rounds.restart_role, loss, intact=intact, rebooted=rebooted)
         _use_role(broker, 1)
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)

@@ -85,7 +85,7 @@ class GroupVote:
         failover.retire = self._retire
 
     def _note_loss(self) -> None:
-        if (former := self._failover.lost_tail.former) is not None:
+        if not self._failover.may_lead() and (former := self._failover.lost_tail.former) is not None:
             self._election.lost(Position(former.epoch, former.end), trio.current_time())
 
     async def own_id(self) -> int:

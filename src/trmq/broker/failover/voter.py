@@ -11,6 +11,8 @@ from collections.abc import Callable
 import msgspec
 
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
+from trmq.broker.cluster.replica_state import Permission
+from trmq.broker.cluster.side_by_side import same
 from trmq.raft.election import COMPARE_S, Election, Role
 from trmq.raft.messages import ElectionMessage, Heartbeat, Message, TakeOver
 from trmq.replica.commit import Majority
@@ -70,9 +72,11 @@ class Voter:
     def tick(self, now: float) -> None:
         election, rule = self._election, self._rule
         election.reluctant, election.begins = self._failover.lacks_room or self._failover.stopping, self._failover.begins
+        same("take over", not election.reluctant, self._failover.replica.may(Permission.TAKE_OVER))
         self._failover.note_reboot()
         election.intact, election.rebooted = self._failover.intact, self._failover.rebooted
         self._failover.interim = now < self._interim_until and election.heir(now) is not None
+        self._failover.replica.interim_changed(self._failover.interim)
         if rule is not None and election.role is Role.LEADER:
             if rule.has_majority:
                 self._majority_seen = now

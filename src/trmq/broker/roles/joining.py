@@ -18,6 +18,8 @@ from msgspec.structs import replace
 
 from trmq.broker.cluster.cluster_lookup import cluster_info, is_master
 from trmq.broker.cluster.join_protocol import ASK_S, EXPIRED, SlaveJoin, expired, join_request
+from trmq.broker.cluster.replica_state import Permission
+from trmq.broker.cluster.side_by_side import same
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.base.cold_reads import loaded
@@ -39,6 +41,7 @@ class Joining:
 
     def __init__(self, broker: BrokerState, follower: Follower, was_master: bool) -> None:
         self._broker = broker
+        same("truncate by records", was_master, broker.replica.may(Permission.TRUNCATE_BY_RECORDS))
         self.rules = SlaveJoin(broker.store, was_master=was_master)
         self.follower = follower
         self.client: RemotingClient
