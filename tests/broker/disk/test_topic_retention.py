@@ -17,7 +17,9 @@ from broker.secured import DENIED, SECURED, member
 from broker.timed import after, later
 from client import lab as cluster
 from trmq import connect, testing
+from trmq.broker.base.turns import finished
 from trmq.broker.handlers.admin import purge as purging
+from trmq.broker.operations.lag import known_topics
 from trmq.broker.retention.ages import ENDS_MAX, AgeLimit, LogEnds
 from trmq.broker.retention.holding import Holder
 from trmq.broker.retention.service import MEASURE_S, STEP_MIN_S
@@ -214,7 +216,7 @@ async def test_a_name_that_has_left_the_rule_is_no_group_of_the_topic(autojump_c
     async with cluster.running("a") as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1, attributes={"reserve.until.read": "biling"})
         await mq.admin.create_topic("T", attributes={"reserve.until.read": ""})
-        assert (await topic_row(mq, "T"))["groups"] == []
+        assert await finished(known_topics(lab.brokers["a"])) == {}  # the groups whose lag is reported
 
 
 @pytest.mark.parametrize("restart", [False, True])
