@@ -59,3 +59,9 @@ def test_the_limit_of_a_user_is_listed_exported_and_applied(cli):
 )
 def test_a_mistake_gets_a_sentence(cli, words, complaint):
     assert complaint in cli(*words.split(), code=2)
+
+
+def test_produce_waits_for_the_limit_longer_than_a_send_would(cli):
+    cli("topic", "create", "slow", "--queues", "2")
+    cli("topic", "limit", "slow", "10")
+    assert len(cli("produce", "slow", stdin=b"line\n" * 120).splitlines()) == 120

@@ -213,3 +213,33 @@ async def test_a_limit_leaves_the_stored_users_as_earlier_releases_read_them(aut
         file = json.loads(b"".join(table.encode()))
         assert (file["sendRates"], set(file["users"]["ann"])) == ({"ann": 7}, {"name", "isSuper", "enabled", "entries", "sealed"})
         assert table.table["ann"].rights == User("ann").rights
+
+
+@pytest.mark.parametrize("options", [{"sharding_key": "k"}, {}, {"delay": 1}], ids=["keyed", "any-queue", "alone"])
+async def test_enqueued_messages_wait_for_the_rate_and_leave_room_for_other_producers(autojump_clock, seed, options):
+    count = 600 if "delay" in options else 2500
+    async with running(seed) as rig, rig.mq.producer() as producer, rig.mq.producer(timeout=8) as other:
+        await rig.admin.limit_topic("T", 100)
+        await other.send_batch("T", [other.prepare("T", "debt") for _ in range(120)])
+        began = trio.current_time()
+        sends = [await producer.enqueue("T", b"%d" % number, **options) for number in range(count)]
+        await trio.sleep(1)
+        await other.send("T", "a batch of 1,000 would keep this out for ten seconds")
+        await producer.flush()
+        assert count / 100 - 1 < trio.current_time() - began < count / 100 + 2
+        await trio.sleep(3)
+        assert await stored(rig) == count + 121
+        if "sharding_key" in options:
+            offsets = [(await send.result()).offset for send in sends]
+            assert offsets == sorted(offsets)
+
+
+async def test_a_send_in_one_batch_with_enqueued_messages_fails_alone_at_its_timeout(autojump_clock, seed):
+    async with running(seed) as rig, rig.mq.producer(linger=0.1) as producer:
+        await rig.admin.limit_topic("T", 10)
+        await producer.send_batch("T", [producer.prepare("T", "debt") for _ in range(100)])
+        await producer.enqueue("T", "waits")
+        with pytest.raises(SendFailed, match="is limited"):
+            await producer.send("T", "fails")
+        await producer.flush()
+        assert await stored(rig) == 101

@@ -50,6 +50,7 @@ def produce(
 
     Each queue stores its lines in the order of the input, except for a line without a sharding key that needs a second try.
     Empty lines are skipped. Input with a byte order mark, such as UTF-16, is sent as UTF-8.
+    The command waits for a rate limit.
     If a send fails, the command stops reading, waits for the sends in flight, and lists the lines that were not sent.
 
     Example: seq 10 | trmq produce orders --tag test
@@ -174,7 +175,7 @@ class LineSender:
                 raise
             self._avoid_until[queue.broker_name] = trio.current_time() + AVOID_S
             try:
-                result = await self._producer.send(message)
+                result = await (await self._producer.enqueue(message)).result()
             except TrmqError as second:
                 raise (first if first.unknown else second) from None
             self._avoid_until.pop(result.queue.broker_name, None)

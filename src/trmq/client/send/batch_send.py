@@ -26,13 +26,15 @@ from .sender import Sender
 UNKNOWN_OFFSET = -1
 
 
-async def send_together(sender: Sender, parts: Sequence[Message], queue: MessageQueue | None) -> list[SendResult]:
+async def send_together(
+    sender: Sender, parts: Sequence[Message], queue: MessageQueue | None, *, wait_for_rate: bool = True
+) -> list[SendResult]:
     """Store `parts` in `queue` (None: in any one queue). They have the same topic and wait flag. Raises like `Sender.send`."""
     first = parts[0]
     body = encode_batch([(part.flag, part.body, part.properties.encode()) for part in parts])
     whole = Message(first.topic, body, first.unique_key, f"{WAIT}\x01{'false' if NO_WAIT in first.properties else 'true'}\x02")
     tries = SendTries(sender.retries, fixed_queue=queue is not None, retry_not_ok=sender.retry_not_ok)
-    stored = await sender.send(whole, queue=queue, code=RequestCode.SEND_BATCH_MESSAGE, tries=tries)
+    stored = await sender.send(whole, queue=queue, code=RequestCode.SEND_BATCH_MESSAGE, tries=tries, wait_for_rate=wait_for_rate)
     ids = stored.offset_message_id.split(",")
     if len(ids) != len(parts):
         raise SendFailed(f"the broker answered a batch of {len(parts)} messages with {len(ids)} ids", first.unique_key, unknown=True)

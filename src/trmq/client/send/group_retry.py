@@ -57,7 +57,7 @@ class GroupSender(Sender):
         if send.stored is not None and (send.stored.status is SendStatus.SEND_OK or not self.retry_not_ok):
             return True
         code = send.problem.code if isinstance(send.problem, RemoteRefused) else None
-        passes = code in (ResponseCode.NOT_LEADER_FOR_QUEUE, ResponseCode.FLOW_CONTROL)
+        passes = code == ResponseCode.NOT_LEADER_FOR_QUEUE or (code == ResponseCode.FLOW_CONTROL and send.waits_for_rate)
         return code is not None and not passes and judge_send(code) is Verdict.REFUSED
 
     async def _stay(self, send: Send, queue: MessageQueue, until: float) -> None:

@@ -4,6 +4,8 @@ One task keeps the time, and each request has a task. They belong to the client,
 
 A broker refuses a whole batch for one bad message. Then each message is sent again alone, and only the bad one fails.
 
+A rate limit fails no enqueued message: nothing was stored, so it returns to the buffer. A caller of `send` waits only for its `timeout`.
+
 **No failure passes unnoticed.** After an enqueued message has failed, every `flush` raises. The closing producer raises the failures that
 no caller has got (`receipts`). Rejected: a `flush` that raises a failure only once. Its caller may not be the one who enqueued the
 message, or may be cancelled before it gets the error.
@@ -36,6 +38,8 @@ YIELD_S = 0.002
 """While the buffer has room, `enqueue` lets other tasks run after this many seconds."""
 WARN_S = 60.0
 """The least time between two warnings about the status of enqueued messages."""
+LIMITED_S = 0.1, 0.3
+"""The range of a lane's pause after a rate limit has refused it. The broker saves the unused rate of a second."""
 FAILED_NOTE = "an enqueued message has failed, so each later flush() of this producer raises"
 """The faces copy the notes of an error to a cancellation that takes its place."""
 
@@ -249,11 +253,15 @@ class Outbox:
         try:
             if first.outcome is not None:
                 return  # the producer has given up meanwhile
+            watched = any(entry.watched for entry in entries)
             if len(entries) == 1:
-                outcomes = [await self._sender.send(first.message, timeout=first.timeout, queue=first.queue, selector=first.selector)]
+                stored = await self._sender.send(
+                    first.message, timeout=first.timeout, queue=first.queue, selector=first.selector, wait_for_rate=watched
+                )
+                outcomes = [stored]
             else:
                 queue = request.place if isinstance(request.place, MessageQueue) else None
-                outcomes = await send_together(self._sender, [entry.message for entry in entries], queue)
+                outcomes = await send_together(self._sender, [entry.message for entry in entries], queue, wait_for_rate=watched)
         except Exception as error:  # also that of a selector: it belongs to the caller, not to the client's nursery
             outcomes = [_own(error, entry, sent=True) for entry in entries]
         if first.outcome is None:
@@ -265,10 +273,13 @@ class Outbox:
             for entry in self.buffer.stranded(request):
                 self.buffer.withdraw(entry)
                 self._settle(entry, _own(error, entry, sent=False))
-        again = len(outcomes) > 1 and _is_refused(error)
-        self.buffer.ended(request, again_alone=again)
-        if not again:
-            for entry, outcome in zip(request.entries, outcomes, strict=True):
+        code = _refusal(error)
+        if code == ResponseCode.FLOW_CONTROL and (staying := [entry for entry in request.entries if not entry.watched]):
+            self.buffer.limited(request, staying, trio.current_time() + self._sender.instance.host.random.uniform(*LIMITED_S))
+        else:
+            self.buffer.ended(request, again_alone=len(outcomes) > 1 and _is_about_content(code))
+        for entry, outcome in zip(request.entries, outcomes, strict=True):
+            if entry.lane is None:  # otherwise it is sent again
                 self._settle(entry, outcome)
         self._look.set()
         self._ended.notify_all()
@@ -306,12 +317,15 @@ class Outbox:
             self._scope.cancel()
 
 
-def _is_refused(error: Exception | None) -> bool:
-    """Whether a broker has refused the request for its content, and no try has stored it."""
+def _refusal(error: Exception | None) -> int | None:
+    """The code with which a broker has refused the request, if no try has stored it."""
     if not isinstance(error, SendFailed) or error.unknown:
-        return False
-    cause = error.__cause__
-    return isinstance(cause, RemoteRefused) and cause.code != ResponseCode.FLOW_CONTROL and judge_send(cause.code) is Verdict.REFUSED
+        return None
+    return error.__cause__.code if isinstance(error.__cause__, RemoteRefused) else None
+
+
+def _is_about_content(code: int | None) -> bool:
+    return code is not None and code != ResponseCode.FLOW_CONTROL and judge_send(code) is Verdict.REFUSED
 
 
 def _own(error: Exception, entry: Entry, *, sent: bool) -> Exception:

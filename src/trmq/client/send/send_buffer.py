@@ -9,6 +9,10 @@ waiting messages are sorted into lanes again. So a key moves to its new queue on
 **Without a route** the queue of a key is unknown. Then one message goes ahead alone, and its send looks for the route.
 
 **Limits.** A message counts from its admission until its request ends. Messages that do not fit wait outside, in order.
+
+**A broker's rate limit.** Refused messages return to the head of their lane, which pauses. Then the lane has one request at a time, with
+one message at first and twice as many after each other request. A broker takes a batch of any size, and refuses all producers until it is
+paid for.
 """
 
 from __future__ import annotations
@@ -30,6 +34,8 @@ from trmq.wire.batch import FIXED_SIZE
 
 BATCH_BYTES, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX = 256 << 10, 1 << 20, 1000
 BUFFER_MESSAGES, BUFFER_BYTES = 10_000, 32 << 20
+SLOWED_S = 10.0
+"""A lane is as fast as before when no rate limit has refused it for this time."""
 DETOUR = re.compile(f"\x02(TIMER_\\w+|{TRAN_MSG}|{PRIORITY})\x01")
 """Finds the properties that brokers refuse or ignore in a batch."""
 NO_WAIT = f"\x02{WAIT}\x01false\x02"
@@ -107,6 +113,12 @@ class _Topic:
     """The `order` of each entry that is in a request."""
 
 
+@attrs.define
+class _Slowed:
+    resume_at: float
+    batch_max: int = 1
+
+
 @attrs.frozen
 class Request(Generic[E]):
     """Messages that are sent together. `newest` is the number of the buffer's last message at that time."""
@@ -131,6 +143,8 @@ class SendBuffer(Generic[E]):
         self._queues = queues
         self._admitted = admitted
         self._topics: dict[str, _Topic] = {}
+        self._slowed: dict[tuple[str, Place], _Slowed] = {}
+        """By topic and place. It outlasts an empty lane."""
         self._hurry_to = 0
 
     def add(self, entry: E, now: float, *, hurry: bool = False) -> bool:
@@ -170,11 +184,15 @@ class SendBuffer(Generic[E]):
     def take(self, now: float) -> Iterator[Request[E]]:
         """The requests that may start now. Call `ended` for each."""
         self.next_at = inf
+        if self._slowed:
+            self._slowed = {lane: slowed for lane, slowed in self._slowed.items() if now < slowed.resume_at + SLOWED_S}
         for name, topic in list(self._topics.items()):
             if (queues := self._queues(name)) is not topic.queues and queues != topic.queues:
                 self._sort_again(topic, queues)
             for lane in list(topic.lanes.values()):
-                while lane.entries and self._is_due(lane, now) and (entries := self._cut(topic, lane)):
+                slowed = self._slowed.get((name, lane.place)) if self._slowed else None
+                most = BATCH_MESSAGES_MAX if slowed is None else slowed.batch_max
+                while lane.entries and self._may_start(lane, slowed, now) and (entries := self._cut(topic, lane, most)):
                     lane.requests += 1
                     yield Request(entries, lane.place, self.newest)
                 if not lane.entries and not lane.requests:
@@ -184,9 +202,9 @@ class SendBuffer(Generic[E]):
 
     def ended(self, request: Request[E], *, again_alone: bool = False) -> None:
         """The request is over. With `again_alone` its messages stay, and each gets a request of its own."""
-        topic = self._topics[request.entries[0].message.topic]
-        topic.lanes[request.place].requests -= 1
-        topic.in_flight.difference_update([entry.order for entry in request.entries])
+        topic = self._close(request)
+        if self._slowed and (slowed := self._slowed.get((request.entries[0].message.topic, request.place))) is not None:
+            slowed.batch_max = min(BATCH_MESSAGES_MAX, max(slowed.batch_max, 2 * len(request.entries)))
         if again_alone:
             for entry in request.entries:
                 entry.alone = True
@@ -195,6 +213,23 @@ class SendBuffer(Generic[E]):
         for entry in request.entries:
             self._release(entry)
         self._admit_waiting()
+
+    def limited(self, request: Request[E], staying: Sequence[E], resume_at: float) -> None:
+        """In place of `ended`, if a rate limit has refused the request. Those of its messages that are not `staying` are finished."""
+        topic = self._close(request)
+        self._slowed[request.entries[0].message.topic, request.place] = _Slowed(resume_at)
+        for entry in reversed(staying):
+            _join_lane(topic, entry).entries.move_to_end(entry, last=False)
+        for entry in request.entries:
+            if entry.lane is None:
+                self._release(entry)
+        self._admit_waiting()
+
+    def _close(self, request: Request[E]) -> _Topic:
+        topic = self._topics[request.entries[0].message.topic]
+        topic.lanes[request.place].requests -= 1
+        topic.in_flight.difference_update([entry.order for entry in request.entries])
+        return topic
 
     def stranded(self, request: Request[E]) -> list[E]:
         """After a failed request: the entries that have waited for it to find their route, if it found none."""
@@ -239,6 +274,12 @@ class SendBuffer(Generic[E]):
     def _is_full(self, lane: _Lane) -> bool:
         return lane.size >= self.limits.max_batch_size or len(lane.entries) >= BATCH_MESSAGES_MAX
 
+    def _may_start(self, lane: _Lane, slowed: _Slowed | None, now: float) -> bool:
+        if slowed is not None and now < slowed.resume_at:
+            self.next_at = min(self.next_at, slowed.resume_at)
+            return False
+        return (slowed is None or not lane.requests) and self._is_due(lane, now)
+
     def _is_due(self, lane: _Lane, now: float) -> bool:
         first = next(iter(lane.entries))
         if first.number <= max(self._hurry_to, lane.hurry_to) or lane.place is Unnamed.NO_ROUTE or self._is_full(lane):
@@ -248,7 +289,7 @@ class SendBuffer(Generic[E]):
         self.next_at = min(self.next_at, first.since + self._linger)
         return False
 
-    def _cut(self, topic: _Topic, lane: _Lane) -> list[E]:
+    def _cut(self, topic: _Topic, lane: _Lane, most: int) -> list[E]:
         """Take the lane's next request out of it. [] if it has to wait for an earlier one."""
         first, unrouted = next(iter(lane.entries)), lane.place is Unnamed.NO_ROUTE
         if lane.requests and (unrouted or not (first.alone or lane.place is Unnamed.ANY_QUEUE)):
@@ -260,7 +301,7 @@ class SendBuffer(Generic[E]):
             if entry.order in topic.in_flight or (found and (entry.alone or room < 0 or waits == (NO_WAIT in entry.message.properties))):
                 break
             found.append(entry)  # type: ignore[arg-type]  # lanes hold only entries of this buffer
-            if entry.alone or unrouted or len(found) == BATCH_MESSAGES_MAX:
+            if entry.alone or unrouted or len(found) == most:
                 break
         for entry in found:
             _leave_lane(entry, lane)

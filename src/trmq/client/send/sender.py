@@ -9,7 +9,8 @@ only with `sendLatencyFaultEnable`. Connecting never uses up the time of later t
 nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting. A send also
 waits while its last master is handing over.
 
-A send that a rate limit refuses (FLOW_CONTROL) has stored nothing. It is tried again after a pause, until its `timeout`.
+A send that a rate limit refuses (FLOW_CONTROL) has stored nothing. It is tried again after a pause, until its `timeout`. For enqueued
+messages the `Outbox` does the waiting.
 
 `Window` limits the sends in flight to each broker. The other sends wait in line, and that wait does not count for their `timeout`.
 """
@@ -72,6 +73,7 @@ class Send:
     fixed_queue: bool
     reconsume: Reconsumed | None
     tries: SendTries
+    wait_for_rate: bool = True
     deadline: float = inf
     packed: tuple[Buffer, int] | None = None
     """The body as it is sent, and its sysFlag. A send compresses it only when its turn has come."""
@@ -80,6 +82,11 @@ class Send:
     pause_s: float = LIMITED_FIRST_S
     problem: TrmqError | None = None
     stored: SendResult | None = None
+
+    @property
+    def waits_for_rate(self) -> bool:
+        """After a try with an unknown outcome it always does, because its caller would not send it again."""
+        return self.wait_for_rate or self.tries.unknown
 
 
 @attrs.define(eq=False, slots=False)
@@ -147,6 +154,7 @@ class Sender:
         code: int = RequestCode.SEND_MESSAGE_V2,
         reconsume: Reconsumed | None = None,
         tries: SendTries | None = None,
+        wait_for_rate: bool = True,
     ) -> SendResult:
         key = message.unique_key
         if self._closed:
@@ -155,7 +163,7 @@ class Sender:
         tries = tries or SendTries(self.retries, fixed_queue=fixed, retry_not_ok=self.retry_not_ok)
         self._active += 1
         try:
-            return await self._send(Send(message, code, queue, selector, fixed, reconsume, tries), timeout)
+            return await self._send(Send(message, code, queue, selector, fixed, reconsume, tries, wait_for_rate), timeout)
         except trio.Cancelled as cancelled:
             note_unknown(cancelled, message)
             raise
@@ -287,7 +295,7 @@ class Sender:
 
     async def _wait_for_rate(self, send: Send) -> None:
         """The pauses vary, so that sends that were refused together do not return together."""
-        if (left := send.deadline - LAST_TRY_S - trio.current_time()) > 0:
+        if send.waits_for_rate and (left := send.deadline - LAST_TRY_S - trio.current_time()) > 0:
             await trio.sleep(min(left, send.pause_s * self.instance.host.random.uniform(0.5, 1.0)))
             send.pause_s = min(2 * send.pause_s, LIMITED_MAX_S)
             send.tries.limited()
