@@ -325,8 +325,8 @@ class Admin:
     def limit_group(self, group: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
         """Give the group at most `rate` messages a second at each broker group, and return their names. None removes the limit.
 
-        Like the next methods, it raises `ConfigError` for an unknown name, and if a broker has no limits, as Apache's. The other broker
-        groups have the change then. A warning names those that have no master now."""
+        Like the next methods, it raises `ConfigError` for an unknown name, and if a broker has no limits, as Apache's. It raises
+        `ConnectionLost` or `RequestTimeout` if a broker group has no master that answers. The other broker groups have the change then."""
 
     def pause_group(self, group: str, *, seconds: float | None = None, cluster: str | None = None) -> None:
         """Give the group no messages for `seconds`, or until `resume_group`. The end is a time of this machine's clock."""

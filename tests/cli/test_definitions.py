@@ -11,8 +11,13 @@ import trmq
 from manual_pages import section
 from process.server import Finished
 from trmq import cli
+from trmq.cli.definitions import masters, plan
+from trmq.cli.definitions.user_file import User
+from trmq.cli.definitions.user_plan import merged
+from trmq.client.admin.retention import count_before
 from trmq.message import PAUSED, PREPARED, SENDS_STATE
 from trmq.wire.limits import PAUSED_UNTIL, UNTIL_RESUMED
+from trmq.wire.retention import HOUR_MS
 
 pytestmark = pytest.mark.slow
 EXAMPLE, PLACED = re.findall(r"```jsonc\n(.*?)```", section("definitions.md", "The file"), re.DOTALL)
@@ -175,6 +180,7 @@ MISTAKES = {
     "# T": "is not JSON: begin a comment with //",
     '}, "groups": {"g": {"retry_delays": [1, -1]}': "group g: give retry_delays in seconds",
     '}, "groups": {"g": {"retry_delays": [], "retry_policy": {}}': "has both retry_delays and retry_policy",
+    '}, "groups": {"g": {"retry_delays": ' + str([1] * 5000) + "}": "group g: its retry delays and attributes may have 16,384 bytes",
     '}, "groups": {"TOOLS_CONSUMER": {}': "the brokers make and keep the group",
     '}, "users": {"u": {"policies": [{"resource": "*"}]}': "users.u.policies.0.actions is missing",
     '}, "group": {': "did you mean groups?",
@@ -204,3 +210,68 @@ def test_users_are_part_of_the_file(command, monkeypatch, tmp_path):
         assert (json.loads(text)["users"]["shop"]["send_rate"], command(broker, "diff", text).code) == (50, 0)
         with trmq.sync.connect(broker.namesrv, credentials=trmq.Credentials("shop", "s3//cret,]")) as shop:
             assert len(shop.admin.topic_stats("T")) == 8
+
+
+def test_a_user_from_the_brokers_configuration_prevents_every_change(command, monkeypatch):
+    monkeypatch.setenv("TRMQ_ACCESS_KEY", "root")
+    monkeypatch.setenv("TRMQ_SECRET_KEY", "secret")
+    keys = {"authenticationEnabled": True, "innerClientAuthenticationCredentials": '{"accessKey":"root","secretKey":"secret"}'}
+    with trmq.testing.broker(**keys) as broker:
+        done = command(broker, "apply", {"topics": {"T": {}}, "users": {"root": {"super": True, "send_rate": 5}}})
+        assert (done.code, "the user root is set in the broker's configuration" in done.sentence) == (2, True)
+        assert json.loads(command(broker, "export").out)["topics"] == {}
+
+
+def test_an_export_takes_a_users_rate_from_the_broker_groups_that_have_one():
+    free, limited = {"u": User("u")}, {"u": User("u", send_rate=5)}
+    assert merged({"apache": free, "trmq": limited, "apache-2": free}) == limited
+    for other in User("u", send_rate=6), User("u", is_super=True):
+        with pytest.raises(trmq.ConfigError, match="disagree about the user u"):
+            merged({"a": limited, "b": {"u": other}})
+
+
+def test_an_earlier_release_gets_the_topic_without_the_attributes_that_it_lacks(run, monkeypatch):
+    monkeypatch.setattr(masters, "release", lambda runtime: "trmq 0.1.0")
+    done = run("apply", {"topics": {"T": {"queues": 1, "attributes": {"trmq.send.rate": 7}}}})
+    assert "a runs trmq 0.1.0, so its topics do not get trmq.send.rate" in done.err
+    assert json.loads(run("export").out)["topics"] == {"T": {"queues": 1}}
+
+
+def test_a_further_broker_group_of_an_ordered_topic_gets_the_warning(run):
+    first = {"queues": 1, "only_on": ["a"]}
+    fifo = {"attributes": {"message.type": "FIFO"}}
+    assert "order" not in run("apply", {"topics": {"F": first | fifo, "T": first}}).out
+    lines = run("diff", {"topics": {"F": fifo, "T": {}}}).out.splitlines()
+    assert ["lose their order" in line for line in lines[:2]] == [True, False]
+
+
+def test_only_a_flag_makes_queues_that_take_messages_and_are_not_read(run, mq):
+    def wanted(queues, **more):
+        return {"topics": {"T": {"queues": queues, "read_queues": 2, **more}}}
+
+    assert "would take messages in 4 queues on a, and consumers would read only 2" in run("apply", wanted(4)).sentence
+    assert "T" not in mq.admin.topics()
+    assert run("apply", wanted(4), "--shrink").code == 0
+    assert run("apply", wanted(4, sys_flag=1)).code == 0
+    assert "would read only 2" in run("apply", wanted(5)).sentence
+
+
+@pytest.mark.parametrize(
+    ("present", "wanted", "hides"),
+    [
+        ({}, {"reserve.time": "1"}, True),
+        ({"reserve.time": "1", "reserve.until.read": "g"}, {"reserve.time": "1"}, True),
+        ({"reserve.time": "1000"}, {}, True),
+        ({"reserve.time": "1000"}, {"reserve.time": "500"}, False),
+        ({}, {"reserve.until.read": "g"}, False),
+    ],
+)
+def test_only_a_flag_gives_up_messages_by_a_stricter_retention(run, mq, monkeypatch, present, wanted, hides):
+    run("apply", {"topics": {"T": {"queues": 1, "attributes": present}}})
+    with mq.producer(timeout=60) as producer:
+        producer.send("T", b"old")
+    monkeypatch.setattr(plan, "count_before", lambda instance, queues, ms, at: count_before(instance, queues, ms + 100 * HOUR_MS, at))
+    file = {"topics": {"T": {"attributes": wanted}}}  # the message counts as 100 hours old
+    assert ("this gives up 1 message older than" in run("diff", file).out, run("apply", file).code) == (hides, 2 if hides else 0)
+    assert json.loads(run("export").out)["topics"]["T"].get("attributes", {}) == (present if hides else wanted)
+    assert run("apply", file, "--shrink").code == 0

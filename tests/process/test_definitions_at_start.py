@@ -84,3 +84,17 @@ async def test_only_the_first_elected_master_applies_the_file(autojump_clock: Mo
         await trio.sleep(30)
         assert "orders" not in made[new].topics
         nursery.cancel_scope.cancel()
+
+
+async def test_a_start_names_a_limit_that_it_removes_and_a_topic_that_it_leaves_out(autojump_clock, tmp_path, seed, caplog) -> None:
+    file = written(tmp_path, {"topics": {"T": {}, "audit": {"only_on": ["misspelt"]}}})
+    async with group(MODES[0], seed=seed, definitions_file=file) as made:
+        master = await made.master()
+        fields = {"topic": "T", "readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "attributes": "+trmq.send.rate=5"}
+        fields |= {"defaultTopic": "TBW102", "topicFilterType": "SINGLE_TAG", "order": "false"}
+        assert (await (await made.client(master)).ask(17, fields)).code == 0
+        await StartFile(made[master].config).apply(made[master])
+    warnings = "\n".join(record.getMessage() for record in caplog.records if record.levelname == "WARNING")
+    assert "has replaced a rate limit" in warnings
+    assert "trmq.send.rate 5 -> none" in warnings
+    assert "audit (misspelt)" in warnings

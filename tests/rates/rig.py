@@ -1,6 +1,7 @@
 """Consumers of each kind that note when they get a message, in a simulated cluster with a gRPC endpoint."""
 
 from collections import Counter
+from itertools import cycle
 from typing import NamedTuple
 
 import trio
@@ -36,10 +37,10 @@ class Members:
                     await message.ack()
 
     async def _by_grpc(self, number):
-        """A refusal would end the test."""
+        """A refusal would end the test. Like Java's client, it asks the broker groups in turn."""
         client, invisible = self._rig.client(f"{self._group}{number}"), None if self._kind == "grpc-push" else 30.0
-        while True:
-            if messages := await client.receive(self._topic, self._group, invisible=invisible, wait=20):
+        for broker in cycle(sorted((await self._rig.admin.route(self._topic)).brokers)):
+            if messages := await client.receive(self._topic, self._group, invisible=invisible, wait=20, broker=broker):
                 self.got += [Got(trio.current_time(), number, one.system_properties.queue_id, one.body) for one in messages]
                 await client.ack(self._group, *messages)
 

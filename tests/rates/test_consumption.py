@@ -129,7 +129,7 @@ async def test_each_broker_group_gives_the_rate(autojump_clock, seed, kind):
         members = Members(rig, kind, 2)
         await trio.sleep(3)
         got = await members.during(10)
-        assert 500 <= len(got) <= 1100 if kind == "grpc-simple" else 900 <= len(got) <= 1100
+        assert 900 <= len(got) <= 1100
         assert all(sum(one.body.startswith(broker) for one in got) <= 550 for broker in (b"a", b"b"))
 
 

@@ -96,6 +96,7 @@ def received(history: History) -> Iterator[LimitedReceived]:
     "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
+    upstream="has no limits",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -110,6 +111,7 @@ def at_most_the_rate(history: History) -> Witnesses:
     "No broker gives a paused group a message, also after a restart or a failover.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
+    upstream="has no pause",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -125,6 +127,7 @@ def nothing_while_paused(history: History) -> Witnesses:
     "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
+    upstream="has no limits",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -140,6 +143,7 @@ def sends_within_the_rate(history: History) -> Witnesses:
     source=SOURCE,
     kind="eventually",
     mutants=("a_turn_waits_for_the_deadline",),
+    upstream="has no limits",
     modes=FEATURE_MODES,
     visible="client",
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from pathlib import Path
 
 from trmq.broker.state import BrokerState
@@ -12,11 +13,12 @@ from trmq.client.core.routes import MASTER
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, TrmqError
 
-from .file import read_definitions
+from .file import ONLY_ON, read_definitions
 from .masters import read_master
-from .plan import Plan, checked_config
+from .plan import NAMED_MAX, Plan, checked_config
 from .settings import GROUP, TOPIC
-from .user_file import read_passwords
+from .user_file import User, read_passwords
+from .user_plan import ONLY_AS_CONFIGURED
 
 logger = logging.getLogger("trmq.cli")
 
@@ -32,12 +34,22 @@ class StartFile:
                 for broker in ("", *one.per_broker):
                     checked_config(file, kind, name, broker, None)
         configured = {one.access_key for one in (config.inner_credentials, config.first_user) if one is not None}
-        for name in file.users:
+        for name, user in file.users.items():
             if not config.authentication_enabled:
                 raise file.document.error(("users",), "users need authenticationEnabled=true: set that, or remove them from the file")
+            if name in configured and user != User(name, is_super=True):
+                raise file.document.error(("users", name), f"the user {name} {ONLY_AS_CONFIGURED}")
             if name not in self._passwords and name not in configured:
                 remedy = f'set definitionsPasswordsFile to a file with {{"{name}": "PASSWORD"}}'
                 raise file.document.error(("users", name), f"a new store would lack the user {name}, which needs a password: {remedy}")
+
+    def _left_out(self, broker: str) -> Iterator[str]:
+        """One broker cannot tell a misspelt broker group from one that has not started yet. So it names what the file keeps from it."""
+        for section, entries in self._file.sections.items():
+            others = [f"{name} ({', '.join(one.only_on or ())})" for name, one in entries.items() if not one.belongs_on(broker)]
+            if others:
+                more = f" and {len(others) - NAMED_MAX:,} more" if len(others) > NAMED_MAX else ""
+                yield f"{ONLY_ON} keeps these {section} from broker group {broker}: {', '.join(others[:NAMED_MAX])}{more}"
 
     async def apply_if_elected(self, broker: BrokerState) -> None:
         """Only the first master that this broker knows applies the file. After a later failover, it would undo newer changes."""
@@ -57,8 +69,12 @@ class StartFile:
                 await plan.add_changes(self._passwords)
                 if plan.hiding is not None:
                     raise plan.hiding
+                for note in (*plan.notes, *self._left_out(config.broker_name)):
+                    logger.warning("%s: %s", name, note)
                 for step in plan.steps:
                     await step.run()
+                    if step.replaces_limit:
+                        logger.warning("%s has replaced a rate limit; to keep a limit, put it into that file: %s", name, step.text)
             except TrmqError as error:
                 outcome = "not applied" if isinstance(error, ConfigError) else "not applied completely, so run `trmq cluster apply`"
                 logger.error("the definitions are %s: %s", outcome, error)

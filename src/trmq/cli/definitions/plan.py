@@ -10,14 +10,22 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.handlers.admin.group import REPEATED_BYTES_MAX
 from trmq.broker.tables import attributes
+from trmq.cli.base.retention_time import reserved_hours, time_text
 from trmq.client import Client
 from trmq.client.admin.new_broker import introduce_groups
 from trmq.client.admin.results import QueueStats
+from trmq.client.admin.retention import count_before
+from trmq.client.admin.tables import attribute_changes
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError
 from trmq.message import SENDS_STATE, WRITE
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.limits import CONSUME_RATE, SEND_RATE
+from trmq.wire.retention import HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule
 
 from . import user_plan
 from .file import ONLY_ON, PER_BROKER, Definitions, belongs_to_brokers
@@ -26,8 +34,8 @@ from .settings import GROUP, TOPIC, Config, Kind, config_of, settings_of
 from .user_plan import Step
 
 NAMED_MAX = 5
-NOT_IN_APACHE = ("trmq.", "reserve.")
-"""Prefixes of the attributes that Apache 5 refuses. It knows reserve.time only with its tiered store."""
+NEW_ATTRIBUTES = ("trmq.", "reserve.")
+"""Prefixes of the attributes that Apache 5 and trmq 0.1 refuse. Apache knows reserve.time only with its tiered store."""
 
 
 class Plan:
@@ -64,12 +72,12 @@ class Plan:
                 self.notes.append(f"{master.name} runs {master.release}, so it gets no users")
                 continue
             with naming(f"the users of broker group {master.name}"):
-                present = await user_plan.users_of(master.access)
+                present, configured = await user_plan.users_of(master.access), await master.access._configured_users()
             wanted = self._file.users
-            if master.release.startswith("Apache") and any(user.send_rate for user in wanted.values()):
+            if _lacks_new_attributes(master) and any(user.send_rate for user in wanted.values()):
                 self.notes.append(f"{master.name} runs {master.release}, so its users do not get send_rate")
                 wanted = {name: replace(user, send_rate=0) for name, user in wanted.items()}
-            self.steps += user_plan.plan(master.access, master.name, present, wanted, passwords)
+            self.steps += user_plan.plan(master.access, master.name, present, wanted, passwords, configured)
 
     async def _compare(self, kind: Kind, name: str, master: Master, lacking: set[str]) -> None:
         document, place, subject = self._file.document, (kind.section, name), f"{kind.word} {name}"
@@ -94,26 +102,59 @@ class Plan:
                 if (fixed := present.attributes.get(key, default)) != wanted.attributes.get(key, default):
                     remedy = "give it that attribute, or use another topic"
                     raise document.error((*place, "attributes", key), f"{subject} has {key}={fixed}, which cannot change: {remedy}")
-            text += await self._consequences(master, present, wanted)
-        self.steps.append(Step(f"{master.name}: {subject}: {text}", partial(self._write, master, name, wanted, present)))
+            text += await self._removed_queues(master, present, wanted) + await self._stricter_retention(master, present, wanted)
+        if isinstance(wanted, TopicConfig):
+            before = present if isinstance(present, TopicConfig) else TopicConfig(name, 0, 0)
+            text += self._unread_queues(master, before, wanted) + self._moved_keys(before, wanted)
+        write = partial(self._write, master, name, wanted, present)
+        self.steps.append(Step(f"{master.name}: {subject}: {text}", write, _replaces_limit(present, wanted)))
 
     async def _queues(self, master: Master, topic: str) -> list[QueueStats]:
         return await self._mq.admin._queue_stats(topic, {master.name: {MASTER: master.tables.address}})
 
-    async def _consequences(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
-        name, text = wanted.topic_name, ""
-        if wanted.read_queue_nums < present.read_queue_nums:
-            queues = await self._queues(master, name)
-            removed = range(wanted.read_queue_nums, present.read_queue_nums)
-            if hidden := sum(one.max_offset - one.min_offset for one in queues if one.queue.queue_id in removed):
-                text += f"; this hides {hidden:,} message{'s' * (hidden != 1)} from consumers"
-                problem = f"topic {name} has {present.read_queue_nums} queues on {master.name}, and with {wanted.read_queue_nums} consumers"
-                remedy = f'add "read_queues": {present.read_queue_nums}, or run `trmq cluster apply` with --shrink'
-                error = self._file.document.error((TOPIC.section, name), f"{problem} would not see {hidden:,} of its messages: {remedy}")
-                self.hiding = self.hiding or error
-        if wanted.write_queue_nums != present.write_queue_nums and (present.order or present.attributes.get("message.type") == "FIFO"):
-            text += "; sharding keys move to other queues, so unread messages can lose their order"
-        return text
+    def _hides(self, topic: str, problem: str, remedy: str) -> None:
+        text = f"topic {topic} {problem}: {remedy}, or run `trmq cluster apply` with --shrink"
+        self.hiding = self.hiding or self._file.document.error((TOPIC.section, topic), text)
+
+    # Each of the next methods returns one consequence of a change in words, or "".
+
+    async def _removed_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
+        name, removed = wanted.topic_name, range(wanted.read_queue_nums, present.read_queue_nums)
+        queues = await self._queues(master, name) if removed else []
+        if not (hidden := sum(one.max_offset - one.min_offset for one in queues if one.queue.queue_id in removed)):
+            return ""
+        problem = f"has {present.read_queue_nums} queues on {master.name}, and with {wanted.read_queue_nums} consumers"
+        self._hides(name, f"{problem} would not see {hidden:,} of its messages", f'add "read_queues": {present.read_queue_nums}')
+        return f"; this hides {hidden:,} message{'s' * (hidden != 1)} from consumers"
+
+    async def _stricter_retention(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
+        old, new, address = RetentionRule.of(present.attributes), RetentionRule.of(wanted.attributes), master.tables.address
+        if old == new or not new.is_stricter(old, brokers_hours := await reserved_hours(self._mq, address)):
+            return ""
+        name, hours, instance = wanted.topic_name, new.hours_or(brokers_hours), self._mq.admin._instance
+        before_ms = instance.host.wall_ms() - round(hours * HOUR_MS)
+        if not (count := await count_before(instance, await self._queues(master, name), before_ms, address)):
+            return ""
+        messages = f"{count:,} message{'s' * (count != 1)} older than {time_text(hours)}"
+        problem = f"has {messages} on {master.name}, which the file's retention gives up for ever"
+        self._hides(name, problem, f"give it its present {RESERVE_TIME} and {UNTIL_READ}")
+        return f"; this gives up {messages} for ever"
+
+    def _unread_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
+        written, read = wanted.write_queue_nums, wanted.read_queue_nums
+        was_so = present.read_queue_nums <= read and written <= present.write_queue_nums
+        if written <= read or was_so:
+            return ""
+        problem = f"would take messages in {written} queues on {master.name}, and consumers would read only {read}"
+        self._hides(wanted.topic_name, problem, "remove read_queues")
+        return f"; consumers do not read {written - read} of the queues that take messages"
+
+    def _moved_keys(self, present: TopicConfig, wanted: TopicConfig) -> str:
+        """A key's queue depends on the queues of all broker groups, so a further group moves keys too."""
+        existing = [one for master in self._masters if (one := master.sections[TOPIC.section].get(wanted.topic_name)) is not None]
+        if wanted.write_queue_nums == present.write_queue_nums or not any(map(_is_ordered, existing)):
+            return ""
+        return "; sharding keys move to other queues, so unread messages can lose their order"
 
     async def _write(self, master: Master, name: str, wanted: Any, present: Any) -> None:
         is_topic, admin = isinstance(wanted, TopicConfig), self._mq.admin
@@ -158,6 +199,11 @@ def checked_config(file: Definitions, kind: Kind, name: str, broker: str, presen
     if isinstance(wanted, TopicConfig) and changes:
         with file.document.at(place, subject):
             attributes.check_policy(wanted)
+    if isinstance(wanted, SubscriptionGroupConfig) and _change(kind, present, wanted):
+        stored = [wanted.group_retry_policy, wanted.subscription_data_set or [], attribute_changes(before, wanted.attributes)]
+        if len(encode_body(stored)) > REPEATED_BYTES_MAX:
+            text = f"{subject}: its retry delays and attributes may have {REPEATED_BYTES_MAX:,} bytes together: give fewer"
+            raise file.document.error((kind.section, name), text)
     return wanted
 
 
@@ -165,18 +211,31 @@ def is_apache_4(master: Master) -> bool:
     return master.release.startswith("Apache 4")
 
 
+def _lacks_new_attributes(master: Master) -> bool:
+    return master.release.startswith(("Apache", "trmq 0.1."))
+
+
 def _storable(kind: Kind, master: Master, wanted: Config, present: Config, lacking: set[str]) -> Config:
     """`wanted` without the changes that this broker would refuse or forget. Their names are added to `lacking`."""
     storable = wanted
     if is_apache_4(master):
         storable = replace(wanted, **{one.field: getattr(present, one.field) for one in kind.settings.values() if one.since_5})
-    elif master.release.startswith("Apache"):
-        kept = {name: value for name, value in present.attributes.items() if name.startswith(NOT_IN_APACHE)}
-        taken = {name: value for name, value in wanted.attributes.items() if not name.startswith(NOT_IN_APACHE)}
+    elif _lacks_new_attributes(master):
+        kept = {name: value for name, value in present.attributes.items() if name.startswith(NEW_ATTRIBUTES)}
+        taken = {name: value for name, value in wanted.attributes.items() if not name.startswith(NEW_ATTRIBUTES)}
         storable = replace(wanted, attributes=kept | taken)
     if storable is not wanted:
         lacking.update(name for name, _, _ in _differences(kind, storable, wanted))
     return storable
+
+
+def _replaces_limit(present: Config | None, wanted: Config) -> bool:
+    had = {} if present is None else present.attributes
+    return any(rate in had and had[rate] != wanted.attributes.get(rate) for rate in (SEND_RATE, CONSUME_RATE))
+
+
+def _is_ordered(topic: Config) -> bool:
+    return isinstance(topic, TopicConfig) and (topic.order or topic.attributes.get("message.type") == "FIFO")
 
 
 def _opens_too_soon(present: TopicConfig, wanted: TopicConfig) -> bool:

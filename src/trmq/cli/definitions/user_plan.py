@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from trmq.broker.access.policy import Entry
 from trmq.client.admin.access import Access
@@ -16,10 +18,14 @@ from trmq.wire.codes import RequestCode
 
 from .user_file import User, Users
 
+ONLY_AS_CONFIGURED = 'is set in the broker\'s configuration, and cannot change: give it only {"super": true}, or remove it from the file'
+
 
 class Step(NamedTuple):
     text: str
     run: Callable[[], Awaitable[object]]
+    replaces_limit: bool = False
+    """It changes or removes a rate limit, which an operator may have set in an emergency."""
 
 
 async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
@@ -46,18 +52,22 @@ async def users_of(access: Access) -> Users:
 
 
 def merged(groups: Mapping[str, Users]) -> Users:
-    """A new group may lack users. Raises `ConfigError` if two groups give one user different rights."""
+    """A new group may lack users, and Apache's lack their rates. Raises `ConfigError` if two groups disagree otherwise about a user."""
     found: dict[str, tuple[str, User]] = {}
     for group, users in groups.items():
         for name, user in users.items():
             first, known = found.setdefault(name, (group, user))
-            if known != user:
+            rate = known.send_rate or user.send_rate
+            found[name] = first, replace(known, send_rate=rate)
+            if found[name][1] != replace(user, send_rate=user.send_rate or rate):
                 raise ConfigError(f"the broker groups {first} and {group} disagree about the user {name}: choose one with --broker")
     return {name: user for name, (_, user) in found.items()}
 
 
-def plan(access: Access, group: str, present: Users, wanted: Users, passwords: Mapping[str, str]) -> Iterator[Step]:
-    """Raises `ConfigError` if a new user has no password."""
+def plan(
+    access: Access, group: str, present: Users, wanted: Users, passwords: Mapping[str, str], configured: Collection[str] = ()
+) -> Iterator[Step]:
+    """Raises `ConfigError` if a new user has no password, or a user from the broker's configuration would change."""
     if missing := sorted(wanted.keys() - present.keys() - passwords.keys()):
         raise ConfigError(
             f'the broker group {group} lacks {", ".join(missing)}, and a new user needs a password: give a file with {{"{missing[0]}": '
@@ -65,8 +75,10 @@ def plan(access: Access, group: str, present: Users, wanted: Users, passwords: M
         )
     for name, user in wanted.items():
         steps = [] if name in present else [Step("create", partial(access.create_user, name, passwords[name]))]
-        for text, run in (*steps, *_changes(access, present.get(name, User(name)), user)):
-            yield Step(f"{group}: {name}: {text}", run)
+        for step in (*steps, *_changes(access, present.get(name, User(name)), user)):
+            if name in configured:
+                raise ConfigError(f"{group}: the user {name} {ONLY_AS_CONFIGURED}")
+            yield step._replace(text=f"{group}: {name}: {step.text}")
 
 
 def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
@@ -91,7 +103,7 @@ def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
     yield from revoke(allows=False)
     if old.send_rate != new.send_rate:
         text = f"limit to {new.send_rate:,} sends a second" if new.send_rate else "remove the limit on sends"
-        yield Step(text, partial(access.limit_user, name, new.send_rate or None))
+        yield Step(text, partial(access.limit_user, name, new.send_rate or None), replaces_limit=bool(old.send_rate))
     if old.is_super < new.is_super:
         yield Step("make a Super user", partial(update, is_super=True))
     if old.enabled < new.enabled:

@@ -73,7 +73,7 @@ def apply_cluster(
     delete
         Delete the topics and groups that the file lacks, with their messages and offsets.
     shrink
-        Remove queues even if they hold messages.
+        Make changes that hide messages: fewer queues to read, or a stricter retention.
     """
     return _run(file, passwords, dry_run=False, delete=delete, shrink=shrink, broker=broker, cluster=cluster, namesrv=namesrv)
 

@@ -8,15 +8,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from trmq.cli.base.retention_time import SECONDS, reserved_hours, time_text
 from trmq.client import Client
 from trmq.client.admin.retention import count_before
 from trmq.common.plain_text import amount, inert
-from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.survey.changes import masters_of
 from trmq.wire.retention import BROKERS_TIME, GROUP_SEPARATOR, HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule, check_retention
-
-SECONDS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
 
 def retention_attributes(keep: str | None, until_read: str | None) -> dict[str, str]:
@@ -35,12 +33,6 @@ def retention_attributes(keep: str | None, until_read: str | None) -> dict[str, 
     return attributes
 
 
-def _time(hours: float) -> str:
-    """As --keep takes it."""
-    seconds = max(1, round(hours * 3600))
-    return next(f"{seconds // size}{unit}" for unit, size in SECONDS.items() if not seconds % size)
-
-
 async def masters_with(mq: Client, topic: str, cluster: str | None) -> list[str]:
     """The addresses of the masters that have the topic."""
     in_cluster = {info.broker_name for info in await mq.admin.masters(cluster)}
@@ -52,17 +44,11 @@ async def _attributes(mq: Client, topic: str, addresses: Sequence[str]) -> dict[
     return {address: {} if config is None else config.attributes for address, config in configs.items()}
 
 
-async def _brokers_hours(mq: Client, address: str) -> float:
-    with suppress(RemoteRefused, KeyError, ValueError):  # this user may not ask
-        return float((await mq.admin.broker_config(address))["fileReservedTime"])
-    return BrokerConfig().file_reserved_time
-
-
 async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], addresses: Sequence[str]) -> None:
     """Raises `ConfigError` if the new rule is stricter at one of these masters, and the topic has messages that are too old for it."""
     stricter = []
     for address, known in (await _attributes(mq, topic, addresses)).items():
-        new, brokers_hours = RetentionRule.of({**known, **wanted}), await _brokers_hours(mq, address)
+        new, brokers_hours = RetentionRule.of({**known, **wanted}), await reserved_hours(mq, address)
         if new.is_stricter(RetentionRule.of(known), brokers_hours):
             stricter.append((new.hours_or(brokers_hours), new))
     if not stricter:
@@ -71,7 +57,9 @@ async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], addr
     if messages := await count_before(instance, await mq.admin.topic_stats(topic), instance.host.wall_ms() - round(hours * HOUR_MS)):
         once = ", once they are read" if new.groups else ""
         effect = f"lets the broker delete them{once}" if new.hours is None else f"hides them for ever{once}, and frees no disk"
-        raise ConfigError(f"topic {topic} has {messages:,} messages that are older than {_time(hours)}; this {effect}: add --yes to do it")
+        raise ConfigError(
+            f"topic {topic} has {messages:,} messages that are older than {time_text(hours)}; this {effect}: add --yes to do it"
+        )
 
 
 async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addresses: Sequence[str]) -> None:
@@ -88,7 +76,7 @@ async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addr
 
 
 def _kept(hours: float | None, groups: tuple[str, ...] | list[str]) -> str:
-    time = "for the broker's time (fileReservedTime)" if hours is None else f"for {_time(hours)}"
+    time = "for the broker's time (fileReservedTime)" if hours is None else f"for {time_text(hours)}"
     return f"{time}, and until read by {', '.join(groups)}" if groups else time
 
 

@@ -175,7 +175,7 @@ def apply_user(
     async def work(mq: Client) -> None:
         steps: list[Step] = []
         for group, access in (await by_broker_group(mq.admin.access, cluster, broker)).items():
-            steps += plan(access, group, await users_of(access), wanted, secrets)
+            steps += plan(access, group, await users_of(access), wanted, secrets, await access._configured_users())
         await run_steps(steps, dry_run=dry_run)
 
     return with_client(work, namesrv)

@@ -16,7 +16,17 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.wire.bodies import Body, decode_body, encode_body
-from trmq.wire.bodies.access import ACTIONS, KINDS, REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo
+from trmq.wire.bodies.access import (
+    ACTIONS,
+    KINDS,
+    MARK_CONFIGURED,
+    REPLICATED,
+    SUBJECT_PREFIX,
+    AclInfo,
+    PolicyEntryInfo,
+    PolicyInfo,
+    UserInfo,
+)
 from trmq.wire.codes import RequestCode
 
 from .limits import NO_LIMITS_THERE, checked_rate
@@ -175,6 +185,11 @@ class Access:
         if missing := {one.broker_name for one in brokers} - {one.broker_name for one in brokers if one.broker_id == MASTER}:
             raise ConfigError(f"{', '.join(sorted(missing))} has no master now, and keeps users of its own: try again later")
         return brokers
+
+    async def _configured_users(self) -> set[str]:
+        """The users from the masters' configurations, which no request can change. Apache's brokers name none."""
+        found = await self._read(None, RequestCode.AUTH_LIST_USER, {MARK_CONFIGURED: "true"}, list[UserInfo])
+        return {one.username or "" for one in found if one.trmq_configured}
 
     async def _refuse_down_groups(self, cluster: str | None) -> None:
         """A group without any running broker is not among the listed brokers. Only trmq's name servers remember it."""

@@ -572,8 +572,8 @@ class Admin:
     async def limit_group(self, group: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
         """Give the group at most `rate` messages a second at each broker group, and return their names. None removes the limit.
 
-        Like the next methods, it raises `ConfigError` for an unknown name, and if a broker has no limits, as Apache's. The other broker
-        groups have the change then. A warning names those that have no master now.
+        Like the next methods, it raises `ConfigError` for an unknown name, and if a broker has no limits, as Apache's. It raises
+        `ConnectionLost` or `RequestTimeout` if a broker group has no master that answers. The other broker groups have the change then.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq:
@@ -598,19 +598,20 @@ class Admin:
         await self._set_of_group(group, PAUSED_UNTIL, None, cluster)
 
     async def _set_of_group(self, group: str, name: str, value: int | None, cluster: str | None) -> list[str]:
-        if (settings := await self.group(group)) is None:
-            raise ConfigError(f"group {group} does not exist: check its name, or create it first")
-        return await limits.set_of_group(self._instance, await self._broker_groups(cluster), settings, name, value)
+        groups = await limits.with_down_groups(self._instance, await self._broker_groups(cluster), cluster)
+        return await limits.set_of_group(self._instance, groups, group, name, value)
 
     async def limit_topic(self, topic: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
         """Let producers send `rate` messages a second to the topic at each of its broker groups, and return their names. None removes
         the limit."""
         limits.checked_rate(rate)
+        known = await limits.with_down_groups(self._instance, await self._broker_groups(cluster), cluster)
+        groups = {name: members for name, members in known.items() if not members}  # no route says whether these have the topic
         try:
-            route = await self.route(topic)
+            groups |= {name: known[name] for name in (await self.route(topic)).brokers if name in known}
         except RouteNotFound:
-            raise ConfigError(f"topic {topic} does not exist: check its name, or create it first") from None
-        groups = {name: members for name, members in (await self._broker_groups(cluster)).items() if name in route.brokers}
+            if not groups:
+                raise ConfigError(f"topic {topic} does not exist: check its name, or create it first") from None
         if not groups:
             raise ConfigError(f"no broker of cluster {cluster!r} has topic {topic}: check both names")
         return await limits.limit_topic(self._instance, groups, topic, rate)

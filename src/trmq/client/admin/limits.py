@@ -1,35 +1,35 @@
 """Sets the attributes that limit or pause a group, and that limit a topic. Only trmq's brokers know them.
 
 Apache 5 refuses such an attribute, and Apache 4 drops it without a word. So each change is read back.
+
+A pause is most often needed in a hurry. So all masters are asked at once, and one that fails keeps the change from no other.
 """
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeAlias
+from typing import TypeAlias
+
+from msgspec.structs import replace
 
 from trmq.client.core.broker_groups import GroupAddresses, without_master
 from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import ask_each
 from trmq.client.core.routes import MASTER
-from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
-from trmq.message import AUTO_CREATE_TOPIC, RETRY_PREFIX
-from trmq.wire import fastjson
-from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import TopicConfig
-from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.headers.admin import ONLY_GROUP
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
+from trmq.message import RETRY_PREFIX
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.codes import ResponseCode
 from trmq.wire.limits import RATES, SEND_RATE, UNTIL_RESUMED
 from trmq.wire.names import is_system_group
 
-logger = logging.getLogger("trmq.client")
+from .tables import BrokerTables, Entry
 
-CHANGE_S = 25.0
-"""A broker answers when its disk and its slaves have the change."""
 RATE_MAX = RATES[-1]
 NO_LIMITS_THERE = "those brokers have no limits and pauses; replace them with this release of trmq"
 Groups: TypeAlias = Mapping[str, GroupAddresses]
+"""A broker group whose brokers are all down has no addresses."""
 
 
 def checked_rate(rate: int | None) -> int | None:
@@ -44,80 +44,104 @@ def pause_end_ms(now_ms: int, seconds: float | None) -> int:
     return UNTIL_RESUMED if seconds is None else min(UNTIL_RESUMED, now_ms + math.ceil(seconds * 1000))
 
 
-async def set_of_group(instance: Instance, groups: Groups, settings: Mapping[str, Any], name: str, value: int | None) -> list[str]:
-    """A broker that lacks the group gets it with `settings`, because it would create it without the limit. None removes the attribute."""
-    group = settings["groupName"]
+async def with_down_groups(instance: Instance, listed: Groups, cluster: str | None) -> Groups:
+    """`listed`, and the further broker groups that a name server remembers. These return with their former limits."""
+    known, _ = await instance.name_servers.groups()
+    return {**{name: group.broker_addrs for name, group in known.items() if cluster in (None, group.cluster)}, **listed}
+
+
+async def set_of_group(instance: Instance, groups: Groups, group: str, name: str, value: int | None) -> list[str]:
+    """None removes the attribute. A broker that lacks the group gets a copy, because it would create it without the limit."""
     if is_system_group(group):
         raise ConfigError(f"{group} is a system group, which brokers and tools need: limit the group of an application")
+    found: list[SubscriptionGroupConfig] = []
 
-    async def read(address: str) -> dict[str, Any] | None:
-        answer = await instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
-        found: dict[str, Any] | None = (fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group)
-        return found
+    async def change(tables: BrokerTables) -> bool:
+        """False if the broker lacks the group."""
+        if (before := await tables.group(group)) is not None:
+            found.append(before)
+            await write(tables, before, before)
+        return before is not None
 
-    async def change(address: str) -> str | None:
-        before = await read(address) or {**settings, "attributes": {}}
-        if value is None and name not in (before.get("attributes") or {}):
-            return None
-        changes = {f"-{name}": ""} if value is None else {f"+{name}": str(value)}
-        body = fastjson.dumps({**before, "attributes": changes}, quoted_keys=True)
-        if warning := (await instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body, timeout=CHANGE_S)).remark:
-            logger.warning("%s: %s", address, warning)
-        stored: str | None = ((await read(address) or {}).get("attributes") or {}).get(name)
-        return stored
+    async def copy(tables: BrokerTables) -> bool:
+        await write(tables, replace(found[0], attributes={}), None)
+        return True
 
-    return await _at_masters(groups, f"group {group}", change, value)
+    async def write(tables: BrokerTables, config: SubscriptionGroupConfig, before: SubscriptionGroupConfig | None) -> None:
+        if value is not None:
+            await tables.write_group(_with(config, name, value), before)
+            _check_stored(await tables.group(group), name)
+        elif name in config.attributes:
+            await tables.write_group(config, before, without=[name])
+
+    has_group, failures = await _at_masters(instance, groups, change, removes=value is None)
+    if not found and not failures:
+        raise ConfigError(f"group {group} does not exist: check its name, or create it first")
+    if found:
+        lacking = {broker: groups[broker] for broker, has in has_group.items() if not has}
+        failures |= (await _at_masters(instance, lacking, copy, removes=value is None))[1]
+    return _outcome(f"group {group}", sorted(has_group.keys() - failures.keys()) if found else [], failures)
 
 
 async def limit_topic(instance: Instance, groups: Groups, topic: str, rate: int | None) -> list[str]:
     if topic.startswith(RETRY_PREFIX):
         raise ConfigError(f"{topic} is a retry topic, and no retry is refused: limit the group's consumption instead")
 
-    async def read(address: str) -> TopicConfig:
-        return decode_body((await instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})).body, TopicConfig)
+    async def change(tables: BrokerTables) -> bool:
+        before = await tables.topic(topic)
+        if rate is not None:
+            await tables.write_topic(_with(before, SEND_RATE, rate), before)
+            _check_stored(await tables.topic(topic), SEND_RATE)
+        elif SEND_RATE in before.attributes:
+            await tables.write_topic(before, before, without=[SEND_RATE])
+        return True
 
-    async def change(address: str) -> str | None:
-        old = await read(address)
-        if rate is None and SEND_RATE not in old.attributes:
-            return None
-        fields = {
-            "topic": topic,
-            "defaultTopic": AUTO_CREATE_TOPIC,
-            "readQueueNums": str(old.read_queue_nums),
-            "writeQueueNums": str(old.write_queue_nums),
-            "perm": str(old.perm),
-            "order": str(old.order).lower(),
-            "topicFilterType": old.topic_filter_type,
-            "topicSysFlag": str(old.topic_sys_flag),
-            "attributes": f"-{SEND_RATE}" if rate is None else f"+{SEND_RATE}={rate}",
-        }
-        await instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, fields, timeout=CHANGE_S)
-        return (await read(address)).attributes.get(SEND_RATE)
-
-    return await _at_masters(groups, f"topic {topic}", change, rate)
+    done, failures = await _at_masters(instance, groups, change, removes=rate is None)
+    return _outcome(f"topic {topic}", list(done), failures)
 
 
-async def _at_masters(groups: Groups, what: str, change: Callable[[str], Awaitable[str | None]], value: int | None) -> list[str]:
-    """`change` returns the attribute as the broker has it afterwards. Returns the broker groups that have taken the change.
+def _with(entry: Entry, name: str, value: int) -> Entry:
+    return replace(entry, attributes={**entry.attributes, name: str(value)})
 
-    A broker group that cannot take it does not keep it from the others: a pause is most often needed in a hurry."""
-    done, unable = list[str](), list[str]()
-    if missing := sorted(name for name, members in groups.items() if MASTER not in members):
-        if len(missing) == len(groups):
-            raise ConnectionLost(without_master(missing), definite=True)
-        logger.warning("%s: %s is not changed there; change it again when the master is back", without_master(missing), what)
-    for name in sorted(groups.keys() - missing):
+
+def _check_stored(entry: Entry | None, name: str) -> None:
+    if entry is None or name not in entry.attributes:
+        raise ConfigError(NO_LIMITS_THERE)
+
+
+async def _at_masters(
+    instance: Instance, groups: Groups, change: Callable[[BrokerTables], Awaitable[bool]], *, removes: bool
+) -> tuple[dict[str, bool], dict[str, TrmqError]]:
+    """The results and the failures, by broker group. A broker that has no limits has none to remove, which is no failure."""
+
+    async def at_master(name: str) -> bool:
+        if MASTER not in groups[name]:
+            remedy = "" if groups[name] else f", or run `trmq ha retire {name}` if it is gone for good"
+            raise ConnectionLost(f"{without_master([name])}; do it again when the master is back{remedy}", definite=True)
         try:
-            stored = await change(groups[name][MASTER])
+            return await change(BrokerTables(instance, groups[name][MASTER]))
         except RemoteRefused as error:
             if not _is_unknown_there(error):
                 raise
-            stored = None
-        (done if value is None or stored is not None else unable).append(name)
-    if unable:
-        elsewhere = f", only at {', '.join(done)}" if done else ""
-        raise ConfigError(f"{what} is not changed at {', '.join(unable)}{elsewhere}: {NO_LIMITS_THERE}")
-    return done
+            if not removes:
+                raise ConfigError(NO_LIMITS_THERE) from None
+            return True
+
+    return await ask_each(sorted(groups), at_master)
+
+
+def _outcome(what: str, done: list[str], failures: Mapping[str, TrmqError]) -> list[str]:
+    """Returns `done`, or raises the first failure with the names of all broker groups."""
+    if not failures:
+        return done
+    error = next(iter(failures.values()))
+    elsewhere = f", only at {', '.join(done)}" if done else ""
+    causes = dict.fromkeys(str(one.remark if isinstance(one, RemoteRefused) else one) for one in failures.values())
+    text = f"{what} is not changed at {', '.join(sorted(failures))}{elsewhere}: {'; '.join(causes)}"
+    if isinstance(error, RemoteRefused):
+        raise RemoteRefused(error.code, text) from error
+    error.args = (text,)
+    raise error
 
 
 def _is_unknown_there(error: RemoteRefused) -> bool:

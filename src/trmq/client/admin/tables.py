@@ -5,6 +5,7 @@ It uses only requests that Apache 4.9, Apache 5 and trmq all have. Source: ref:p
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, TypeVar
 
@@ -18,12 +19,17 @@ from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import ConsumerOffsetWrapper, SubscriptionGroupConfig, SubscriptionGroupWrapper
 from trmq.wire.bodies.route import WITH_DELETED, TopicConfig, TopicConfigSerializeWrapper, TopicsAndDeleted
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.admin import ONLY_GROUP
 from trmq.wire.names import is_system_topic
+
+logger = logging.getLogger("trmq.client")
 
 STATE_PREFIX = "trmq.state."
 """An attribute with this prefix describes what happened in one broker group. It is no part of a definition."""
 TABLE_S = 15.0
 """A table may be large, and a change waits for the disk, the slaves and the name servers."""
+GROUP_CHANGE_S = 25.0
+"""A broker answers the change of a consumer group when its slaves have it, or with a warning when it has waited long enough."""
 Entry = TypeVar("Entry", TopicConfig, SubscriptionGroupConfig)
 Offsets = dict[tuple[str, str], dict[int, int]]
 """(topic, consumer group) -> queue id -> offset."""
@@ -58,6 +64,16 @@ class BrokerTables:
         """With the system's groups."""
         return decode_body(await self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG), SubscriptionGroupWrapper)
 
+    async def topic(self, name: str) -> TopicConfig:
+        """Unlike `topics`, it needs a right only on that topic. Apache 4.9 lacks the request."""
+        answer = await self._instance.ask(self.address, RequestCode.GET_TOPIC_CONFIG, {"topic": name, "lo": "true"})
+        return decode_body(answer.body, TopicConfig)
+
+    async def group(self, name: str) -> SubscriptionGroupConfig | None:
+        """Unlike `groups`, it needs a right only on that group."""
+        answer = await self._instance.ask(self.address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: name})
+        return decode_body(answer.body, SubscriptionGroupWrapper).subscription_group_table.get(name)
+
     async def offsets(self) -> Offsets:
         table = decode_body(await self._ask(RequestCode.GET_ALL_CONSUMER_OFFSET), ConsumerOffsetWrapper).offset_table
         return {(topic, group): queues for key, queues in table.items() for topic, _, group in [key.partition("@")]}
@@ -78,11 +94,15 @@ class BrokerTables:
             fields["attributes"] = ",".join(name if name[0] == "-" else f"{name}={value}" for name, value in changes.items())
         await self._ask(RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
 
-    async def write_group(self, config: SubscriptionGroupConfig, before: SubscriptionGroupConfig | None) -> None:
-        """Create or change a consumer group. `before` is what the broker has. Its state attributes stay."""
-        changes = attribute_changes(before.attributes if before else {}, config.attributes)
+    async def write_group(
+        self, config: SubscriptionGroupConfig, before: SubscriptionGroupConfig | None, *, without: Collection[str] = ()
+    ) -> None:
+        """Create or change a consumer group. `before` is what the broker has. Its state attributes stay, except those in `without`."""
+        changes = attribute_changes(before.attributes if before else {}, config.attributes, without)
         body = encode_body(msgspec.structs.replace(config, attributes=changes), quoted_keys=True)
-        await self._ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
+        answer = await self._instance.ask(self.address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body, timeout=GROUP_CHANGE_S)
+        if answer.remark:
+            logger.warning("%s: %s", self.address, answer.remark)
 
     async def commit(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         place = {"consumerGroup": group, "topic": topic, "queueId": str(queue_id)}

@@ -14,6 +14,8 @@ ACTIONS = ("All", "Pub", "Sub", "Create", "Update", "Delete", "Get", "List")
 KINDS = ("Cluster", "Namespace", "Topic", "Group")
 REPLICATED = "replicated"
 """A field in a trmq broker's answer to a change: the slaves of its group get the change too."""
+MARK_CONFIGURED = "trmqMarkConfigured"
+"""trmq's own field of a request for the list of users. It asks for `UserInfo.trmq_configured`."""
 
 
 class UserInfo(Body, omit_defaults=True):
@@ -25,6 +27,8 @@ class UserInfo(Body, omit_defaults=True):
     username: str | None = None
     trmq_send_rate: int | None = None
     """Messages a second at one broker group. In a change, 0 removes the limit. Apache's broker ignores it."""
+    trmq_configured: bool | None = None
+    """The user is set in the broker's configuration."""
 
 
 class PolicyEntryInfo(Body, omit_defaults=True):

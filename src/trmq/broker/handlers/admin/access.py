@@ -26,7 +26,7 @@ from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.runtime.pacing import Pace
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body
-from trmq.wire.bodies.access import REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyInfo, UserInfo
+from trmq.wire.bodies.access import MARK_CONFIGURED, REPLICATED, SUBJECT_PREFIX, AclInfo, PolicyInfo, UserInfo
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.access import DeleteAcl, ListAcls, ListUsers, OneAcl, OneUser
@@ -217,8 +217,12 @@ def get_user(broker: BrokerState, conn: Connection, command: Command) -> Answer:
 
 def list_users(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     part = command.header(ListUsers).filter or ""
-    body = yield from _listed(broker, lambda user: _user_info(broker, user) if part in user.name else None)
-    return encode_response(command, ResponseCode.SUCCESS, body=body)
+    marked = broker.users.configured if MARK_CONFIGURED in command.ext else ()
+
+    def shown(user: User) -> UserInfo | None:
+        return replace(_user_info(broker, user), trmq_configured=user.name in marked or None) if part in user.name else None
+
+    return encode_response(command, ResponseCode.SUCCESS, body=(yield from _listed(broker, shown)))
 
 
 def get_acl(broker: BrokerState, conn: Connection, command: Command) -> Answer:

@@ -1,0 +1,24 @@
+"""The time of a retention, for `trmq topic create` and for the file of definitions."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from trmq.client import Client
+from trmq.config import BrokerConfig
+from trmq.errors import RemoteRefused
+
+SECONDS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
+
+
+def time_text(hours: float) -> str:
+    """As --keep takes it."""
+    seconds = max(1, round(hours * 3600))
+    return next(f"{seconds // size}{unit}" for unit, size in SECONDS.items() if not seconds % size)
+
+
+async def reserved_hours(mq: Client, address: str) -> float:
+    """The broker's time, which applies to a topic without one of its own."""
+    with suppress(RemoteRefused, KeyError, ValueError):  # this user may not ask
+        return float((await mq.admin.broker_config(address))["fileReservedTime"])
+    return BrokerConfig().file_reserved_time
