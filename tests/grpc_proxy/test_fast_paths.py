@@ -112,7 +112,7 @@ async def test_acks_finish_exactly_their_messages_also_after_a_restart(autojump_
         assert await at_once(*(partial(client.ack, "g", one) for one in acked)) == [None] * 34
         assert not kernel.compiled or {"AckMessage", "deliver"}.isdisjoint(handled)
         (session,) = rig.proxy.service.sessions.values()
-        assert (len(session.leases.renewed), in_work(rig)) == (0, [])
+        assert (len(session.leases.tracked), in_work(rig)) == (0, [])
         await trio.sleep(1)
         for name in "proxy", "a-0":
             await rig.restart(name)

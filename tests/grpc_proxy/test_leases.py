@@ -270,12 +270,12 @@ async def test_an_ack_waits_for_the_renewal_that_is_under_way(autojump_clock, se
         worker, _, job = await one_job(rig)
         await trio.sleep(3)
         leases = rig.proxy.service.sessions["", b"worker"].leases
-        ((key, lease),) = leases.renewed.items()
+        ((key, lease),) = leases.tracked.items()
         leases.alive_until = lease.until + 1
         leases.renew(key, trio.current_time() + 20)
-        assert lease.line is not None
+        assert lease.waiters is not None
         await worker.ack("g", job)
-        assert leases.renewed == {}
+        assert leases.tracked == {}
 
 
 async def test_an_abandoned_receive_does_not_take_the_messages_of_its_repetition(autojump_clock, seed):

@@ -1,7 +1,17 @@
-"""Flows: handlers that wait without a task. A task for each call would cost more than the broker's work on its message.
+"""Flows: the coroutines of the gRPC endpoint. They wait without a Trio task, which would cost more than the broker's work on a message.
 
-A flow is a generator. It yields a *step*: a function that arranges one later call of `resume`, with a result or an error. So the reader of
-a broker's connection runs a flow on, and all responses of one read leave in one write. A rare wait for Trio gets a task (`Tasks`).
+A *flow* is a generator, and calls another one with `yield from`. To wait, it yields a *step*: a function that takes a callback `resume`.
+The step arranges that `resume` is called exactly once, with the result or with an exception. That becomes the value of the `yield`, or is
+raised there:
+
+    answer = yield partial(conn.request_then, code, fields, body)    # the connection calls `resume` with the broker's answer
+    yield waiters.append                                             # another flow calls `resume` later
+
+There is no scheduler and no queue: `resume` runs the flow at once, up to its next step. So the task that reads a broker's connection runs
+the flows of all answers in one read, and their responses leave in one write.
+
+A flow has no timeout, and cannot be cancelled. After a wait it must check itself whether its call is still open. A flow cannot `await`
+either: `Tasks.wait` starts a task for the rare wait that needs Trio, such as a connect or a sleep.
 """
 
 from __future__ import annotations
@@ -21,29 +31,36 @@ Flow: TypeAlias = Generator[Callable[[Resume], None], Any, T]
 
 
 def run(flow: Flow[None], result: object = None) -> None:
-    """Run a flow up to its next step. The flow handles its own errors."""
+    """Start a flow, or resume it with `result`, and run it up to its next step.
+
+    The flow must handle its own errors. One that escapes is raised in the task that resumed the flow, such as a connection's reader.
+    """
     try:
+        # Several flows may get the same exception object. Its traceback would else collect the frames of them all.
         step = flow.throw(result.with_traceback(None)) if isinstance(result, Exception) else flow.send(result)
     except StopIteration:
         return
     step(partial(run, flow))
 
 
-def quietly(flow: Flow[object]) -> Flow[None]:
-    """For work that is repeated later, or that only saves time."""
+def ignoring_errors(flow: Flow[object]) -> Flow[None]:
+    """Run `flow`, and drop its `TrmqError`. For work that is repeated later, or that only saves time."""
     try:
         yield from flow
     except TrmqError:
         return
 
 
-def together(flows: Sequence[Flow[T]]) -> Flow[list[T]]:
-    """Begin the flows in their order, and wait for all. Then the first error is raised, if there is one."""
+def gather(flows: Sequence[Flow[T]]) -> Flow[list[T]]:
+    """Run the flows concurrently, starting them in their order, and return their results in that order.
+
+    An error cancels no other flow. The earliest error is raised when all have ended.
+    """
     if len(flows) == 1:
         return [(yield from flows[0])]
     results: dict[int, T] = {}
     errors: list[Exception] = []
-    waiting: list[Resume] = []
+    waiting: list[Resume] = []  # resumes this flow; empty until all flows are started
 
     def one(number: int) -> Flow[None]:
         try:
@@ -55,6 +72,7 @@ def together(flows: Sequence[Flow[T]]) -> Flow[list[T]]:
 
     for number in range(len(flows)):
         run(one(number))
+    # All flows may have ended without a wait. Then nothing would resume this one, so it must not yield.
     if len(results) + len(errors) < len(flows):
         yield waiting.append
     if errors:
@@ -63,14 +81,18 @@ def together(flows: Sequence[Flow[T]]) -> Flow[list[T]]:
 
 
 class Tasks:
-    """Runs the waits of flows in `nursery`."""
+    """Lets a flow wait for an async function, which runs as a task in `nursery`."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._waiting: dict[Hashable, list[Resume]] = {}
 
     def wait(self, work: Callable[[], Awaitable[T]], key: Hashable = None) -> Flow[T]:
-        """The result of `work`. Flows with the same `key` share one run of it, and go on in the order in which they came."""
+        """Return the result of `work`, or raise its error.
+
+        A flow that finds a task with the same `key` running joins it, and its own `work` is not called. So a hundred sends to a new broker
+        open one connection. The flows resume in the order in which they came.
+        """
         key = work if key is None else key
         if key not in self._waiting:
             self._waiting[key] = []
@@ -81,7 +103,9 @@ class Tasks:
     async def _run(self, work: Callable[[], Awaitable[object]], key: Hashable) -> None:
         try:
             result = await work()
-        except Exception as error:  # each flow gets it
+        except Exception as error:
+            # `run` raises it in each waiting flow.
             result = error
+        # The key is removed first, so a resumed flow that waits with the same key starts a new task.
         async for resume in paced(self._waiting.pop(key)):
             resume(result)

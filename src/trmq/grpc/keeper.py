@@ -1,7 +1,18 @@
-"""`Keeper`: tells the brokers that a push consumer lives, and which messages have reached it. They then keep its leases.
+"""`Keeper`: tells the brokers that a push consumer is alive, and which messages have reached it. They then keep its leases.
 
-So a lease outlasts the endpoint that made it, and its receipt stays valid at every endpoint (`broker.clients.holders`). Apache's broker
-cannot do this. Its leases stay in `Leases.renewed`, and only this endpoint renews them.
+A *lease* hides a popped message from the rest of its group until an ack, or until its invisible time ends. A gRPC push consumer renews no
+lease, and behind a load balancer each of its calls may reach another endpoint. So trmq's broker *keeps* such a lease for as long as its
+*holder*, the client, is alive (`broker.clients.holders`). The lease then outlasts this endpoint, and its receipt is valid at each endpoint.
+
+The request TRMQ_KEEP_LEASES carries two kinds of reports:
+
+* A *confirmation* names the messages of responses that have reached the client. Only confirmed leases are kept. A lease that is kept by
+  mistake hides its message for three hours, while one that is not kept only repeats it after 30 s. So in doubt nothing is confirmed.
+* A *liveness report* says for how much longer the client counts as alive. Each request includes one.
+
+Apache's broker does not know the request. Its leases stay in `Leases.tracked`, and only this endpoint renews them.
+
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
 """
 
 from __future__ import annotations
@@ -21,27 +32,33 @@ from trmq.wire.keeping import KeepLeases, KeptBody, Lent
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import real_topic
 
-from .flow import Flow, quietly, run, together
-from .leases import Lease, Leases, Loan
+from .flow import Flow, gather, ignoring_errors, run
+from .leases import Lease, Leases, PushReceive
 from .links import Links
 from .status import ITEMS_MAX
 from .topics import Topics
 
-CONFIRM_S = 1.0
+CONFIRM_DELAY_S = 1.0
 """Deliveries are confirmed together after this time. A consumer that keeps up has acknowledged most of them by then."""
-TRIES_S = 120.0
-"""After this time, a receive's first invisible time has surely ended. Its broker then needs no news of it."""
-LOANS_A_REQUEST = 64
+CONFIRM_RETRY_S = 120.0
+"""A failed confirmation is retried until this long after its receive began. By then the long polling (at most 60 s) and the first
+invisible time (30 s) have ended, so there is no lease left to confirm."""
+RECEIVES_PER_REQUEST = 64
+"""Bounds the size of one confirmation, and so the broker's work for it."""
 CANNOT_KEEP = "cannot keep leases"
 """A key in a connection's `state`."""
 
 
 def holder_of(user: str, client_id: str) -> int:
-    """The same at each endpoint, and never 0. It includes the user, so that nobody speaks for another user's client."""
+    """The number by which brokers know a client: the same at each endpoint, and never 0, which means no holder.
+
+    It includes the user. Otherwise another user could send this client id, and extend or end the client's leases.
+    """
     return int.from_bytes(hashlib.sha256(repr((user, client_id)).encode()).digest()[:7]) + 1
 
 
-def lent_of(leases: list[Lease]) -> list[Lent]:
+def _by_pop(leases: list[Lease]) -> list[Lent]:
+    """The leases as the request lists them: one entry for the offsets of each pop in each queue or lite topic."""
     found: dict[object, Lent] = {}
     for lease in leases:
         handle, _, lite_topic = lease.receipt
@@ -54,24 +71,38 @@ class Keeper:
     def __init__(self, holder: int, topics: Topics, links: Links, leases: Leases) -> None:
         self.holder = holder
         self.group = ""
-        self.pushes: bool | None = None
-        """None until a receive shows whether this is a push consumer. One whose cache is full sends no receive for a long time."""
-        self._topics, self._links, self._leases = topics, links, leases
+        self.is_push_consumer: bool | None = None
+        """None until a receive shows the kind of consumer. Once True, it stays True."""
+        self._topics = topics
+        self._links = links
+        self._leases = leases
         self._consumed: dict[str, None] = {}
+        """The topics that the client reads, oldest first. Their brokers get the liveness reports."""
         self._denied: dict[str, None] = {}
-        self._loans: dict[Loan, None] = {}  # those of which their broker has not heard the latest
-        self._tells_life, self._news = False, Signal()
+        """The topics that it may no longer read. The next liveness report names them, and the brokers release their messages."""
+        self._unreported: dict[PushReceive, None] = {}
+        """The receives whose confirmation, or its withdrawal, is still to be sent."""
+        self._liveness_is_due = False
+        self._has_work = Signal()
 
     @property
-    def _may_hold(self) -> bool:
-        return bool(self.group) and self.pushes is not False
+    def _may_have_leases(self) -> bool:
+        # A consumer of unknown kind counts too. After a restart of the endpoint, a push consumer with a full cache sends only
+        # heartbeats. Without reports its leases would end, and other consumers would repeat its running jobs.
+        return bool(self.group) and self.is_push_consumer is not False
 
     # --- what the calls show
 
-    def names(self, group: str, topic: str | None = None) -> None:
-        """The client has named its group, and a topic that it may read. The topic's name is not checked yet."""
+    def note_subscription(self, group: str, topic: str | None = None) -> None:
+        """A call has named the client's group, and perhaps a topic that it may read.
+
+        The topic may not exist: the name comes from the client, so its length and the number of names are bounded here.
+        """
         if group != self.group:
-            self.group, self._consumed, self._denied = group, {}, {}
+            self.group = group
+            self._consumed = {}
+            self._denied = {}
+            # The client may come from an endpoint that has died. The brokers' last report of it is old, so do not wait for a tick.
             self.tick()
         if topic is not None and topic not in self._consumed and len(topic) <= RETRY_TOPIC_BYTES_MAX:
             if len(self._consumed) >= ITEMS_MAX:
@@ -79,25 +110,31 @@ class Keeper:
             self._consumed[topic] = None
             self._denied.pop(topic, None)
 
-    def denied(self, topic: str) -> None:
-        """The client can acknowledge no message of this topic any more, but it lives on."""
+    def note_denied(self, topic: str) -> None:
+        """The client has lost its right to read this topic. It stays alive but cannot acknowledge, so its leases there must end."""
         self._consumed.pop(topic, None)
         if len(self._denied) < ITEMS_MAX and len(topic) <= RETRY_TOPIC_BYTES_MAX:
             self._denied[topic] = None
 
-    def report(self, loan: Loan) -> None:
-        """The loan has got messages, or has turned out to be lost."""
-        self._loans[loan] = None
-        self._news.set()
+    def queue_report(self, receive: PushReceive) -> None:
+        """Queue a receive for the next confirmation: it has got messages, or its confirmed response has turned out to be lost."""
+        self._unreported[receive] = None
+        self._has_work.set()
 
     def tick(self) -> None:
-        """Call it at intervals that are well below a client's lifetime. A new master knows nothing of earlier news."""
-        if self._may_hold and self._leases.alive_ms():
-            self._tells_life = True
-            self._news.set()
+        """Ask for a liveness report. Call it at intervals well below `ALIVE_MS`.
+
+        A report is sent also if the client has made no call since the last one: a new master has none of the earlier reports.
+        """
+        if self._may_have_leases and self._leases.alive_ms():
+            self._liveness_is_due = True
+            self._has_work.set()
 
     def end_held_pops(self) -> None:
-        """For a stop, or when nobody waits for one of them. Apache's broker refuses this, and ends them at their time."""
+        """Make the brokers answer this client's long-polling pops now: the endpoint is stopping, or the client has cancelled a receive.
+
+        Apache's broker refuses the request, and holds the pops until their time is over.
+        """
         fields = KeepLeases(self.group, self.holder, self._leases.alive_ms(), stops=True)
         for conn in self._links.connections():
             conn.request_then(RequestCode.TRMQ_KEEP_LEASES, fields, b"", lambda answer: None)
@@ -105,83 +142,102 @@ class Keeper:
     # --- its task
 
     async def run(self) -> None:
-        """Never returns. It waits for no answer: a silent broker must not hold up the news for the others."""
+        """Never returns. It waits for no answer: a silent broker must not delay the reports to the others."""
         while True:
-            await self._news.wait()
-            await trio.sleep(CONFIRM_S)
-            self._news.clear()
+            await self._has_work.wait()
+            await trio.sleep(CONFIRM_DELAY_S)
+            self._has_work.clear()
             async for flow in paced(await self._confirmations()):
-                run(quietly(flow))
-            if self._tells_life:
-                self._tells_life = False
-                run(quietly(self._tell_all(leaves=False)))
+                run(ignoring_errors(flow))
+            if self._liveness_is_due:
+                self._liveness_is_due = False
+                run(ignoring_errors(self._report_liveness(leaves=False)))
 
     async def finish(self, *, leaves: bool) -> None:
-        """Tell the brokers all that is left, and wait for them. Unless the client `leaves`, other endpoints go on from there."""
-        flows, done = [] if leaves else await self._confirmations(), trio.Event()
-        if self._may_hold:
-            flows.append(self._tell_all(leaves=leaves))
+        """Send the last reports, and wait for the answers.
 
-        def tell() -> Flow[None]:
-            yield from together(list(map(quietly, flows)))
+        If the client `leaves`, the brokers release all its messages. Otherwise this endpoint is stopping: it confirms what has arrived,
+        so that those leases last while the client goes on at another endpoint.
+        """
+        flows = [] if leaves else await self._confirmations()
+        done = trio.Event()
+        if self._may_have_leases:
+            flows.append(self._report_liveness(leaves=leaves))
+
+        def send() -> Flow[None]:
+            yield from gather(list(map(ignoring_errors, flows)))
             done.set()
 
-        run(tell())
+        run(send())
         await done.wait()
 
     async def _confirmations(self) -> list[Flow[None]]:
-        ready: dict[tuple[str, str], list[Loan]] = defaultdict(list)
-        loans, self._loans = self._loans, {}
-        async for loan in paced(loans):
-            has_news = loan.confirmed if loan.repeated else self._unconfirmed(loan)
-            if has_news and loan.arrived:
-                ready[loan.group, loan.broker].append(loan)
-            elif has_news:  # the sign that it has arrived may still come
-                self.report(loan)
+        """Take the queued receives, and return a flow for each request that they need. The flows are not started yet."""
+        ready: dict[tuple[str, str], list[PushReceive]] = defaultdict(list)
+        receives, self._unreported = self._unreported, {}
+        async for receive in paced(receives):
+            # The client repeats a receive whose response it did not get, although a balancer may have answered the ping for it. Then
+            # only an earlier confirmation needs a request, to withdraw it.
+            needs_report = receive.confirmed if receive.repeated else self._unconfirmed(receive)
+            if needs_report and receive.arrived:
+                ready[receive.group, receive.broker].append(receive)
+            elif needs_report:
+                # The client's answer to the ping may still come. If it never does, `Leases.renew` forgets the leases, which ends this.
+                self.queue_report(receive)
         return [
-            self._confirm(alike[first : first + LOANS_A_REQUEST])
-            for alike in ready.values()
-            for first in range(0, len(alike), LOANS_A_REQUEST)
+            self._confirm(same_broker[first : first + RECEIVES_PER_REQUEST])
+            for same_broker in ready.values()
+            for first in range(0, len(same_broker), RECEIVES_PER_REQUEST)
         ]
 
-    def _unconfirmed(self, loan: Loan) -> list[Lease]:
-        """Without those that the client has settled here, and those that have ended."""
-        renewed = self._leases.renewed
-        return [renewed[key] for key in loan.keys if key in renewed]
+    def _unconfirmed(self, receive: PushReceive) -> list[Lease]:
+        """The leases of this receive that are still tracked: not acknowledged at this endpoint, not kept by the broker, not forgotten."""
+        tracked = self._leases.tracked
+        return [tracked[key] for key in receive.keys if key in tracked]
 
-    def _confirm(self, loans: list[Loan]) -> Flow[None]:
+    def _confirm(self, receives: list[PushReceive]) -> Flow[None]:
+        """Confirm or withdraw these receives in one request. They have the same consumer group and the same broker group."""
         body = KeptBody()
-        for loan in loans:
-            if loan.repeated:
-                body.lost += loan.confirmed
+        for receive in receives:
+            if receive.repeated:
+                body.lost += receive.confirmed
             else:
-                loan.confirmed = lent_of(self._unconfirmed(loan))
-                body.arrived += loan.confirmed
+                # Recorded before the request: if its answer is lost, the broker may keep these leases, and a withdrawal must name them.
+                receive.confirmed = _by_pop(self._unconfirmed(receive))
+                body.arrived += receive.confirmed
         try:
-            keeps = yield from self._tell(loans[0].group, loans[0].topic, loans[0].broker, body)
+            keeps = yield from self._send(receives[0].group, receives[0].topic, receives[0].broker, body)
         except TrmqError:
-            for loan in loans:
-                if trio.current_time() < loan.began + TRIES_S:
-                    self.report(loan)
+            # The master has died or is cut off. Without another try the leases would end, and running jobs would be repeated.
+            for receive in receives:
+                if trio.current_time() < receive.began + CONFIRM_RETRY_S:
+                    self.queue_report(receive)
             raise
-        for loan in loans:
-            loan.renewed_here = not keeps
-            for key in loan.keys if keeps else ():
-                self._leases.renewed.pop(key, None)
+        for receive in receives:
+            receive.renewed_here = not keeps
+            # A kept lease needs no renewal, and its first receipt stays valid. So the endpoint forgets it.
+            for key in receive.keys if keeps else ():
+                self._leases.tracked.pop(key, None)
 
-    def _tell_all(self, *, leaves: bool) -> Flow[None]:
-        group, denied, self._denied = self.group, list(self._denied), {}
+    def _report_liveness(self, *, leaves: bool) -> Flow[None]:
+        """Send a liveness report to each broker group that may have leases of this client."""
+        group = self.group
+        denied = list(self._denied)
+        self._denied = {}
         topics = [topic for name in (*self._consumed, *denied) if (topic := self._topics.known.get(name)) is not None]
-        if not topics:  # it has sent this endpoint only heartbeats. A broker makes this topic at a group's first pop.
+        if not topics:
+            # The client has sent this endpoint only heartbeats, which name no topic. A broker creates the group's retry topic at the
+            # first pop, so the route of that topic lists the brokers that may have leases.
             topics = [(yield from self._topics.get(retry_topic(group), fresh=True))]
-        tell, body = partial(self._tell, group), KeptBody(denied=denied, leaves=leaves)
+        send = partial(self._send, group)
+        body = KeptBody(denied=denied, leaves=leaves)
         brokers = {broker: topic.name for topic in topics for broker in topic.brokers}
-        yield from together([tell(topic, broker, body) for broker, topic in brokers.items()])
+        yield from gather([send(topic, broker, body) for broker, topic in brokers.items()])
 
-    def _tell(self, group: str, topic: str, broker: str, body: KeptBody) -> Flow[bool]:
-        """Returns whether this broker keeps leases."""
+    def _send(self, group: str, topic: str, broker: str, body: KeptBody) -> Flow[bool]:
+        """Send TRMQ_KEEP_LEASES once, without a retry. Returns whether this broker keeps leases."""
         links = self._links
-        address = links.lender(topic, broker)
+        address = links.consumer_address(topic, broker)
         conn = links.open_to(address) or (yield from links.connect_to(address, topic, broker))
         if CANNOT_KEEP not in conn.state:
             fields = KeepLeases(group, self.holder, self._leases.alive_ms())
@@ -190,5 +246,6 @@ class Keeper:
             except RemoteRefused as error:
                 if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
                     raise
+                # Apache's broker, or an older trmq. Only the connection remembers that, so an upgraded broker is asked again.
                 conn.state[CANNOT_KEEP] = True
         return CANNOT_KEEP not in conn.state

@@ -1,8 +1,19 @@
-"""`Leases`: what one client does with the messages that it has received.
+"""`Leases`: acks, changes of the invisible time, dead letters and renewals for the messages that one gRPC client has received.
 
-A push consumer names no invisible time, and keeps its first receipt. Its leases go on while it lives: trmq's broker keeps them (`keeper`),
-and at any other broker this endpoint renews them. Neither happens if the response with the messages may have been lost or late. Else they
-would stay invisible for hours.
+A pop hides a message from the rest of its group for an *invisible time*. That is a *lease*: without an ack, the message is delivered again
+when it ends. A *receipt* (receipt handle) names the lease. A change of the invisible time gives a new receipt, and invalidates the old one.
+
+A simple consumer chooses its invisible time and handles its receipts itself, so the endpoint remembers nothing for it. A push consumer
+names no invisible time, renews nothing, and always uses its first receipt. Its leases must last while it lives:
+
+1. The endpoint pops for `LEASE_MS`, and puts each lease into `Leases.tracked`.
+2. When the response is known to have arrived, `keeper` asks the broker to keep the leases. trmq's broker does, and they leave `tracked`.
+3. Apache's broker cannot. The leases stay in `tracked`: `renew` extends them, and `settle` replaces the first receipt by the newest.
+
+A lease is neither kept nor renewed if its response may have been lost or late. The client would live on without the message, which would
+stay invisible for `KEPT_MS_MAX`, three hours.
+
+A `Flow` is a generator that waits without a task: read `yield` and `yield from` as `await` (see `flow`).
 
 Source: ref:grpc#6.
 """
@@ -30,9 +41,9 @@ from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX, Lent
 from trmq.wire.pop import real_topic
 
-from .flow import Flow, Resume, quietly, run
+from .flow import Flow, Resume, ignoring_errors, run
 from .http2 import STREAMS_MAX
-from .links import Caller, Links, Own
+from .links import Caller, InternalCaller, Links
 from .receipts import Receipt
 from .schema import Code
 from .status import Refused, code_of
@@ -41,171 +52,223 @@ T = TypeVar("T")
 LEASE_MS = ALIVE_MS
 """The invisible time of a push consumer's pop."""
 ALIVE_S = ALIVE_MS / 1000 - 1
-"""After its last call. The second that is left is for the way of its messages to the next consumer."""
+"""How long a client counts as alive after its last call. It is a second less than `ALIVE_MS`, so that the messages of a dead client have
+reached the next consumer within `ALIVE_MS`."""
 ALIVE_S_OF = {"RUST": 65.0}
-"""The other clients have a heartbeat every 10 s. Rust's has one every 30 s, and makes no other call while its listeners work."""
+"""Exceptions by language. Most clients send a heartbeat every 10 s. Rust's sends one every 30 s, and makes no other call while its
+listeners work."""
 RENEW_BEFORE_S = 15.0
-"""Before a lease ends."""
-RENEWED_MAX = 50_000
-"""Of one client. The official push consumers hold about 1,000 messages."""
-_GONE = (ResponseCode.NO_MESSAGE, ResponseCode.TOPIC_NOT_EXIST, ResponseCode.MESSAGE_ILLEGAL, ResponseCode.INVALID_PARAMETER)
+"""A lease is renewed from this long before its end. The session tries every 5 s, so a renewal that fails gets further tries."""
+TRACKED_MAX = 50_000
+"""Bounds the memory for the tracked leases of one client. The official push consumers hold about 1,000 messages."""
+_INVALID_RECEIPT_CODES = (
+    ResponseCode.NO_MESSAGE,
+    ResponseCode.TOPIC_NOT_EXIST,
+    ResponseCode.MESSAGE_ILLEGAL,
+    ResponseCode.INVALID_PARAMETER,
+)
+"""The refusals of a broker after which the same receipt can never succeed."""
 
 
 @attrs.define(eq=False)
-class Loan:
-    """One receive of a push consumer."""
+class PushReceive:
+    """One receive of a push consumer: its messages, and whether its response has reached the client."""
 
     group: str
     topic: str
     broker: str
     attempt_id: str
+    """The client's id for the receive. The client uses it again if it has got no messages. Empty if the client sends none."""
     began: float
+    """When the receive began, in Trio's time."""
     repeated: bool = False
-    """The client has asked with this attempt id again, so it got no response."""
+    """The client has asked with this attempt id again, so it did not get the messages. This overrides `arrived`."""
     arrived: bool = False
-    """The client has read the response before its deadline."""
+    """The client has read the response before its deadline: it has answered a ping behind it, or has used one of its receipts."""
     keys: list[tuple[str, str, str]] = attrs.Factory(list)
-    """Of its messages in `Leases.renewed`."""
+    """The keys of its messages in `Leases.tracked`. A key stays here when its lease is removed there."""
     confirmed: list[Lent] = attrs.Factory(list)
     """The messages of which the broker was told that they have arrived."""
     renewed_here: bool = False
-    """Its broker cannot keep leases."""
+    """Its broker has answered that it cannot keep leases, so this endpoint renews them."""
 
-    def arrive(self) -> None:
+    def mark_arrived(self) -> None:
         self.arrived = True
 
-    def is_held(self, now: float) -> bool:
+    def client_has_messages(self, now: float) -> bool:
         """Whether the client is known to have the messages, and may still keep them."""
         return self.arrived and not self.repeated and now <= self.began + KEPT_MS_MAX / 1000
 
 
 @attrs.define(eq=False)
 class Lease:
+    """One delivered message. For a lease that is not tracked, the object is made from the client's receipt and serves one request."""
+
     group: str
     topic: str
     receipt: Receipt
-    loan: Loan | None = None
+    """The newest one. After a renewal it differs from the one that the client has."""
+    receive: PushReceive | None = None
+    """None for a simple consumer, and for a lease that is known only from the client's receipt."""
     until: float = 0.0
-    """When its invisible time ends."""
+    """When its invisible time ends, in Trio's time."""
     retry_ms: int = 0
-    """A push consumer's failure waits at least this long, also at a broker that does not know `trmq_retry`."""
-    line: deque[Resume] | None = None
-    """While a request about it is under way: the flows that wait for its next receipt."""
+    """The group's retry delay. A failed message stays invisible at least this long, also at a broker that does not know `trmq_retry`."""
+    waiters: deque[Resume] | None = None
+    """A lock. None if it is free. While a request about this lease is in flight: the flows that wait to send theirs."""
 
 
 class Leases:
     def __init__(self, links: Links) -> None:
         self._links = links
-        self.renewed: dict[tuple[str, str, str], Lease] = {}
+        self.tracked: dict[tuple[str, str, str], Lease] = {}
         """A push consumer's leases that no broker keeps yet. By group, topic and first receipt."""
         self.alive_until = 0.0
+        """Until when the client counts as alive, in Trio's time. The session moves it, and no renewal reaches beyond it."""
         self.denied: set[str] = set()
-        """The topics for which the client has lost its right."""
-        self._loans: dict[tuple[str, str, int], Loan] = {}  # the last of each queue
+        """The topics that the client may no longer read. It cannot acknowledge their messages, so these are not renewed."""
+        self._last_receives: dict[tuple[str, str, int], PushReceive] = {}
+        """The latest receive of each queue, by topic, broker group and queue id. The oldest entry is first."""
 
     def alive_ms(self) -> int:
         return max(0, int((self.alive_until - trio.current_time()) * 1000))
 
-    def begin(self, loan: Loan, queue_id: int) -> Loan | None:
-        """Returns the queue's last loan if the new one repeats it."""
-        queue = loan.topic, loan.broker, queue_id
-        if (last := self._loans.pop(queue, None)) is not None and loan.attempt_id:
-            last.repeated = last.attempt_id == loan.attempt_id
-        if len(self._loans) >= STREAMS_MAX:
-            del self._loans[next(iter(self._loans))]
-        self._loans[queue] = loan
+    def begin(self, receive: PushReceive, queue_id: int) -> PushReceive | None:
+        """Record a new receive. If it repeats the queue's previous one, return that: its response never reached the client."""
+        queue = receive.topic, receive.broker, queue_id
+        if (last := self._last_receives.pop(queue, None)) is not None and receive.attempt_id:
+            last.repeated = last.attempt_id == receive.attempt_id
+        # The client chooses the queue ids, so the table needs a bound. One connection cannot have more receives open than this.
+        if len(self._last_receives) >= STREAMS_MAX:
+            del self._last_receives[next(iter(self._last_receives))]
+        self._last_receives[queue] = receive
         return last if last is not None and last.repeated else None
 
     def settle(self, group: str, topic: str, receipt: str, act: Callable[[Lease], Flow[T]]) -> Flow[T]:
-        """Let the client `act` on a message. That ends its renewals, unless the client will try again."""
-        key = group, topic, receipt
-        return self._alone(key, act, ends=True) if key in self.renewed else act(Lease(group, topic, Receipt.parse(receipt)))
+        """Run `act`, such as an ack, on the lease for which the client has `receipt`.
 
-    def _alone(self, key: tuple[str, str, str], act: Callable[[Lease], Flow[T]], *, ends: bool) -> Flow[T]:
-        lease = self.renewed.get(key) or Lease(*key[:2], Receipt.parse(key[2]))
-        while lease.line is not None:
-            yield lease.line.append
-        lease.line = deque()
+        A success ends the renewals, and so does an invalid receipt. After any other error they go on, because the client will try again.
+        """
+        key = group, topic, receipt
+        return self._with_lock(key, act, ends=True) if key in self.tracked else act(Lease(group, topic, Receipt.parse(receipt)))
+
+    def _with_lock(self, key: tuple[str, str, str], act: Callable[[Lease], Flow[T]], *, ends: bool) -> Flow[T]:
+        """Run `act` under the lease's lock. With `ends`, a success also ends the tracking."""
+        lease = self.tracked.get(key) or Lease(*key[:2], Receipt.parse(key[2]))
+        # An ack may come while a renewal is in flight. The renewal invalidates the present receipt, so the broker would refuse the ack,
+        # and deliver the message again. The ack waits for the new receipt.
+        while lease.waiters is not None:
+            yield lease.waiters.append
+        lease.waiters = deque()
         try:
             result = yield from act(lease)
         except TrmqError as error:
-            self.end_turn(key, lease, ends=code_of(error) is Code.INVALID_RECEIPT_HANDLE)
+            self.unlock(key, lease, ends=code_of(error) is Code.INVALID_RECEIPT_HANDLE)
             raise
-        self.end_turn(key, lease, ends=ends)
+        self.unlock(key, lease, ends=ends)
         return result
 
-    def end_turn(self, key: tuple[str, str, str], lease: Lease, *, ends: bool) -> None:
-        """The request for which `lease.line` was set has its answer."""
-        line, lease.line = lease.line or (), None
-        if lease.loan is not None:  # a client that names a receipt has its response
-            lease.loan.arrive()
+    def unlock(self, key: tuple[str, str, str], lease: Lease, *, ends: bool) -> None:
+        """Release the lease's lock, because its request has ended. With `ends`, the lease is no longer tracked."""
+        waiters = lease.waiters or ()
+        lease.waiters = None
+        # A client that uses a receipt has got the whole response, also if its answer to the ping was lost. So the other messages of
+        # that receive may be kept.
+        if lease.receive is not None:
+            lease.receive.mark_arrived()
         if ends:
-            self.renewed.pop(key, None)
-        for resume in line:
+            self.tracked.pop(key, None)
+        for resume in waiters:
             resume(None)
 
     def renew(self, key: tuple[str, str, str], now: float) -> None:
-        if (lease := self.renewed.get(key)) is None or lease.line is not None or now < lease.until - RENEW_BEFORE_S:
+        """Extend a tracked lease that ends soon, or forget one that has long ended. The session calls this for each key at each tick."""
+        if (lease := self.tracked.get(key)) is None or lease.waiters is not None or now < lease.until - RENEW_BEFORE_S:
             return
-        is_ours = lease.loan is not None and lease.loan.renewed_here and lease.loan.is_held(now) and lease.topic not in self.denied
-        if is_ours and self.alive_until > max(now, lease.until):
-            run(quietly(self._alone(key, partial(self.change, Own(), self.alive_ms(), False), ends=False)))
-        elif now > lease.until + LEASE_MS / 1000:  # until then a late ack needs its newest handle
-            del self.renewed[key]
+        receive = lease.receive
+        may_renew = receive is not None and receive.renewed_here and receive.client_has_messages(now) and lease.topic not in self.denied
+        # A renewal lasts only as long as the client counts as alive. So the lease of a client that has crashed ends by itself.
+        client_outlives_lease = self.alive_until > max(now, lease.until)
+        if may_renew and client_outlives_lease:
+            run(ignoring_errors(self._with_lock(key, partial(self.change, InternalCaller(), self.alive_ms(), False), ends=False)))
+        elif now > lease.until + LEASE_MS / 1000:
+            # The lease was remembered beyond its end for a slow client: its late ack has the first receipt, and needs the newest.
+            del self.tracked[key]
 
     # --- requests
 
-    def _ask(self, caller: Caller, lease: Lease, code: int, fields: Header) -> Flow[Command]:
-        """A push consumer repeats a call for ever, unless it hears that the receipt is invalid."""
+    def _request(self, caller: Caller, lease: Lease, code: int, fields: Header) -> Flow[Command]:
+        """Send a request about a lease to its broker group, with retries."""
         try:
-            return (yield from self._links.ask(caller, lease.topic, lease.receipt.handle.broker_name, code, fields))
+            return (yield from self._links.request_with_retry(caller, lease.topic, lease.receipt.handle.broker_name, code, fields))
         except RemoteRefused as error:
-            if error.code in _GONE:
+            # The message was delivered again, for example, or its topic was deleted. A push consumer repeats its call for ever, unless
+            # it gets exactly this code.
+            if error.code in _INVALID_RECEIPT_CODES:
                 raise Refused(Code.INVALID_RECEIPT_HANDLE, f"INVALID_RECEIPT_HANDLE: {error}") from None
             raise
 
     def ack(self, caller: Caller, lease: Lease, *, strict: bool = False) -> Flow[Command]:
-        group, (handle, _, lite_topic) = lease.group, lease.receipt
+        """With `strict`, the broker refuses a simple consumer's ack after the invisible time, as Apache's proxy does."""
+        group = lease.group
+        handle, _, lite_topic = lease.receipt
         fields = AckMessage(group, real_topic(lease.topic, group, handle.flag), handle.queue_id, str(handle), handle.offset, lite_topic)
-        fields.trmq_strict = (strict and lease.loan is None) or None
-        return self._ask(caller, lease, RequestCode.ACK_MESSAGE, fields)
+        fields.trmq_strict = (strict and lease.receive is None) or None
+        return self._request(caller, lease, RequestCode.ACK_MESSAGE, fields)
 
     def change(self, caller: Caller, invisible_ms: int, suspend: bool, lease: Lease, *, retry: bool = False) -> Flow[Receipt]:
-        """With `suspend`, this delivery does not count as an attempt. With `retry`, the client may report a failure so."""
-        group, (old, _, lite_topic) = lease.group, lease.receipt
+        """Make the message invisible for `invisible_ms` from now. Returns the new receipt, and stores it in `lease`.
+
+        With `suspend`, this delivery does not count as an attempt. With `retry`, the change may be a push consumer's report of a failure:
+        trmq's broker then waits at least for the group's retry delay.
+        """
+        group = lease.group
+        old, _, lite_topic = lease.receipt
         place = group, real_topic(lease.topic, group, old.flag), old.queue_id, str(old), old.offset
         fields = ChangeInvisibleTime(*place, invisible_ms, suspend or None, lite_topic, trmq_retry=retry or None)
-        new = (yield from self._ask(caller, lease, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)).header(ChangeInvisibleTimeResponse)
+        new = (yield from self._request(caller, lease, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)).header(
+            ChangeInvisibleTimeResponse
+        )
         handle = old._replace(start_offset=old.offset, pop_ms=new.pop_time, invisible_ms=new.invisible_time, revive_qid=new.revive_qid)
-        lease.receipt, lease.until = lease.receipt._replace(handle=handle), trio.current_time() + invisible_ms / 1000
+        lease.receipt = lease.receipt._replace(handle=handle)
+        lease.until = trio.current_time() + invisible_ms / 1000
         return lease.receipt
 
     def give_back(self, lease: Lease) -> Flow[None]:
-        """For a message that no application will finish."""
-        return quietly(self.change(Own(), 0, True, lease))
+        """Make a message visible at once, without counting this delivery. If that fails, it comes again when its lease ends."""
+        return ignoring_errors(self.change(InternalCaller(), 0, True, lease))
 
     def dead_letter(self, caller: Caller, message_id: str, lease: Lease) -> Flow[None]:
-        """The change shows that the message is still lent with this receipt, and keeps it so."""
+        """Copy the message to the group's dead-letter topic, then acknowledge it. A crash in between repeats it, and loses nothing."""
         if not (yield from self._is_stored(caller, message_id, lease)):
             raise Refused(Code.INVALID_RECEIPT_HANDLE, f"the receipt handle is not that of message {message_id[:80]}: receive it again")
+        # The request for the copy carries no receipt. So a client whose lease has ended could make a dead letter of a message that
+        # another consumer has now. The change fails for such a receipt, and else keeps the lease for the two requests below.
         yield from self.change(caller, LEASE_MS, False, lease)
+        # The delay level -1 means the dead-letter topic.
         fields = ConsumerSendMsgBack(lease.receipt.phy_offset, lease.group, -1, message_id, lease.topic, False, 0)
-        yield from self._ask(caller, lease, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
+        yield from self._request(caller, lease, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
         yield from self.ack(caller, lease)
 
     def _is_stored(self, caller: Caller, message_id: str, lease: Lease) -> Flow[bool]:
-        """The log offset comes from the client. A failover can give it to another message, and a body can look like a record."""
+        """Whether the log offset in the receipt is that of this message. The broker copies whatever record it finds at that offset."""
         handle, phy_offset, _ = lease.receipt
         topic = real_topic(lease.topic, lease.group, handle.flag)
         try:
-            body = (yield from self._ask(caller, lease, RequestCode.VIEW_MESSAGE_BY_ID, ViewMessage(offset=phy_offset, topic=topic))).body
+            body = (
+                yield from self._request(caller, lease, RequestCode.VIEW_MESSAGE_BY_ID, ViewMessage(offset=phy_offset, topic=topic))
+            ).body
             for one in decode_intact(body, "", Received)[0]:
+                # After a failover that lost the end of the log, another message may have this offset.
                 if (one.queue.topic, one.message_id) == (topic, message_id):
-                    asked = QueryConsumeQueue(topic=topic, queue_id=one.queue.queue_id, index=one.offset, count=1)
-                    body = (yield from self._ask(caller, lease, RequestCode.QUERY_CONSUME_QUEUE, asked)).body
+                    # The offset comes from the client, and may point into a body that was forged to look like a record. Only a real
+                    # record has an entry in a consume queue.
+                    query = QueryConsumeQueue(topic=topic, queue_id=one.queue.queue_id, index=one.offset, count=1)
+                    body = (yield from self._request(caller, lease, RequestCode.QUERY_CONSUME_QUEUE, query)).body
                     units = fastjson.loads(body or b"{}").get("queueData") or ()
                     return any(unit.get("physicOffset") == phy_offset for unit in units)
         except RemoteRefused as error:
-            if error.code != ResponseCode.SYSTEM_ERROR:  # an offset without a record
+            # A broker answers SYSTEM_ERROR if no record begins at the offset.
+            if error.code != ResponseCode.SYSTEM_ERROR:
                 raise
         return False

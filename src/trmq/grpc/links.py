@@ -1,7 +1,15 @@
-"""`Links`: the connections to the masters for one gRPC client. A broker knows a client by its connection, so each has its own.
+"""`Links`: the endpoint's connections to the brokers on behalf of one gRPC client, and the retries of requests during a failover.
 
-A request waits for a new master until its deadline. A send whose outcome is unknown is never repeated here: that is the client's choice.
-A consumer's requests go to a slave that stands in for the master, if there is one.
+The gRPC endpoint translates each call into requests of the remoting protocol. A broker knows a client by its connection, so each gRPC
+client gets its own connections. `broker` is always the name of a broker group: one master and its slaves. The route of a topic gives the
+master's address, which is why each method takes a topic too.
+
+* A request that fails with a transient error is retried until the deadline of its call. So a short failover is invisible to the client.
+* A send whose outcome is unknown is never retried here, because the message may be stored already. That choice is the client's.
+* While a broker group has no master, a slave may *stand in*: it serves pops and acks. A consumer's requests then go there.
+* A request has no timer. It ends with its answer or with its connection, which `drop_replaced` and `drop_silent` reset.
+
+A `Flow` is a generator that waits without a task: read `yield` and `yield from` as `await` (see `flow`).
 """
 
 from __future__ import annotations
@@ -27,14 +35,15 @@ from trmq.wire.names import TOOLS_GROUP
 
 from .flow import Flow, Tasks
 
-AGAIN_S = 0.1
-WAY_S = 0.3
-"""A response leaves this long before the client's deadline."""
-PATIENCE_S = 60.0
-"""For a call with a later deadline, or none."""
+RETRY_PAUSE_S = 0.1
+"""The pause before a retry. Flows that pause at the same time share one timer, so a pause may be shorter."""
+DEADLINE_MARGIN_S = 0.3
+"""A response leaves this long before the client's deadline, so that it arrives before the client cancels the call."""
+WAIT_MAX_S = 60.0
+"""The longest time of retries, or of long polling. It bounds a call whose deadline is later, or that has none."""
 BROKER, HEARD = "broker", "heard"
 """Keys in a connection's `state`: the name of its broker group, and its count of reads at a probe that is not judged yet."""
-OF_CONSUMERS = frozenset(
+CONSUMER_REQUESTS = frozenset(
     {
         RequestCode.POP_MESSAGE,
         RequestCode.ACK_MESSAGE,
@@ -43,60 +52,80 @@ OF_CONSUMERS = frozenset(
         RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG,
     }
 )
+"""The requests that go to a slave while it stands in. All others need the master."""
 
 
 class Caller(Protocol):
+    """The one who waits for a request, usually a gRPC call. `deadline` is in Trio's time. `open` is false once the call has ended."""
+
     @property
     def deadline(self) -> float: ...
     @property
     def open(self) -> bool: ...
 
 
-class Own(NamedTuple):
-    """The `Caller` of the proxy's own request. With the default, it has one try."""
+class InternalCaller(NamedTuple):
+    """The `Caller` of a request that the endpoint makes for itself. The default deadline has passed, so there is no retry."""
 
     deadline: float = -math.inf
     open: bool = True
 
 
-def is_passing(error: TrmqError, *, repeatable: bool) -> bool:
-    """Whether a request may be sent again, to this master or the next."""
-    return isinstance(error, NotTheMaster) or (isinstance(error, NO_ANSWER) and (repeatable or error.definite))
+def is_transient(error: TrmqError, *, idempotent: bool) -> bool:
+    """Whether a request may be sent again, to this master or the next. An `idempotent` request does no harm if it is executed twice.
+
+    A broker that is not the master has executed nothing. Without an answer, only a `definite` error proves that: the request never left.
+    """
+    return isinstance(error, NotTheMaster) or (isinstance(error, NO_ANSWER) and (idempotent or error.definite))
 
 
 class Links:
-    """`changed` is called for a new connection, and for a new route."""
+    """`changed` is called for a new connection, and for a new route. The session then calls `drop_replaced`, and sends a heartbeat."""
 
     def __init__(self, instance: Instance, tasks: Tasks, remoting: RemotingClient, changed: Callable[[], None]) -> None:
-        self._instance, self._tasks, self._remoting, self._changed = instance, tasks, remoting, changed
-        self._open: dict[str, Connection] = {}  # by address
+        self._instance = instance
+        self._tasks = tasks
+        self._remoting = remoting
+        self._changed = changed
+        self._open: dict[str, Connection] = {}
+        """By address. An entry may have ended meanwhile: its `reason` is then set."""
         self._stand_ins = instance.feature(StandIns)
-        self._topics: dict[str, str] = {}  # for each broker group, one whose route is watched
+        self._topics: dict[str, str] = {}
+        """For each broker group that was ever connected, one topic whose route is watched to learn of a new master."""
 
-    def ask(self, caller: Caller, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"") -> Flow[Command]:
-        """For a request that may be repeated. Returns an answer with SUCCESS."""
-        return self.insist(caller, topic, partial(self.request, topic, broker, code, fields, body))
+    def request_with_retry(
+        self, caller: Caller, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b""
+    ) -> Flow[Command]:
+        """Send an idempotent request, with retries. Returns an answer with SUCCESS."""
+        return self.retry(caller, topic, partial(self.request, topic, broker, code, fields, body))
 
-    def insist(self, caller: Caller, topic: str, attempt: Callable[[], Flow[Command]], *, repeatable: bool = True) -> Flow[Command]:
+    def retry(self, caller: Caller, topic: str, attempt: Callable[[], Flow[Command]], *, idempotent: bool = True) -> Flow[Command]:
+        """Run `attempt` until it succeeds or its error is not transient. If the time runs out, the last error is raised."""
         deadline = caller.deadline
         while True:
             try:
                 return (yield from attempt())
             except TrmqError as error:
-                if not is_passing(error, repeatable=repeatable):
+                if not is_transient(error, idempotent=idempotent):
                     raise
                 yield from self.pause(topic)
-                deadline = min(deadline, (now := trio.current_time()) + PATIENCE_S)
-                if not caller.open or self._remoting.closed or now + WAY_S + AGAIN_S > deadline:
+                now = trio.current_time()
+                # Only the first failure can lower the deadline, so the limit counts from there.
+                deadline = min(deadline, now + WAIT_MAX_S)
+                nobody_waits = not caller.open or self._remoting.closed
+                # One more failure and its pause would end too late for the client to get the error.
+                is_out_of_time = now + DEADLINE_MARGIN_S + RETRY_PAUSE_S > deadline
+                if nobody_waits or is_out_of_time:
                     raise
 
     def pause(self, topic: str) -> Flow[None]:
+        """Wait before a retry. The topic's route is fetched again meanwhile, because it may name a new master."""
         self._instance.refresh_soon(topic)
-        yield from self._tasks.wait(partial(trio.sleep, AGAIN_S), "pause")
+        yield from self._tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
 
     def request(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"") -> Flow[Command]:
-        """One try."""
-        address = self.lender(topic, broker) if code in OF_CONSUMERS else self._instance.master(topic, broker)
+        """Send a request once, connecting first if needed. An answer other than SUCCESS is raised as `RemoteRefused`."""
+        address = self.consumer_address(topic, broker) if code in CONSUMER_REQUESTS else self._instance.master(topic, broker)
         conn = self.open_to(address) or (yield from self.connect_to(address, topic, broker))
         answer: Command = yield partial(conn.request_then, code, fields, body)
         if answer.code:
@@ -104,63 +133,80 @@ class Links:
         return answer
 
     def stand_in(self, topic: str, broker: str) -> str | None:
-        """The address of the slave that serves this group's pops."""
+        """The address of the slave that serves pops. None while the master is up, or until a search in the background has found one."""
         return self._stand_ins.find(topic, broker, TOOLS_GROUP)
 
-    def lender(self, topic: str, broker: str) -> str | None:
+    def consumer_address(self, topic: str, broker: str) -> str | None:
         """The address for a consumer's requests."""
         return self.stand_in(topic, broker) or self._instance.master(topic, broker)
 
     def connected(self, topic: str, broker: str) -> Connection | None:
-        """The connection to the master."""
+        """The connection to the master, if one is open."""
         return self.open_to(self._instance.master(topic, broker))
 
     def connect(self, topic: str, broker: str) -> Flow[Connection]:
         return self.connect_to(self._instance.master(topic, broker), topic, broker)
 
     def open_to(self, address: str | None) -> Connection | None:
+        """The connection to this address, if one is open."""
         conn = self._open.get(address or "")
         return None if conn is None or conn.reason else conn
 
     def connect_to(self, address: str | None, topic: str, broker: str) -> Flow[Connection]:
         if address is None:
+            # The master has died, and no successor has registered yet. Nothing was sent, so even a send may be retried.
             raise ConnectionLost(f"broker {broker[:255]} has no master for topic {topic} now: try again later", definite=True)
         return (yield from self._tasks.wait(partial(self._dial, topic, broker, address), (self, address)))
 
     async def _dial(self, topic: str, broker: str, address: str) -> Connection:
         try:
             conn = await self._remoting.connection(address, timeout=SOON)
+            # The route may be stale, and a broker of another group may have this address now.
             await self._instance.health.check_name(address, broker)
         except NO_ANSWER as error:
+            # If the session has ended during the connect, the error says nothing about the broker, which other sessions still use.
             if not self._remoting.closed:
                 self._instance.health.lost(address)
+            # Also after a timeout the error is definite: the caller's request has not been sent yet.
             raise ConnectionLost(str(error), definite=True) from None
+        # If the session has ended during the connect, `aclose` has run, and nothing would remove a new watch.
         if broker not in self._topics and not self._remoting.closed:
             self._topics[broker] = topic
             self._instance.watch(topic, self._changed)
-        self._open[address], conn.state[BROKER] = conn, broker
+        self._open[address] = conn
+        conn.state[BROKER] = broker
         self._changed()
         return conn
 
     def drop_replaced(self) -> None:
-        """A replaced master may be silent. The reset ends the requests that wait there."""
+        """Reset the connections to former masters, and forget those that have ended.
+
+        A master that is frozen or cut off closes no connection. Without the reset its requests would go on waiting after the failover.
+        With it they fail, and the idempotent ones are retried at the new master.
+        """
         for address, conn in list(self._open.items()):
             if conn.reason:
                 del self._open[address]
                 continue
             place = self._topics[conn.state[BROKER]], conn.state[BROKER]
-            if self._instance.master(*place) not in (address, None) and self._stand_ins.known(*place) != address:
+            # A route without a master is no proof: the broker may only have lost its name server.
+            has_other_master = self._instance.master(*place) not in (address, None)
+            # The route may still name a dead master while this address is the slave that stands in for it.
+            if has_other_master and self._stand_ins.known(*place) != address:
                 self._remoting.abandon(address)
 
     def drop_silent(self) -> None:
-        """Call it at intervals, each time before `send_heartbeat`. Requests have no timers: this ends those that get no answer."""
+        """Reset each connection from which nothing was read since its last probe. Call it at intervals, before `send_heartbeat`.
+
+        This finds a broker that is frozen or cut off while the route still names it. Its requests would else wait for ever.
+        """
         for address, conn in list(self._open.items()):
             if conn.state.pop(HEARD, None) == conn.heard and not conn.reason:
                 self._remoting.abandon(address)
                 self._instance.health.lost(address)
 
     def send_heartbeat(self, body: bytes, language: str, *, is_probe: bool) -> None:
-        """The next `drop_silent` ends a connection that has not answered a probe."""
+        """Send the client's heartbeat to each broker. If it `is_probe`, the broker must send something before the next `drop_silent`."""
         for conn in self.connections():
             conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, language)
             if is_probe:

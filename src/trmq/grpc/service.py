@@ -24,7 +24,7 @@ from .flow import Flow, run
 from .handlers import fast_paths, lite, produce, receive, routes, settle, telemetry
 from .handlers.fast_paths import Run
 from .http2 import OTHER, Call, GrpcStatus, Method, Requests
-from .links import AGAIN_S
+from .links import RETRY_PAUSE_S
 from .meter import cause_of
 from .schema import Code
 from .session import Session, Shared
@@ -148,7 +148,7 @@ class Service:
                 yield from telemetry.take_command(session, call, user, request)
             else:
                 if check_group(request.group.name) is None:  # a producer names none
-                    session.keeper.names(request.group.name)
+                    session.keeper.note_subscription(request.group.name)
                 if rpc is TERMINATION:
                     session.leave()
                 call.put(pb.Response(status=OK), last=True)
@@ -159,7 +159,7 @@ class Service:
                 log.exception("%s failed", rpc.name)
             shared.meter.answered(rpc.name, code_of(error), cause_of(error), call)
             if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
-                yield from shared.tasks.wait(partial(trio.sleep, AGAIN_S), "pause")
+                yield from shared.tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
             _refuse(rpc, call, request, error)
         call.channel.finished(size)
 

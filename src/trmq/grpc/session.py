@@ -37,7 +37,7 @@ from trmq.wire.pop import LIMITS_ATTEMPTS
 from . import schema as pb
 from .access import Access, User
 from .broker_requests import BrokerRequests
-from .flow import Flow, Tasks, quietly, run
+from .flow import Flow, Tasks, ignoring_errors, run
 from .http2 import Call
 from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
@@ -144,12 +144,12 @@ class Session:
                 self.shared.access.require(call, user, on_topic(("Sub",), topic))
                 self.shared.access.require(call, user, on_group(("Sub",), group))
             except TrmqError:
-                self.keeper.denied(topic)
+                self.keeper.note_denied(topic)
                 if topic in self.subscriptions:
                     self.leases.denied.add(topic)
                 raise
         self.leases.denied.discard(topic)
-        self.keeper.names(group, topic)
+        self.keeper.note_subscription(group, topic)
 
     def answers_checks(self, topic: str) -> None:
         if topic not in self.transactional:
@@ -168,7 +168,7 @@ class Session:
 
     @property
     def is_idle(self) -> bool:
-        return bool(self.keeper.pushes) and not self.transactional and trio.current_time() >= self.got_message_at + IDLE_AFTER_S
+        return bool(self.keeper.is_push_consumer) and not self.transactional and trio.current_time() >= self.got_message_at + IDLE_AFTER_S
 
     def leave(self) -> None:
         self.leaving = True
@@ -177,7 +177,7 @@ class Session:
     def group_config(self, caller: Caller, topic: str, broker: str, group: str, *, fresh: bool = False) -> Flow[SubscriptionGroupConfig]:
         if (known := self.shared.groups.get((broker, group))) is None or fresh or trio.current_time() >= known.fresh_until:
             fields = GetSubscriptionGroupConfig(group)
-            answer = yield from self.links.ask(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
+            answer = yield from self.links.request_with_retry(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
             config, fresh_until = decode_body(answer.body, SubscriptionGroupConfig), trio.current_time() + GROUP_FRESH_S
             known = self.shared.groups[broker, group] = KnownGroup(config, LIMITS_ATTEMPTS in answer.ext, fresh_until)
         self.limits_attempts[broker] = known.limits_attempts
@@ -219,7 +219,7 @@ class Session:
                 is_probe, tick = self._tick(tick), (now + TICK_S) // TICK_GRID_S * TICK_GRID_S
             if is_probe or has_news:
                 await self._heartbeat(is_probe=is_probe)
-            async for key in paced(list(self.leases.renewed)):
+            async for key in paced(list(self.leases.tracked)):
                 self.leases.renew(key, now)
 
     def _tick(self, due: float) -> bool:
@@ -244,7 +244,7 @@ class Session:
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:
-                    run(quietly(self.links.connect(topic.name, broker)))
+                    run(ignoring_errors(self.links.connect(topic.name, broker)))
 
     async def _withdraw_producer(self) -> None:
         """Its stream has ended, or has moved to another endpoint. A check that came here would count, and get no answer."""
@@ -266,9 +266,9 @@ class Session:
         """A client that has vanished may still work on its messages, so only one that has left gives them back."""
         if self.leaving:
             with trio.move_on_after(API_TIMEOUT):
-                async for key in paced(list(self.leases.renewed)):
+                async for key in paced(list(self.leases.tracked)):
                     run(self.leases.settle(*key, self.leases.give_back))
-                while self.leases.renewed:  # noqa: ASYNC110
+                while self.leases.tracked:  # noqa: ASYNC110
                     await trio.sleep(LAST_ANSWERS_S)
                 await self.keeper.finish(leaves=True)
         await self.links.aclose()

@@ -1,6 +1,7 @@
 """The fast paths of SendMessage and AckMessage: the kernel translates a request, and it goes to its broker without a flow.
 
-Nothing is refused here, and nothing waits. A request that needs more goes to its handler, which stays the meaning.
+Nothing is refused here, and nothing waits. A request that needs more goes to its ordinary handler (`Run.serve`), which is the reference
+implementation: both paths must give the same response. An *opaque* is the id by which a broker's answer names its request.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from trmq.errors import ConnectionLost, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import Call, Requests, framed
 from trmq.grpc.leases import Lease
-from trmq.grpc.links import is_passing
+from trmq.grpc.links import is_transient
 from trmq.grpc.messages import FIFO, NORMAL, translator
 from trmq.grpc.session import Session
 from trmq.grpc.status import status_of
@@ -48,6 +49,7 @@ class Run(NamedTuple):
     serve: Serve
 
     def topic(self, name: str, group: str = "") -> Topic | None:
+        """The topic, if the user may use it and its route is cached. Otherwise the ordinary handler must refuse, or wait."""
         try:
             self.permit(name, group)
         except TrmqError:
@@ -59,11 +61,13 @@ class Run(NamedTuple):
 
 
 def take_sends(run: Run) -> None:
+    """Forward the plain sends of a run in batches, one for each broker group, and give the others to the ordinary handler."""
     requests, at, shared = run.requests, 0, run.session.shared
     while at < len(requests):
         sends = translator().sends(requests[at : at + RUN_MAX])
         groups = [None] if sends is None else sends.groups
-        some, at = requests[at : at + len(groups)], at + len(groups)
+        some = requests[at : at + len(groups)]
+        at += len(groups)
         topic = None if sends is None or sends.body_size > shared.config.max_message_size else run.topic(sends.topic)
         if sends is None or topic is None or not topic.writable or (FIFO if groups[0] else NORMAL) not in topic.types:
             for request in some:
@@ -80,7 +84,10 @@ def take_sends(run: Run) -> None:
 
 
 class Sends:
-    """Those of a run that go to one broker. Its connection calls this object with the answers that `_take_answers` leaves."""
+    """The sends of a run that go to one broker. `numbers` are their indexes in `requests`.
+
+    `_take_answers` handles runs of successful answers. The connection calls this object with each other answer.
+    """
 
     def __init__(self, run: Run, requests: Requests, sends: GrpcSends, numbers: list[int]) -> None:
         self._serve, self._requests, self._sends, self._numbers = run.serve, requests, sends, numbers
@@ -108,7 +115,8 @@ class Sends:
             self.stored([answer.opaque], [answer.header(SendMessageResponse).queue_offset])
         except TrmqError as error:
             number = self._waiting.pop(answer.opaque if isinstance(answer, Command) else next(iter(self._waiting)))
-            if is_passing(error.with_traceback(None), repeatable=False) and self._requests[number][0].open:
+            if is_transient(error.with_traceback(None), idempotent=False) and self._requests[number][0].open:
+                # The broker has surely not stored the message, as in a hand-over. The ordinary handler retries it at the next master.
                 self._serve(*self._requests[number])
             else:
                 entry = pb.SendResultEntry(status=status_of(error), message_id=self._sends.message_id(number))
@@ -129,14 +137,14 @@ def _take_answers(conn: Connection, run: FrameRun) -> None:
 
 
 class Acks:
-    """Those that go to one broker in one request. If that fails, each is repeated alone, and gets its own result."""
+    """The acks that go to one broker in one request. If that fails, each is repeated alone, and gets its own result."""
 
     def __init__(self, run: Run, broker: str) -> None:
         self.requests: Requests = []
         self.responses: list[bytes] = []
-        """For a success."""
+        """The response to each request, if the batch succeeds."""
         self.leases: list[tuple[tuple[str, str, str], Lease]] = []
-        """Of a push consumer. They are not renewed meanwhile."""
+        """The tracked leases of a push consumer, with their keys. They are locked until the answer, so no renewal changes a receipt."""
         self.pops: list[Pop] = []
         self._run, self._broker = run, broker
 
@@ -148,7 +156,7 @@ class Acks:
     def _answered(self, answer: Command | ConnectionLost) -> None:
         done = isinstance(answer, Command) and not answer.code
         for key, lease in self.leases:
-            self._run.session.leases.end_turn(key, lease, ends=done)
+            self._run.session.leases.unlock(key, lease, ends=done)
         channel = self.requests[0][0].channel
         if done:
             channel.complete(self.requests, self.responses)
@@ -175,29 +183,31 @@ class Pop:
 
 
 def take_acks(run: Run) -> None:
-    read, renewed = translator().ack, run.session.leases.renewed
+    """Send the acks of a run as one batch for each broker, and give those that do not fit a batch to the ordinary handler."""
+    read, tracked = translator().ack, run.session.leases.tracked
     batches: dict[Connection, Acks] = {}
     pops: dict[tuple[str, str, object], Pop | None] = {}
     for call, data in run.requests:
         if (ack := read(data)) is not None:
             group, topic, receipt, start, offset, response = ack
-            lease = renewed.get((group, topic, receipt)) if renewed else None
+            lease = tracked.get((group, topic, receipt)) if tracked else None
             key = group, topic, start if lease is None else lease.receipt.handle[:-1]
             if key not in pops:
                 pops[key] = _pop_of(run, batches, group, topic, f"{start} {offset}", lease)
-            if (pop := pops[key]) is not None and 0 <= offset - pop.start <= SPREAD_MAX and (lease is None or lease.line is None):
+            if (pop := pops[key]) is not None and 0 <= offset - pop.start <= SPREAD_MAX and (lease is None or lease.waiters is None):
                 pop.bits |= 1 << offset - pop.start
                 pop.acks.requests.append((call, data))
                 pop.acks.responses.append(response)
                 if lease is not None:
-                    lease.line = deque()
+                    lease.waiters = deque()
                     pop.acks.leases.append(((group, topic, receipt), lease))
                 continue
         run.serve(call, data)
     for conn, acks in batches.items():
         if acks.requests:
             acks.send(conn)
-        acks.pops.clear()  # they point back
+        # Each `Pop` refers to its `Acks`, and a server's garbage collector does not free old reference cycles.
+        acks.pops.clear()
 
 
 def _pop_of(run: Run, batches: dict[Connection, Acks], group: str, topic: str, text: str, lease: Lease | None) -> Pop | None:
@@ -208,7 +218,7 @@ def _pop_of(run: Run, batches: dict[Connection, Acks], group: str, topic: str, t
     if handle.revive_qid == ORDERLY or run.topic(topic, group) is None:
         return None
     links = run.session.links
-    if (conn := links.open_to(links.lender(topic, handle.broker_name))) is None:
+    if (conn := links.open_to(links.consumer_address(topic, handle.broker_name))) is None:
         return None
     if conn not in batches:
         batches[conn] = Acks(run, handle.broker_name)

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from trmq.grpc import schema as pb
-from trmq.grpc.flow import Flow, together
+from trmq.grpc.flow import Flow, gather
 from trmq.grpc.http2 import Call
 from trmq.grpc.links import BROKER
 from trmq.grpc.messages import checked_lite_topic
@@ -43,7 +43,8 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
         return (yield from session.links.request(topic.name, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, body))
 
     up = [broker for broker in topic.brokers if session.shared.topics.is_up(topic.name, broker)] or topic.brokers
-    yield from together([session.links.insist(call, topic.name, partial(attempt, broker)) for broker in up])
+    yield from gather([session.links.retry(call, topic.name, partial(attempt, broker)) for broker in up])
+    # A broker group that was down has missed this change. It gets the whole set again before its next pop.
     for conn in session.links.connections():
         if conn.state[BROKER] not in up:
             conn.state.pop(TOLD, None)
@@ -52,12 +53,14 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
 
 
 def _after(action: int, before: dict[str, None], named: dict[str, None]) -> dict[str, None]:
+    """The client's lite topics after `action` with the `named` ones."""
     if action == Action.PARTIAL_REMOVE:
         return {name: None for name in before if name not in named}
     return before | named if action == Action.PARTIAL_ADD else named if action == Action.COMPLETE_ADD else {}
 
 
 def restore_subscriptions(session: Session, topic: str, broker: str, group: str) -> Flow[None]:
+    """Send all the client's lite topics to the master, once for each connection. A restart or a failover gives a new connection."""
     links = session.links
     conn = links.connected(topic, broker) or (yield from links.connect(topic, broker))
     if TOLD not in conn.state and session.lite_topics is not None:

@@ -90,7 +90,7 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
         fields.queue_id, broker = queue.queue_id, queue.broker_name
         return session.links.request(name, broker, RequestCode.SEND_MESSAGE_V2, fields, body)
 
-    stored = (yield from session.links.insist(call, name, attempt, repeatable=False)).header(SendMessageResponse)
+    stored = (yield from session.links.retry(call, name, attempt, idempotent=False)).header(SendMessageResponse)
     entry = pb.SendResultEntry(status=OK, message_id=properties[names.UNIQ_KEY], offset=stored.queue_offset)
     if kind is TRANSACTION:
         entry.transaction_id = str(TransactionId(stored.queue_offset, names.decode_message_id(stored.msg_id)[1], broker))
@@ -102,9 +102,9 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
 def end_transaction(session: Session, call: Call, topic: Topic, request: pb.EndTransactionRequest) -> Flow[pb.Response]:
     half, message_id = TransactionId.parse(request.transaction_id), checked_id(request.message_id)
     if (outcome := _OUTCOMES.get(request.resolution)) is not None:
-        asked = request.source == pb.TransactionSource.SOURCE_SERVER_CHECK
-        fields = EndTransaction(topic.name, half.queue_offset, half.phy_offset, outcome, message_id, topic.name, asked, message_id)
-        yield from session.links.ask(call, topic.name, half.broker, RequestCode.END_TRANSACTION, fields)
+        from_check = request.source == pb.TransactionSource.SOURCE_SERVER_CHECK
+        fields = EndTransaction(topic.name, half.queue_offset, half.phy_offset, outcome, message_id, topic.name, from_check, message_id)
+        yield from session.links.request_with_retry(call, topic.name, half.broker, RequestCode.END_TRANSACTION, fields)
     return pb.Response(status=OK)
 
 
@@ -112,7 +112,7 @@ def recall_message(session: Session, call: Call, topic: Topic, request: pb.Recal
     text = request.recall_handle
     if len(text) > CHARS_MAX or (handle := RecallHandle.decode(text)) is None:
         raise Refused(Code.BAD_REQUEST, f"{text[:80]!r} is no recall handle: give that of the send's response")
-    yield from session.links.ask(
+    yield from session.links.request_with_retry(
         call, topic.name, handle.broker_name, RequestCode.RECALL_MESSAGE, RecallMessage(topic.name, text, topic.name)
     )
     return pb.RecallMessageResponse(status=OK, message_id=handle.unique_key)

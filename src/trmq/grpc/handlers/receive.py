@@ -1,6 +1,19 @@
-"""ReceiveMessage: a pop at one broker group.
+"""ReceiveMessage: the endpoint pops messages at a broker, with long polling, and streams them to the gRPC client.
 
-A push consumer keeps a receive open for each broker group. A simple consumer has only one, so its receive also tries the others.
+A pop gives a *lease* on each message: it is invisible to the rest of the consumer group until an ack, or until its invisible time ends.
+Each delivery counts as an attempt, and too many attempts make a dead letter. So messages that were popped for a client that cannot get
+them any more are *given back*: they become visible at once, and that delivery does not count.
+
+`broker` is the name of a broker group, a master with its slaves. There are two kinds of consumers:
+
+* A push consumer (`request.auto_renew`) keeps a receive open for each broker group. Its leases last while it lives (`leases`, `keeper`).
+* A simple consumer chooses its invisible time. It has only one receive open, so that receive also tries the other broker groups.
+  Otherwise it would wait at an empty or dead broker group while another has a backlog.
+
+`Search` chooses the broker groups for one call, and `Receive` pops at one of them and delivers. An *orderly* consumer group gets the
+messages of a queue in order. A *lite* group reads lite topics, many small ordered streams inside one topic.
+
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
 
 Source: ref:grpc#6.
 """
@@ -21,10 +34,10 @@ from trmq.client.pop.pop_requests import PopRequests, entries_of
 from trmq.client.values.delivery import Delivery
 from trmq.errors import MessageIllegal, RemoteRefused, TrmqError
 from trmq.grpc import schema as pb
-from trmq.grpc.flow import Flow, quietly, run
+from trmq.grpc.flow import Flow, ignoring_errors, run
 from trmq.grpc.http2 import Call, framed
-from trmq.grpc.leases import LEASE_MS, RENEWED_MAX, Lease, Loan
-from trmq.grpc.links import PATIENCE_S, WAY_S, Caller, Own, is_passing
+from trmq.grpc.leases import LEASE_MS, TRACKED_MAX, Lease, PushReceive
+from trmq.grpc.links import DEADLINE_MARGIN_S, WAIT_MAX_S, Caller, InternalCaller, is_transient
 from trmq.grpc.messages import fill, translator
 from trmq.grpc.receipts import Receipt
 from trmq.grpc.schema import Code, MessageType, ms_of
@@ -47,27 +60,32 @@ from .settle import invisible_ms_of
 
 log = logging.getLogger("trmq.grpc")
 
-IN_PLACE_BYTES_MAX = 512 << 10
-"""A larger body, or a compressed one, gets its digest in a thread."""
+INLINE_BYTES_MAX = 512 << 10
+"""A larger body, or a compressed one, is unpacked and hashed in a thread, so that it does not delay the event loop."""
 NOTHING = pb.ReceiveMessageResponse(status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message"))
 FOUND = pb.ReceiveMessageResponse(status=OK)
 _FRAMED_FOUND = framed(FOUND)
-ONE_AT_A_TIME = ("GO", "RUST", "CPP")
-"""After a failure in an orderly batch, these push consumers go on with the rest, or retry for ever."""
+SINGLE_MESSAGE_LANGUAGES = ("GO", "RUST", "CPP")
+"""In an orderly group, the push consumers of these languages get one message for each receive. After a failure within a batch they would
+go on with the rest, which breaks the order, or retry for ever."""
 BUSY_WAIT_S = 5.0
-"""The `close` of a push consumer waits for its receives, so only an idle one has them held for its whole long polling time."""
-ROUND_S = 1.0
+"""The longest long polling of a push consumer that has had messages lately. Its `close` waits for its receives, so only an idle one gets
+the whole time that it asks for."""
+POLL_SLICE_S = 1.0
 """A simple consumer waits this long at one broker group, before the others are asked again."""
 _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCode.NO_MESSAGE)
+"""The refusals of a pop that only mean that there is no message."""
 
 
 def receive_message(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
+    # A stop of the endpoint waits for this flow, so that it can give back what it has popped.
     return session.work(_receive(session, call, topic, request))
 
 
 def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
-    if len(session.leases.renewed) >= RENEWED_MAX:
-        raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {RENEWED_MAX} messages: finish some first")
+    """Write the messages to `call`, and return the last response of its stream."""
+    if len(session.leases.tracked) >= TRACKED_MAX:
+        raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {TRACKED_MAX} messages: finish some first")
     session.receiving.add(call)
     try:
         found = yield from Search(session, call, topic, request).run()
@@ -77,12 +95,15 @@ def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMess
         return NOTHING
     receive, popped = found
     session.got_message_at = trio.current_time()
-    try:  # the user may have lost a right during the wait
+    # An operator may have revoked the user's right during the long polling. The check at the start of the call is too old.
+    try:
         session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group.name)
     except TrmqError:
         receive.give_back(popped)
         raise
     if not call.open or session.leaving:
+        # The client has cancelled the call or shut down, or a stop of the endpoint has ended the call, while the pop was waiting.
+        # The messages would else stay invisible for their whole time, and lose an attempt.
         receive.give_back(popped)
     elif receive.deliver_plain(popped) or (yield from receive.deliver(popped)):
         return pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(session.shared.instance.host.wall_ms()))
@@ -93,56 +114,75 @@ class Search:
     """Chooses the broker groups at which a call pops, and for how long."""
 
     def __init__(self, session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> None:
-        self._session, self._call, self._topic, self._request = session, call, topic, request
+        self._session = session
+        self._call = call
+        self._topic = topic
+        self._request = request
         self._receives: dict[str, Receive] = {}
-        self._refusing: set[str] = set()
-        """The broker groups that could not serve this call. A slave serves no orderly group, and no lite topic."""
+        """By broker group."""
+        self._failed: set[str] = set()
+        """The broker groups whose pop has failed with a transient error. This call does not ask their slaves again: a slave that stands in
+        for its master refuses each pop of an orderly or a lite group."""
         now = trio.current_time()
-        named = request.HasField("long_polling_timeout")  # older clients only add it to their deadline
-        wait_s = ms_of(request.long_polling_timeout) / 1000 if named else call.deadline - now - session.request_timeout_s
-        longest_s = BUSY_WAIT_S if request.auto_renew and not session.is_idle else PATIENCE_S
-        self._until = min(now + min(wait_s, longest_s), call.deadline - WAY_S)
+        # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
+        has_timeout = request.HasField("long_polling_timeout")
+        wait_s = ms_of(request.long_polling_timeout) / 1000 if has_timeout else call.deadline - now - session.request_timeout_s
+        longest_s = BUSY_WAIT_S if request.auto_renew and not session.is_idle else WAIT_MAX_S
+        self._until = min(now + min(wait_s, longest_s), call.deadline - DEADLINE_MARGIN_S)
+        """When the long polling ends, in Trio's time."""
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:
+        """Return the first answer that has messages, with the `Receive` that popped them. None if the time ends without any."""
         topics, topic = self._session.shared.topics, self._topic
-        if (named := self._request.message_queue.broker.name) not in topic.brokers:  # the client's route may be older
+        if (named := self._request.message_queue.broker.name) not in topic.brokers:
+            # The client's route is stale: the topic is no longer on the broker group that it names.
             named = topics.any_broker(topic)
         if self._request.auto_renew or len(topic.brokers) <= 1:
             return (yield from self._pop(named, self._call, self._until))
         readable = topic.readable_brokers
-        for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / ROUND_S))):
-            live = sorted(filter(self._may_lend, readable), key=lambda broker: broker < named)
-            if not live:
+        for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / POLL_SLICE_S))):
+            # The broker group that the client has named comes first, if it is available.
+            available = sorted(filter(self._is_available, readable), key=lambda broker: broker < named)
+            if not available:
+                # No broker group is available. This pop retries until the call's deadline, so it is served if a master returns.
                 return (yield from self._pop(named, self._call, self._until))
-            found = yield from self._round(live, min(self._until, trio.current_time() + ROUND_S) if number else 0)
+            # The first pass waits nowhere, so a backlog at any broker group is found at once.
+            found = yield from self._pop_at_each(available, min(self._until, trio.current_time() + POLL_SLICE_S) if number else 0)
             if found or trio.current_time() >= self._until or not self._call.open:
                 return found
         return None
 
-    def _may_lend(self, broker: str) -> bool:
+    def _is_available(self, broker: str) -> bool:
+        """Whether the broker group can serve a pop: its master is up, or a slave stands in for it."""
         if self._session.shared.topics.is_up(self._topic.name, broker):
             return True
-        return broker not in self._refusing and self._session.links.stand_in(self._topic.name, broker) is not None
+        return broker not in self._failed and self._session.links.stand_in(self._topic.name, broker) is not None
 
-    def _round(self, live: list[str], until: float) -> Flow[tuple[Receive, Command] | None]:
-        """Only the first group holds the pop, and only its refusal ends the call. The client names each other one in its turn."""
-        for broker in live:
-            if not self._call.open or self._session.leaving or (broker != live[0] and self._lacks_time_for_a_turn()):
+    def _pop_at_each(self, available: list[str], until: float) -> Flow[tuple[Receive, Command] | None]:
+        """Pop once at each broker group, until one has messages. Only the pop at the first one waits for messages, up to `until`."""
+        for broker in available:
+            if not self._call.open or self._session.leaving or (broker != available[0] and self._lacks_time_for_rate_limit()):
                 break
             try:
-                if found := (yield from self._pop(broker, Own(), until if broker == live[0] else 0)):
+                if found := (yield from self._pop(broker, InternalCaller(), until if broker == available[0] else 0)):
                     return found
             except TrmqError as error:
-                if is_passing(error, repeatable=True):
-                    self._refusing.add(broker)
-                elif broker == live[0]:
+                if is_transient(error, idempotent=True):
+                    # The master has died or is handing over. A retry there would keep the client from the other groups' messages.
+                    self._failed.add(broker)
+                elif broker == available[0]:
+                    # A lasting refusal, such as an unknown consumer group, ends the call only if it comes from the first broker group.
+                    # The client names each broker group in turn, so it learns of each refusal, and still gets the others' messages.
                     raise
         return None
 
-    def _lacks_time_for_a_turn(self) -> bool:
-        """A broker holds each pop of a limited group for a while, also one that does not wait for messages."""
-        is_limited = any(receive.is_limited for receive in self._receives.values())
-        return is_limited and trio.current_time() + TURN_WAIT_S + WAY_S > self._call.deadline
+    def _lacks_time_for_rate_limit(self) -> bool:
+        """Whether one more pop could be answered after the call's deadline.
+
+        If the consumer group has a rate limit, a broker may hold a pop for `TURN_WAIT_S`, even one that does not wait for messages.
+        """
+        is_rate_limited = any(receive.is_rate_limited for receive in self._receives.values())
+        return is_rate_limited and trio.current_time() + TURN_WAIT_S + DEADLINE_MARGIN_S > self._call.deadline
 
     def _pop(self, broker: str, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
         if (receive := self._receives.get(broker)) is None:
@@ -154,54 +194,76 @@ class Search:
 
 
 def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
+    """Log once that a group reads a FIFO topic without being orderly."""
     if topic.types == (MessageType.FIFO,) and not group.consume_message_orderly and (name := group.group_name) not in topic.unordered:
         topic.unordered.add(name)
         log.warning("group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name)
 
 
 def _shortened(attempt_id: str) -> str:
+    """The attempt id, or its hash if it is too long for a broker. Equal ids stay equal."""
     return attempt_id if len(attempt_id) <= ATTEMPT_CHARS_MAX else hashlib.sha256(attempt_id.encode()).hexdigest()
 
 
 class Receive:
+    """The pops of one call at one broker group, and the delivery of their messages.
+
+    A client that has got no messages repeats its receive with the same *attempt id*. For an orderly group the broker then returns the
+    same messages again. Otherwise their queue would be blocked until their leases end.
+    """
+
     def __init__(
         self, session: Session, call: Call, request: pb.ReceiveMessageRequest, broker: str, group: SubscriptionGroupConfig
     ) -> None:
-        self._session, self._call, self._request, self._broker, self._group = session, call, request, broker, group
-        self._instance, self._topic = session.shared.instance, request.message_queue.topic.name
-        self._lite, self.is_limited = BIND_TOPIC in group.attributes, CONSUME_RATE in group.attributes
-        self._counts_attempts = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
-        wanted, orderly = session.subscribe(group.group_name, self._topic, request.filter_expression), group.consume_message_orderly
-        self._tags = wanted.tags_set
+        self._session = session
+        self._call = call
+        self._request = request
+        self._broker = broker
+        self._group = group
+        self._instance = session.shared.instance
+        self._topic = request.message_queue.topic.name
+        self._lite = BIND_TOPIC in group.attributes
+        self.is_rate_limited = CONSUME_RATE in group.attributes
+        self._makes_dead_letters = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
+        """Whether the endpoint must make the dead letters. trmq's broker makes them itself, and a dead letter does not become one again."""
+        subscription = session.subscribe(group.group_name, self._topic, request.filter_expression)
+        orderly = group.consume_message_orderly
+        self._tags = subscription.tags_set
         least_ms = session.shared.config.min_invisible_time_mills_for_recv
-        overtakes = orderly and request.auto_renew and session.language in ONE_AT_A_TIME
+        needs_single_message = orderly and request.auto_renew and session.language in SINGLE_MESSAGE_LANGUAGES
         attempt_id = _shortened(request.attempt_id)
-        self._asked = PopMessage(
+        self._header = PopMessage(
             group.group_name,
             self._topic,
             request.message_queue.id if orderly and request.auto_renew else ANY_QUEUE,
-            min(max(1, request.batch_size), 1 if overtakes else MESSAGES_MAX),
+            min(max(1, request.batch_size), 1 if needs_single_message else MESSAGES_MAX),
             LEASE_MS if request.auto_renew else invisible_ms_of(request.invisible_duration, least_ms),
             poll_time=0,
             init_mode=FROM_LAST,
-            exp_type=wanted.expression_type,
-            exp=wanted.sub_string,
+            exp_type=subscription.expression_type,
+            exp=subscription.sub_string,
             order=orderly,
             attempt_id=attempt_id or self._instance.new_key() if orderly else None,
             trmq_holder=session.keeper.holder if request.auto_renew else None,
         )
-        session.keeper.pushes = session.keeper.pushes or request.auto_renew
-        self._loan: Loan | None = None
+        session.keeper.is_push_consumer = session.keeper.is_push_consumer or request.auto_renew
+        self._push_receive: PushReceive | None = None
+        """None for a simple consumer."""
         if request.auto_renew:
-            self._loan = Loan(group.group_name, self._topic, broker, attempt_id, call.channel.now)
-            if (lost := session.leases.begin(self._loan, self._asked.queue_id)) is not None and lost.confirmed:
-                session.keeper.report(lost)
+            self._push_receive = PushReceive(group.group_name, self._topic, broker, attempt_id, call.channel.now)
+            if (lost := session.leases.begin(self._push_receive, self._header.queue_id)) is not None and lost.confirmed:
+                # The broker was told that the previous response had arrived, but it only reached a balancer: the client asks again.
+                # The keeper withdraws the confirmation. Otherwise those messages would stay invisible for hours.
+                session.keeper.queue_report(lost)
 
     def pop(self, caller: Caller, until: float) -> Flow[Command | None]:
+        """Pop with long polling up to `until`, and retry during a failover. None if there is no message."""
         try:
-            return (yield from self._session.links.insist(caller, self._topic, partial(self._attempt, until)))
+            return (yield from self._session.links.retry(caller, self._topic, partial(self._attempt, until)))
         except TrmqError as error:
-            if self._session.leaving or (isinstance(error, RemoteRefused) and error.code in _EMPTY):
+            is_empty = isinstance(error, RemoteRefused) and error.code in _EMPTY
+            # When a client shuts down, its session closes the connections under its waiting pops. That is no error to report.
+            if is_empty or self._session.leaving:
                 return None
             raise
 
@@ -212,76 +274,96 @@ class Receive:
             if self._lite
             else PopRequests(self._instance, group, Delivery)
         )
-        return reader.read(self._broker, self._asked, answer)[0]
+        return reader.read(self._broker, self._header, answer)[0]
 
     def _attempt(self, until: float) -> Flow[Command]:
-        """After a lost answer, an orderly pop with the same attempt id gets the same messages."""
-        session, asked = self._session, self._asked
-        if not self._call.open:  # the client may have repeated its attempt elsewhere, and this pop would take those messages away
+        """Send one pop. If its answer is lost, the messages come again: at once in an orderly group, else when their leases end."""
+        session, header = self._session, self._header
+        if not self._call.open:
+            # The client gave up while this endpoint was waiting, and may have repeated its attempt id at another one. This pop would
+            # get the same messages and give them back, so a second consumer would get them while the client works on them.
             raise RemoteRefused(ResponseCode.POLLING_TIMEOUT, "the receive has ended")
-        asked.poll_time = max(0, int((until - trio.current_time()) * 1000))  # no born time: Apache would compare it with its own clock
+        # The pop carries no born time. Apache's broker would compare it with its own clock, and refuse a short pop if that is ahead.
+        header.poll_time = max(0, int((until - trio.current_time()) * 1000))
         if not self._lite:
-            return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, asked))
-        yield from restore_subscriptions(session, self._topic, self._broker, asked.consumer_group)
-        times = asked.invisible_time, asked.poll_time
-        fields = PopLiteMessage(session.client_id, asked.consumer_group, self._topic, asked.max_msg_nums, *times, 0, asked.trmq_holder)
+            return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, header))
+        # A broker has lite subscriptions only in memory. After its restart or a failover, the pop would find nothing without them.
+        yield from restore_subscriptions(session, self._topic, self._broker, header.consumer_group)
+        times = header.invisible_time, header.poll_time
+        fields = PopLiteMessage(session.client_id, header.consumer_group, self._topic, header.max_msg_nums, *times, 0, header.trmq_holder)
         return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_LITE_MESSAGE, fields))
 
     def lease(self, message: Delivery) -> Lease:
         receipt = Receipt(message.handle, message.phy_offset, message.lite_topic if self._lite else None)
-        return Lease(self._group.group_name, self._topic, receipt, self._loan)
+        return Lease(self._group.group_name, self._topic, receipt, self._push_receive)
 
     def give_back(self, answer: Command) -> None:
-        """An orderly pop that the client has repeated has the same messages as its repetition, which may be at work on them."""
-        if not (self._asked.order and self._loan is not None and self._loan.repeated):
+        """Make the popped messages visible again, because the client will not get them from this call."""
+        # The client has repeated this orderly receive, and the repetition gets the same messages. The client may be working on them,
+        # so giving them back would let a second consumer into the queue.
+        belongs_to_repetition = self._header.order and self._push_receive is not None and self._push_receive.repeated
+        if not belongs_to_repetition:
             for message in self._messages(answer):
                 run(self._session.work(self._session.leases.give_back(self.lease(message))))
 
-    def _is_due(self, message: Delivery) -> bool:
-        """A broker compares only the hash of a tag, and Apache's leaves the last attempt to its proxy. The clients check neither."""
+    def _admit(self, message: Delivery) -> bool:
+        """Whether the client gets this message. If not, this starts its ack, or its move to the dead letters."""
         if self._tags and not self._lite and message.tag not in self._tags:
-            run(quietly(self._session.leases.ack(Own(), self.lease(message))))
-        elif message.reconsume_times > self._group.retry_max_times >= 0 and self._counts_attempts:
-            run(quietly(self._session.leases.dead_letter(Own(), message.message_id, self.lease(message))))
+            # A broker compares only the hash of a tag, so another tag with the same hash passes. The clients do not check again.
+            run(ignoring_errors(self._session.leases.ack(InternalCaller(), self.lease(message))))
+        elif message.reconsume_times > self._group.retry_max_times >= 0 and self._makes_dead_letters:
+            # The message has used up its attempts. Apache's broker leaves this check to its proxy, and would deliver it for ever.
+            run(ignoring_errors(self._session.leases.dead_letter(InternalCaller(), message.message_id, self.lease(message))))
         else:
             return True
         return False
 
     def deliver_plain(self, answer: Command) -> bool:
-        """The fast path of `deliver`. It takes all messages of the answer, or none."""
-        if not kernel.compiled or self._lite or self._topic[0] == "%" or not 0 < len(answer.body) <= IN_PLACE_BYTES_MAX:
+        """The fast path of `deliver`, in the Rust kernel. It delivers all messages of the answer, or returns False and has sent nothing."""
+        # A topic that begins with "%" is a retry or dead-letter topic.
+        if not kernel.compiled or self._lite or self._topic[0] == "%" or not 0 < len(answer.body) <= INLINE_BYTES_MAX:
             return False
-        head, starts = answer.header(PopMessageResponse), dict[int, str]()
-        if "qo" in (head.order_count_info or ""):  # these counts replace those of the records
+        head = answer.header(PopMessageResponse)
+        starts: dict[int, str] = {}  # by queue id: the part of a receipt that the queue's messages share
+        # An orderly group's repeated deliveries are counted in the header ("qo" entries). The kernel reads only the records' counts.
+        if "qo" in (head.order_count_info or ""):
             return False
         for (flag, queue), start in entries_of(head.start_offset_info).items():
             if flag != PLAIN or not queue.isdecimal():
                 return False
             starts[int(queue)] = f"{start} {head.pop_time} {head.invisible_time} {head.revive_qid} {flag} {self._broker} {queue}"
-        retries_max = self._group.retry_max_times if self._counts_attempts and self._group.retry_max_times >= 0 else 1 << 30
+        retries_max = self._group.retry_max_times if self._makes_dead_letters and self._group.retry_max_times >= 0 else 1 << 30
         done = translator().deliver(answer.body, self._request.message_queue.topic.SerializeToString(), starts, self._tags, retries_max)
         if done is None:
             return False
         self._call.put_framed(_FRAMED_FOUND + done[0])
         for receipt, retries in done[1] if self._request.auto_renew else ():
-            self._renew(receipt, Lease(self._group.group_name, self._topic, Receipt.parse(receipt), self._loan), retries)
+            self._track(receipt, Lease(self._group.group_name, self._topic, Receipt.parse(receipt), self._push_receive), retries)
         return True
 
     def deliver(self, answer: Command) -> Flow[bool]:
-        """Whether a message was due. One that cannot be unpacked stays unacknowledged, until it is a dead letter."""
-        if not (messages := list(filter(self._is_due, self._messages(answer)))):
+        """Write the messages of a pop to the call. Returns False if none of them is for the client."""
+        if not (messages := list(filter(self._admit, self._messages(answer)))):
             return False
-        call, topic, ready, leases = self._call, self._request.message_queue.topic, [FOUND], list[tuple[str, Lease, int]]()
+        call = self._call
+        topic = self._request.message_queue.topic
+        ready = [FOUND]
+        leases: list[tuple[str, Lease, int]] = []
         for message in messages:
-            response, lease = pb.ReceiveMessageResponse(), self.lease(message)
-            if message.sys_flag & COMPRESSED or message.size > IN_PLACE_BYTES_MAX:
+            response = pb.ReceiveMessageResponse()
+            lease = self.lease(message)
+            if message.sys_flag & COMPRESSED or message.size > INLINE_BYTES_MAX:
                 call.put(*ready)
-                ready, work = [], partial(fill, response.message, copy(message), topic)  # only the copy keeps the unpacked body
+                ready = []
+                # Only the copy keeps the unpacked body, so `messages` does not hold all unpacked bodies at once.
+                work = partial(fill, response.message, copy(message), topic)
                 try:
                     system = yield from self._session.shared.tasks.wait(partial(self._instance.host.calculate, work))
                 except MessageIllegal as error:
+                    # A producer has stored a body that cannot be unpacked. The message gets no ack, so it comes again until it is a
+                    # dead letter. In an ordered stream the later messages must not overtake it, so they are left out too.
                     log.warning("group %s does not get %r: %s", lease.group, message, error)
-                    if self._asked.order or self._lite:
+                    if self._header.order or self._lite:
                         break
                     continue
             else:
@@ -292,14 +374,16 @@ class Receive:
             ready.append(response)
         call.put(*ready)
         for one in leases:
-            self._renew(*one)
+            self._track(*one)
         return True
 
-    def _renew(self, receipt: str, lease: Lease, retries: int) -> None:
-        if self._call.open and self._loan is not None:
-            self._call.when_in_time(self._loan.arrive)
+    def _track(self, receipt: str, lease: Lease, retries: int) -> None:
+        """Track a push consumer's lease, so that it is kept or renewed once the response is known to have arrived."""
+        # The call may have ended while a thread unpacked a body. The client may lack the messages then, so their leases must expire.
+        if self._call.open and self._push_receive is not None:
+            self._call.when_in_time(self._push_receive.mark_arrived)
             lease.until = trio.current_time() + LEASE_MS / 1000
             lease.retry_ms = grpc_delay_ms(self._group.group_retry_policy, retries)
-            self._session.leases.renewed[key := (lease.group, lease.topic, receipt)] = lease
-            self._loan.keys.append(key)
-            self._session.keeper.report(self._loan)
+            self._session.leases.tracked[key := (lease.group, lease.topic, receipt)] = lease
+            self._push_receive.keys.append(key)
+            self._session.keeper.queue_report(self._push_receive)

@@ -47,7 +47,7 @@ def query_assignment(session: Session, call: Call, topic: Topic, request: pb.Que
     """A push consumer works on one response at a time. So in an orderly group it asks each queue alone, and the queues run in parallel."""
     if not topic.readable:
         raise Refused(Code.FORBIDDEN, f"topic {topic.name} has no readable queue: check its perm, and that of its brokers")
-    each, endpoints = (yield from _asks_each_queue(session, call, topic, request.group.name)), _endpoints(call, request)
+    each, endpoints = (yield from _assigns_each_queue(session, call, topic, request.group.name)), _endpoints(call, request)
     queues = [
         pb.MessageQueue(
             topic=request.topic, id=id, permission=Permission.READ_WRITE, broker=pb.Broker(name=name, id=0, endpoints=endpoints)
@@ -57,7 +57,8 @@ def query_assignment(session: Session, call: Call, topic: Topic, request: pb.Que
     return pb.QueryAssignmentResponse(status=OK, assignments=[pb.Assignment(message_queue=queue) for queue in queues])
 
 
-def _asks_each_queue(session: Session, call: Call, topic: Topic, name: str) -> Flow[bool]:
+def _assigns_each_queue(session: Session, call: Call, topic: Topic, name: str) -> Flow[bool]:
+    """Whether the consumer group gets an assignment for each queue, instead of one for each broker group."""
     try:
         group = yield from session.group_config(call, topic.name, session.shared.topics.any_broker(topic), name)
     except RemoteRefused as error:

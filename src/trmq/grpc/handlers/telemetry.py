@@ -11,7 +11,7 @@ from trmq.grpc import schema as pb
 from trmq.grpc.access import User
 from trmq.grpc.flow import Flow, run
 from trmq.grpc.http2 import Call, GrpcStatus
-from trmq.grpc.links import Own
+from trmq.grpc.links import InternalCaller
 from trmq.grpc.schema import ClientType, Code, MessageType, time_of
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, check_count, code_of
@@ -27,10 +27,13 @@ from .lite import QUOTA
 PUSH_WAIT_MS = 20_000
 """How long a push consumer lets its receive be held, as with Apache."""
 PUSH_TYPES = ClientType.PUSH_CONSUMER, ClientType.LITE_PUSH_CONSUMER
-_SENDS = pb.RetryPolicy(max_attempts=3, exponential_backoff=pb.ExponentialBackoff(initial=time_of(10), max=time_of(1000), multiplier=2))
+_SEND_RETRIES = pb.RetryPolicy(
+    max_attempts=3, exponential_backoff=pb.ExponentialBackoff(initial=time_of(10), max=time_of(1000), multiplier=2)
+)
 
 
 def take_command(session: Session, call: Call, user: User, command: pb.TelemetryCommand) -> Flow[None]:
+    """Handle one message of the stream: the client's settings, or its answer to a request of a broker."""
     requests = session.requests  # the session may end during a wait
     if not command.HasField("settings"):
         requests.take_answer(command)
@@ -40,7 +43,7 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
     if settings.HasField("publishing"):
         check_count(len(settings.publishing.topics), "topics", least=0)
         settings.publishing.max_body_size, settings.publishing.validate_message_type = session.shared.config.max_message_size, True
-        settings.backoff_policy.CopyFrom(_SENDS)
+        settings.backoff_policy.CopyFrom(_SEND_RETRIES)
         for topic in settings.publishing.topics:
             run(_publish(session, call, user, topic.name))
     elif settings.HasField("subscription"):
@@ -54,6 +57,7 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
 
 
 def _publish(session: Session, call: Call, user: User, name: str) -> Flow[None]:
+    """Register a producer for the transaction checks of this topic, if the topic takes transactions."""
     try:
         session.shared.access.require(call, user, on_topic(("Pub",), name))
         if MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types:
@@ -62,34 +66,39 @@ def _publish(session: Session, call: Call, user: User, name: str) -> Flow[None]:
         session.shared.meter.log_error("Telemetry", error, call)
 
 
-def _subscribe(session: Session, call: Call, user: User, wish: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
-    """A push consumer that misses `fifo` at its start ignores the order. So this waits while no broker can tell."""
-    shared, group, found = session.shared, wish.group.name, None
-    for name in session.subscriptions.keys() - {entry.topic.name for entry in wish.subscriptions}:
+def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
+    """Record a consumer's subscriptions, and return the configuration of its group.
+
+    A push consumer that does not get `fifo` in its first settings ignores the order. So this retries while no broker answers.
+    """
+    shared, group, found = session.shared, subscription.group.name, None
+    for name in session.subscriptions.keys() - {entry.topic.name for entry in subscription.subscriptions}:
         del session.subscriptions[name]
-    for entry in wish.subscriptions if check_group(group) is None else ():
+    for entry in subscription.subscriptions if check_group(group) is None else ():
         while call.open and not session.leaving:
             try:
                 session.require_sub(call, user, entry.topic.name, group)
                 topic = yield from shared.topics.get(entry.topic.name)
                 session.subscribe(group, topic.name, entry.expression)
                 broker = shared.topics.any_broker(topic)
-                found = found or (yield from session.group_config(Own(), topic.name, broker, group, fresh=True))
+                found = found or (yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True))
                 break
             except TrmqError as error:
                 shared.meter.log_error("Telemetry", error, call)
-                if found or code_of(error) < Code.TOO_MANY_REQUESTS:  # each receive will tell the application
+                # A lower code is the client's mistake, such as a missing right. No retry mends it, and each receive will report it.
+                if found or code_of(error) < Code.TOO_MANY_REQUESTS:
                     break
             yield from session.links.pause(entry.topic.name)
     return found or SubscriptionGroupConfig(group)
 
 
 def _for_consumer(settings: pb.Settings, language: str, group: SubscriptionGroupConfig) -> None:
-    wish = settings.subscription
-    wish.fifo, wish.receive_batch_size = group.consume_message_orderly, MESSAGES_MAX
-    wish.lite_subscription_quota, wish.max_lite_topic_size = QUOTA, NAME_CHARS_MAX
-    if settings.client_type in PUSH_TYPES or not wish.HasField("long_polling_timeout"):
-        wish.long_polling_timeout.CopyFrom(time_of(PUSH_WAIT_MS))
+    """Fill in the settings that the server decides for a consumer."""
+    subscription = settings.subscription
+    subscription.fifo, subscription.receive_batch_size = group.consume_message_orderly, MESSAGES_MAX
+    subscription.lite_subscription_quota, subscription.max_lite_topic_size = QUOTA, NAME_CHARS_MAX
+    if settings.client_type in PUSH_TYPES or not subscription.HasField("long_polling_timeout"):
+        subscription.long_polling_timeout.CopyFrom(time_of(PUSH_WAIT_MS))
     delays = [time_of(grpc_delay_ms(group.group_retry_policy, retries)) for retries in range(len(DELAY_LEVELS_MS))]
     policy = pb.RetryPolicy(max_attempts=min(max(0, group.retry_max_times), 1 << 30) + 1)
     if language == "NODE_JS":  # it ignores a policy with a list, and then has one attempt
