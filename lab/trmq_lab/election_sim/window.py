@@ -48,7 +48,7 @@ def window_config(keys: int, ms: int = 120_000) -> BrokerConfig:
 
 
 @cache
-def _draft(id: str) -> PutRequest:
+def _put_request(id: str) -> PutRequest:
     return PutRequest(TOPIC, 0, id.encode(), {UNIQ_KEY: id})
 
 
@@ -80,7 +80,7 @@ class Window:
         """The answer to a retry. After None, append the record. These are the calls of the send handler."""
         window, hashed, phy = self.duplicates.window, recent_keys.key_hash((TOPIC, id)), self.store.max_phy
         if not window.add(hashed, phy):
-            if (again := repeats.repeated(cast(Any, self), self.duplicates, REQUEST, _draft(id), hashed)) is not None:
+            if (again := repeats.repeated(cast(Any, self), self.duplicates, REQUEST, _put_request(id), hashed)) is not None:
                 return again
             window.add(hashed, phy)
         return None

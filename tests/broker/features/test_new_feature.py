@@ -29,8 +29,8 @@ class Slow(Feature):
         super().__init__(broker)
         self._real_topics, self._arrival = RealTopics(broker.topics, broker.deleted, broker.put), Signal()
 
-    def put_hook(self, draft: PutRequest) -> PutRequest | None:
-        return draft.via(self.topic, 0, draft.properties) if "SLOW" in draft.properties and not draft.again else None
+    def put_hook(self, request: PutRequest) -> PutRequest | None:
+        return request.via(self.topic, 0, request.properties) if "SLOW" in request.properties and not request.again else None
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         self._arrival.set()

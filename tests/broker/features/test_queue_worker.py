@@ -33,8 +33,8 @@ class Halves(QueueWork[Cursor]):
         broker.put_hooks._hooks.insert(0, self.detour)
         broker.system_queues[HALF_TOPIC] = self.worker.arrived
 
-    def detour(self, draft: PutRequest) -> PutRequest | None:
-        return draft.via(HALF_TOPIC, 0, draft.properties) if TRAN_MSG in draft.properties and not draft.again else None
+    def detour(self, request: PutRequest) -> PutRequest | None:
+        return request.via(HALF_TOPIC, 0, request.properties) if TRAN_MSG in request.properties and not request.again else None
 
     def handle(self, cursor: Cursor, unit: QueueUnit, message: StoredMessage) -> bool:
         delivered = self.real_topics.deliver(message, message.properties)

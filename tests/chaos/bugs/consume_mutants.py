@@ -245,8 +245,8 @@ def with_put(patch: Patch, change: Any) -> None:
     def send_back(original: Any, broker: Broker, conn: Any, command: Any) -> Any:
         put = broker.put
 
-        def changed(draft: PutRequest) -> Any:
-            return change(put, draft)
+        def changed(request: PutRequest) -> Any:
+            return change(put, request)
 
         broker.put = changed  # type: ignore[method-assign]
         try:
@@ -259,8 +259,8 @@ def with_put(patch: Patch, change: Any) -> None:
 
 @mutant("P-RTY-1", scenarios=("handlers_fail",))
 def retry_keeps_the_count(patch: Patch) -> None:
-    def change(put: Any, draft: PutRequest) -> Any:
-        return put(replace(draft, reconsume_times=draft.reconsume_times - 1))
+    def change(put: Any, request: PutRequest) -> Any:
+        return put(replace(request, reconsume_times=request.reconsume_times - 1))
 
     with_put(patch, change)
 
@@ -279,20 +279,22 @@ def taken_back_and_dropped(patch: Patch) -> None:
 
 @mutant("P-RTY-4", scenarios=("handlers_fail",))
 def dlq_loses_key(patch: Patch) -> None:
-    def change(put: Any, draft: PutRequest) -> Any:
-        if draft.topic.startswith("%DLQ%"):
-            draft = replace(draft, properties={name: value for name, value in draft.properties.items() if name not in (UNIQ_KEY, KEYS)})
-        return put(draft)
+    def change(put: Any, request: PutRequest) -> Any:
+        if request.topic.startswith("%DLQ%"):
+            request = replace(
+                request, properties={name: value for name, value in request.properties.items() if name not in (UNIQ_KEY, KEYS)}
+            )
+        return put(request)
 
     with_put(patch, change)
 
 
 @mutant("P-RTY-4", scenarios=("handlers_fail",))
 def dlq_loses_origin(patch: Patch) -> None:
-    def change(put: Any, draft: PutRequest) -> Any:
-        if draft.topic.startswith("%DLQ%"):
-            draft = replace(draft, properties={name: value for name, value in draft.properties.items() if name != ORIGIN_MESSAGE_ID})
-        return put(draft)
+    def change(put: Any, request: PutRequest) -> Any:
+        if request.topic.startswith("%DLQ%"):
+            request = replace(request, properties={name: value for name, value in request.properties.items() if name != ORIGIN_MESSAGE_ID})
+        return put(request)
 
     with_put(patch, change)
 
@@ -375,9 +377,9 @@ def a_stop_leaves_slaves_behind(patch: Patch) -> None:
 def taken_back_twice(patch: Patch) -> None:
     """A send-back is stored twice."""
 
-    def change(put: Any, draft: PutRequest) -> Any:
-        put(draft)
-        return put(draft)
+    def change(put: Any, request: PutRequest) -> Any:
+        put(request)
+        return put(request)
 
     with_put(patch, change)
 

@@ -36,7 +36,7 @@ def window_forgets_at_once(patch: Patch) -> None:
 def window_trusts_its_hash(patch: Patch) -> None:
     patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(send, "key_hash", lambda key: 1)
-    patch.setattr(repeats, "_same", lambda stored, draft: True)
+    patch.setattr(repeats, "_same", lambda stored, request: True)
 
 
 @mutant("P-ACK-1", scenarios=EARLY)

@@ -86,26 +86,26 @@ class DelayService(Feature, QueueWork[Level]):
 
     # --- into the schedule topic
 
-    def put_hook(self, draft: PutRequest) -> PutRequest | None:
+    def put_hook(self, request: PutRequest) -> PutRequest | None:
         """Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
-        level = self._asked_level(draft)
+        level = self._asked_level(request)
         if not level:
             return None
         self._service.look_at_clock()
         self._store.look_at_clock()
-        kept = {name: value for name, value in draft.properties.items() if name not in TIMERS}
-        moved = draft.via(SCHEDULE_TOPIC, level - 1, kept | {DELAY: str(level)})
-        sizes = len(draft.body), len(draft.topic.encode()), len(encode_properties(moved.properties))
+        kept = {name: value for name, value in request.properties.items() if name not in TIMERS}
+        moved = request.via(SCHEDULE_TOPIC, level - 1, kept | {DELAY: str(level)})
+        sizes = len(request.body), len(request.topic.encode()), len(encode_properties(moved.properties))
         self._store.log.must_fit(record_size(*sizes, HOST_V6_SIZE, HOST_V6_SIZE))
         return moved
 
-    def _asked_level(self, draft: PutRequest) -> int:
+    def _asked_level(self, request: PutRequest) -> int:
         """The level of its DELAY property, 0 for none. Raises `RemoteProtocolError` if that is no number in a new message."""
-        text = draft.properties.get(DELAY)
+        text = request.properties.get(DELAY)
         try:
             return level_of(int(text or 0), len(self._levels_ms))
         except ValueError:
-            if draft.again:  # the disk has damaged it, and its producer cannot be told
+            if request.again:  # the disk has damaged it, and its producer cannot be told
                 return 0
             complaint = f"property {DELAY}={text!r} must be a delay level, 1 to {len(self._levels_ms)}"
             raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL) from None

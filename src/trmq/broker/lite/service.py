@@ -81,19 +81,19 @@ class LiteTopics(Feature):
 
     # --- messages
 
-    def append(self, draft: PutRequest) -> Put:
+    def append(self, request: PutRequest) -> Put:
         """Append a message as the next one of its lite topic. Raises `WouldBlock`, or a `TrmqError`."""
-        name = draft.properties[LITE_TOPIC]
+        name = request.properties[LITE_TOPIC]
         if (complaint := check_lite_topic(name)) is not None:
             raise MessageIllegal(complaint)
-        if not self.broker.put_hooks.properties.isdisjoint(draft.properties) or draft.sys_flag & TRANSACTION_MASK:
+        if not self.broker.put_hooks.properties.isdisjoint(request.properties) or request.sys_flag & TRANSACTION_MASK:
             raise MessageIllegal(f"a message with {LITE_TOPIC} cannot be delayed or transactional: remove one of the two")
         self.check()
-        head = self.index.head(draft.topic, name, unsettled=True)
+        head = self.index.head(request.topic, name, unsettled=True)
         offset, since = (0, self.store.log.next_phy) if head is None else (head.offset + 1, head.since)
-        own = {LITE_QUEUE: lmq_name(draft.topic, name), LITE_OFFSET: str(offset), LITE_SINCE: str(since)}
-        put = self.broker.put(msgspec.structs.replace(draft, properties={**draft.properties, **own}))
-        self.index.appended(draft.topic, draft.queue_id, name, offset, since, put)
+        own = {LITE_QUEUE: lmq_name(request.topic, name), LITE_OFFSET: str(offset), LITE_SINCE: str(since)}
+        put = self.broker.put(msgspec.structs.replace(request, properties={**request.properties, **own}))
+        self.index.appended(request.topic, request.queue_id, name, offset, since, put)
         return put
 
     def dispatched(self) -> None:

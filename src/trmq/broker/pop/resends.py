@@ -39,9 +39,9 @@ class Resends:
         self._unannounced: dict[Place, None] = {}
         self._came = Signal()
 
-    def moved(self, draft: PutRequest) -> PutRequest:
+    def moved(self, request: PutRequest) -> PutRequest:
         """The message for the queue that the group's pops read. Raises `WouldBlock`, `MessageIllegal` or `RemoteProtocolError`."""
-        broker, group, origin = self._broker, draft.topic.removeprefix(RETRY_PREFIX), draft.properties.get(RETRY_TOPIC, "")
+        broker, group, origin = self._broker, request.topic.removeprefix(RETRY_PREFIX), request.properties.get(RETRY_TOPIC, "")
         if origin.startswith(RETRY_PREFIX) or broker.offsets.since_ms(group, origin) is None:
             raise MessageIllegal(f"group {group} has not popped topic {origin[:255]!r} at this broker: start a consumer of the group")
         place = Place(group, real_topic(origin, group, RETRY_V2), 0)
@@ -57,8 +57,8 @@ class Resends:
         broker.topics.create(place.topic, 1)
         self._unannounced[place] = None
         self._came.set()
-        properties = {name: value for name, value in draft.properties.items() if name not in (FOR_POPS, RETRY_TOPIC)}
-        return replace(draft, topic=place.topic, queue_id=0, properties=properties)
+        properties = {name: value for name, value in request.properties.items() if name not in (FOR_POPS, RETRY_TOPIC)}
+        return replace(request, topic=place.topic, queue_id=0, properties=properties)
 
     async def run(self) -> None:
         """Wake the held pops, which wait only for their own topic. Never returns."""

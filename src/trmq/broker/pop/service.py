@@ -225,11 +225,11 @@ class Pops(Feature):
         """Let the held pops of its queue look again."""
         self.holds.arrived(asked_topic(place.topic, place.group), place.queue_id, 0)
 
-    def put_hook(self, draft: PutRequest) -> PutRequest | None:
-        if FOR_POPS not in draft.properties or draft.again or not draft.topic.startswith(RETRY_PREFIX):
+    def put_hook(self, request: PutRequest) -> PutRequest | None:
+        if FOR_POPS not in request.properties or request.again or not request.topic.startswith(RETRY_PREFIX):
             return None
         self.check()
-        return self._resends.moved(draft)
+        return self._resends.moved(request)
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE_ID:
@@ -383,11 +383,11 @@ class Pops(Feature):
             origin[RETRY_TOPIC] = asked_topic(topic, group)
         origin = with_reason(origin, lease.failure)
         self.topics.create(dlq_topic(group), 1)
-        draft = PutRequest.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
+        request = PutRequest.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
         try:
-            self.put(draft)
+            self.put(request)
         except MessageIllegal:  # the properties have no room for two more
-            self.put(msgspec.structs.replace(draft, properties=own))
+            self.put(msgspec.structs.replace(request, properties=own))
 
     async def _finish_dead_letters(self, written: list[tuple[Progress, int, Lease]]) -> bool:
         """Returns False if the disk was full."""

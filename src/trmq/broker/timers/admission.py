@@ -27,21 +27,21 @@ def slot_ms(due_ms: int, precision_ms: int) -> int:
     return (due_ms - 1) // precision_ms * precision_ms
 
 
-def timer_draft(draft: PutRequest, config: BrokerConfig, now_ms: int) -> PutRequest | None:
+def timer_request(request: PutRequest, config: BrokerConfig, now_ms: int) -> PutRequest | None:
     """The record for the timer queue. None if the message is due, or was delivered by a timer before. Raises `RemoteProtocolError`."""
-    properties = draft.properties
+    properties = request.properties
     if TIMER_OUT_MS in properties or properties.keys().isdisjoint(TIMERS):
         return None
     try:
         due_ms = checked_ms(properties, config, now_ms)
     except RemoteProtocolError:
-        if draft.again:  # it was accepted before, and its producer cannot be told
+        if request.again:  # it was accepted before, and its producer cannot be told
             return None
         raise
     if due_ms <= now_ms:
         return None
     kept = {name: value for name, value in properties.items() if name != TIMER_ROLL_TIMES}
-    return draft.via(TIMER_TOPIC, QUEUE, kept | {TIMER_OUT_MS: str(slot_ms(due_ms, config.timer_slot_ms))})
+    return request.via(TIMER_TOPIC, QUEUE, kept | {TIMER_OUT_MS: str(slot_ms(due_ms, config.timer_slot_ms))})
 
 
 def recall_field(broker_name: str, topic: str, properties: Mapping[str, str]) -> dict[str, str] | None:

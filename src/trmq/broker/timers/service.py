@@ -28,7 +28,7 @@ from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.recall import FIRST_OFFSET
 
-from .admission import QUEUE, slot_ms, timer_draft
+from .admission import QUEUE, slot_ms, timer_request
 from .clock import ClockSegments
 from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue
@@ -77,9 +77,9 @@ class TimerService(Feature):
         self._progressed, self._scans = Signal(), Broadcast()
         self._series: tuple[ClockSegments, int, int, int] | None = None
 
-    def _deliver(self, draft: PutRequest) -> Put:
-        put = self.broker.put(draft)
-        self.broker.stats.note(Event.TIMER_DUE, draft.topic)
+    def _deliver(self, request: PutRequest) -> Put:
+        put = self.broker.put(request)
+        self.broker.stats.note(Event.TIMER_DUE, request.topic)
         return put
 
     def _deliver_plain(self, records: bytes, at: int) -> int:
@@ -99,17 +99,17 @@ class TimerService(Feature):
 
     # --- into the timer queue
 
-    def put_hook(self, draft: PutRequest) -> PutRequest | None:
+    def put_hook(self, request: PutRequest) -> PutRequest | None:
         """Raises `RemoteProtocolError` or `MessageIllegal`."""
-        moved = timer_draft(draft, self.broker.config, self._service.host.wall_ms())
+        moved = timer_request(request, self.broker.config, self._service.host.wall_ms())
         if moved is not None:
-            self.admit(moved, len(draft.topic), 1)
-            self.broker.stats.note(Event.TIMER_SET, draft.topic, int(moved.properties[TIMER_OUT_MS]))
+            self.admit(moved, len(request.topic), 1)
+            self.broker.stats.note(Event.TIMER_SET, request.topic, int(moved.properties[TIMER_OUT_MS]))
         return moved
 
-    def admit(self, draft: PutRequest, topic_size: int, share: int) -> None:
+    def admit(self, request: PutRequest, topic_size: int, share: int) -> None:
         """Check a record for the timer queue. It may fill the broker up to `share` times timerPendingMax."""
-        self.admit_size(len(draft.body), topic_size, len(encode_properties(draft.properties)), inf if draft.again else share)
+        self.admit_size(len(request.body), topic_size, len(encode_properties(request.properties)), inf if request.again else share)
 
     def admit_size(self, body_size: int, topic_size: int, properties_size: int, share: float = 1) -> None:
         size = properties_size + ROLL_BYTES

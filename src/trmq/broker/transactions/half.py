@@ -58,15 +58,15 @@ class Recent(msgspec.Struct, frozen=True, gc=False):
         return hash((names, message.born_ms, decode_host(message.born_host), zlib.crc32(message.body) & CRC_MASK))
 
 
-def asks_for_transaction(draft: PutRequest) -> bool:
+def asks_for_transaction(request: PutRequest) -> bool:
     """A committed message keeps TRAN_MSG. So its retry, which a consumer may send itself, begins no transaction."""
-    is_new = not draft.again and not draft.reconsume_times and draft.topic != HALF_TOPIC
-    return is_new and draft.properties.get(TRAN_MSG, "").lower() == "true"
+    is_new = not request.again and not request.reconsume_times and request.topic != HALF_TOPIC
+    return is_new and request.properties.get(TRAN_MSG, "").lower() == "true"
 
 
-def as_half(draft: PutRequest) -> PutRequest:
+def as_half(request: PutRequest) -> PutRequest:
     """Raises `MessageIllegal`."""
-    given = draft.properties
+    given = request.properties
     if not given.get(PRODUCER_GROUP):
         raise MessageIllegal(f"a message with {TRAN_MSG}=true needs the property {PRODUCER_GROUP}: send it with a transactional producer")
     if _number(given.get(CHECK_IMMUNITY, "0")) is None and given[CHECK_IMMUNITY] != "-1":
@@ -74,8 +74,8 @@ def as_half(draft: PutRequest) -> PutRequest:
     properties = renamed(given, HELD)
     for name in OF_A_COPY:
         properties.pop(name, None)
-    properties[TRANSACTION_ID], properties[REAL_TOPIC], properties[REAL_QID] = given.get(UNIQ_KEY, ""), draft.topic, str(draft.queue_id)
-    return replace(draft, topic=HALF_TOPIC, queue_id=0, properties=properties, sys_flag=draft.sys_flag & ~TRANSACTION_MASK)
+    properties[TRANSACTION_ID], properties[REAL_TOPIC], properties[REAL_QID] = given.get(UNIQ_KEY, ""), request.topic, str(request.queue_id)
+    return replace(request, topic=HALF_TOPIC, queue_id=0, properties=properties, sys_flag=request.sys_flag & ~TRANSACTION_MASK)
 
 
 def identity(message: StoredMessage) -> int:

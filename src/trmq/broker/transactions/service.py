@@ -102,15 +102,15 @@ class Transactions(Feature):
 
     # --- half messages
 
-    def put_hook(self, draft: PutRequest) -> PutRequest | None:
+    def put_hook(self, request: PutRequest) -> PutRequest | None:
         """It also refuses what the commit would refuse: then the producer's own work has not begun."""
-        if not half.asks_for_transaction(draft):
+        if not half.asks_for_transaction(request):
             return None
         self._admit()
-        moved = half.as_half(draft)
-        self._must_fit(draft, len(encode_properties(moved.properties)))
+        moved = half.as_half(request)
+        self._must_fit(request, len(encode_properties(moved.properties)))
         if not RELEASED.keys().isdisjoint(moved.properties):
-            self.broker.put_hooks.apply(replace(draft, properties=renamed(draft.properties, RELEASED)), but=self.put_hook)
+            self.broker.put_hooks.apply(replace(request, properties=renamed(request.properties, RELEASED)), but=self.put_hook)
         return moved
 
     def begin(self, message: Encoded, group: str) -> Put:

@@ -122,15 +122,15 @@ class PutHooks:
         self.alone |= properties
         self.rare |= properties
 
-    def apply(self, draft: PutRequest, but: PutHook | None = None) -> PutRequest:
+    def apply(self, request: PutRequest, but: PutHook | None = None) -> PutRequest:
         """The message that is to be stored."""
-        if draft.again and TIMER_OUT_MS in draft.properties and DELAY not in draft.properties:
-            return draft  # a timer has delivered it
-        if not (self._of_copies if draft.again else self.properties).isdisjoint(draft.properties):
+        if request.again and TIMER_OUT_MS in request.properties and DELAY not in request.properties:
+            return request  # a timer has delivered it
+        if not (self._of_copies if request.again else self.properties).isdisjoint(request.properties):
             for hook in self._hooks:
-                if hook != but and (moved := hook(draft)) is not None:
+                if hook != but and (moved := hook(request)) is not None:
                     return moved
-        return draft
+        return request
 
     def without(self, properties: Mapping[str, str]) -> dict[str, str]:
         """The properties for a copy that no hook must take."""

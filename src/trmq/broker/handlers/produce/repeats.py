@@ -75,19 +75,19 @@ BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HO
 """A record with more bytes beside the request's body is not read. Otherwise each small request could cost a read of 4 MB."""
 
 
-def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, draft: PutRequest, hashed: int) -> SendAnswer | None:
-    """The answer if `draft` repeats the message that the window has under `hashed`. Otherwise None, and the hash is free for `draft`.
+def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, request: PutRequest, hashed: int) -> SendAnswer | None:
+    """The answer if `request` repeats the message that the window has under `hashed`. Otherwise None, and the hash is free for `request`.
 
     Raises `WouldBlock` while the first copy is not committed or not in memory, and the errors of a put hook.
     """
-    first = _read(broker, draft, _candidate(duplicates, hashed))
-    if first is None or not _same(first, _as_stored(broker, draft, first)) or _is_dropped(broker, first):
+    first = _read(broker, request, _candidate(duplicates, hashed))
+    if first is None or not _same(first, _as_stored(broker, request, first)) or _is_dropped(broker, first):
         duplicates.window.remove(hashed)
         return None
     if first.topic == HALF_TOPIC:
         broker.transactions.sent_again(first)
     duplicates.answered += 1
-    return _answer(broker, command, first, _id(first), draft.properties[UNIQ_KEY], waits=draft.properties.get(WAIT) != "false")
+    return _answer(broker, command, first, _id(first), request.properties[UNIQ_KEY], waits=request.properties.get(WAIT) != "false")
 
 
 def _is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
@@ -95,9 +95,9 @@ def _is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
     return first.topic == HALF_TOPIC and not broker.transactions.may_deliver(first)
 
 
-def _as_stored(broker: BrokerState, draft: PutRequest, first: StoredMessage) -> PutRequest:
+def _as_stored(broker: BrokerState, request: PutRequest, first: StoredMessage) -> PutRequest:
     """The time of a timer may have passed since the first copy was stored."""
-    return draft.via(TIMER_TOPIC, 0, draft.properties) if first.topic == TIMER_TOPIC else broker.put_hooks.apply(draft)
+    return request.via(TIMER_TOPIC, 0, request.properties) if first.topic == TIMER_TOPIC else broker.put_hooks.apply(request)
 
 
 def first_key(command: Command) -> str:
@@ -133,13 +133,13 @@ def _compare_batch(
 ) -> Generator[None, None, SendAnswer | Begun | None]:
     first, last, ids, size = None, None, list[str](), 0
     for flag, body, properties in batch_parts(command.body, PARTS_MAX):
-        draft = PutRequest(header.topic, 0, body, decode_properties(properties + b"\x02" + common), flag, header.sys_flag)
-        if UNIQ_KEY not in draft.properties:
+        request = PutRequest(header.topic, 0, body, decode_properties(properties + b"\x02" + common), flag, header.sys_flag)
+        if UNIQ_KEY not in request.properties:
             return None
-        stored = _next_part(broker, last, draft, phy)
+        stored = _next_part(broker, last, request, phy)
         if stored is None and first is not None and last is not None:  # an earlier retry may have stored the others
-            hashed = key_hash((header.topic, draft.properties[UNIQ_KEY]))
-            stored = _next_part(broker, last, draft, _candidate(duplicates, hashed))
+            hashed = key_hash((header.topic, request.properties[UNIQ_KEY]))
+            stored = _next_part(broker, last, request, _candidate(duplicates, hashed))
             if stored is None and _can_go_on(broker, last, header.queue_id):
                 duplicates.window.remove(hashed)
                 return Begun(first, ids, hashed)
@@ -155,10 +155,10 @@ def _compare_batch(
     return _answer(broker, command, first, ",".join(ids), "", waits=decode_properties(common).get(WAIT) != "false")
 
 
-def _next_part(broker: BrokerState, last: StoredMessage | None, draft: PutRequest, phy: int) -> StoredMessage | None:
-    """The record at `phy`, if it is `draft` and continues the batch after `last`."""
-    stored = _read(broker, draft, phy)
-    if stored is None or not _same(stored, draft):
+def _next_part(broker: BrokerState, last: StoredMessage | None, request: PutRequest, phy: int) -> StoredMessage | None:
+    """The record at `phy`, if it is `request` and continues the batch after `last`."""
+    stored = _read(broker, request, phy)
+    if stored is None or not _same(stored, request):
         return None
     return stored if last is None or (stored.queue_id == last.queue_id and _continues(broker, last, stored.queue_offset)) else None
 
@@ -191,10 +191,10 @@ def _candidate(duplicates: Duplicates, hashed: int) -> int:
     return duplicates.window.find(hashed)
 
 
-def _read(broker: BrokerState, draft: PutRequest, phy: int) -> StoredMessage | None:
-    """The record at `phy`, if it may be a copy of `draft`. None if it is damaged, if a slave skipped it, or if its topic was deleted."""
+def _read(broker: BrokerState, request: PutRequest, phy: int) -> StoredMessage | None:
+    """The record at `phy`, if it may be a copy of `request`. None if it is damaged, if a slave skipped it, or if its topic was deleted."""
     log = broker.store.log
-    if phy == ABSENT or broker.deleted.covers(draft.topic, phy) or not broker.replication.can_vouch_for(phy):
+    if phy == ABSENT or broker.deleted.covers(request.topic, phy) or not broker.replication.can_vouch_for(phy):
         return None
     if log.max_phy <= phy < log.next_phy:
         raise WouldBlock(partial(_commit, broker))
@@ -202,10 +202,10 @@ def _read(broker: BrokerState, draft: PutRequest, phy: int) -> StoredMessage | N
     def record() -> StoredMessage | None:
         front = log.read(phy, FRONT_SIZE)
         size = None if front is None else record_front(front, phy)
-        if size is None or size > len(draft.body) + BESIDE_BODY_MAX or (view := log.read(phy, size)) is None:
+        if size is None or size > len(request.body) + BESIDE_BODY_MAX or (view := log.read(phy, size)) is None:
             return None
         stored = decode_record(view, check_crc=False)
-        return stored if stored.topic in (draft.topic, *WAITING_TOPICS) and _is_queued(broker.store, stored) else None
+        return stored if stored.topic in (request.topic, *WAITING_TOPICS) and _is_queued(broker.store, stored) else None
 
     try:
         return read_nowait(broker.host.disk, record)
@@ -231,13 +231,13 @@ async def _commit(broker: BrokerState) -> None:
         broker.rounds.stop(error)
 
 
-def _same(stored: StoredMessage, draft: PutRequest) -> bool:
+def _same(stored: StoredMessage, request: PutRequest) -> bool:
     def content(topic: str, body: Buffer, flag: int, sys_flag: int, properties: Mapping[str, str]) -> tuple[object, ...]:
         own = {name: value for name, value in properties.items() if name not in NOT_COMPARED}
         return topic, flag, sys_flag & COMPARED_FLAGS, own, bytes(body)
 
     first = content(stored.topic, stored.body, stored.flag, stored.sys_flag, stored.properties)
-    return first == content(draft.topic, draft.body, draft.flag, draft.sys_flag, draft.properties)
+    return first == content(request.topic, request.body, request.flag, request.sys_flag, request.properties)
 
 
 def _id(stored: StoredMessage) -> str:

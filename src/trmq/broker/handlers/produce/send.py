@@ -219,8 +219,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         sys_flag |= MULTI_TAGS
     store, duplicates = broker.store, broker.duplicates
     if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
-        draft = PutRequest(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
-        if (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
+        request = PutRequest(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
+        if (again := repeated(broker, duplicates, command, request, hashed)) is not None:
             return again
         duplicates.window.add(hashed, phy)
     born_ms, host, times, keys = header.born_timestamp, conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
@@ -307,18 +307,18 @@ def _send_rare(
     properties.update(broker.own_properties)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
-    draft = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
-    return _store_draft(broker, command, draft)
+    request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    return _store_request(broker, command, request)
 
 
-def _store_draft(broker: BrokerState, command: Command, draft: PutRequest) -> SendAnswer:
-    topic, queue_id, properties = draft.topic, draft.queue_id, draft.properties
+def _store_request(broker: BrokerState, command: Command, request: PutRequest) -> SendAnswer:
+    topic, queue_id, properties = request.topic, request.queue_id, request.properties
     duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
-    if duplicates is not None and (again := repeated(broker, duplicates, command, draft, hashed)) is not None:
+    if duplicates is not None and (again := repeated(broker, duplicates, command, request, hashed)) is not None:
         return again
     lite = _is_lite(broker, topic, properties)
-    moved = draft if lite else broker.put_hooks.apply(draft)
-    put = broker.lite.append(draft) if lite else broker.put_as_it_is(moved)
+    moved = request if lite else broker.put_hooks.apply(request)
+    put = broker.lite.append(request) if lite else broker.put_as_it_is(moved)
     if duplicates is not None:
         duplicates.window.add(hashed, put.phy_offset)
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
@@ -402,8 +402,8 @@ def _inner_in_steps(
     properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.state["born_host"]
-    draft = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
-    stored = _store_draft(broker, command, draft)
+    request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    stored = _store_request(broker, command, request)
     broker.send_limits.count_batch(command, topic, count)
     return stored
 
