@@ -57,7 +57,7 @@ class BrokerServices(Protocol):
     holders: Holders
     guard: Guard
     stats: BrokerStats
-    commits: WriteBatcher
+    batcher: WriteBatcher
     disk_full: DiskFullReporter
     put_hooks: PutHooks
     kernel_writer: KernelWriter | None

@@ -1,7 +1,7 @@
 """Rounds: a broker serves in one role per round. A role change ends one round and begins the next, while the store stays open.
 
     open store ─┬─ store service, table writers, statistics, connections to name servers
-                └─ round ─┬─ commits, pending answers, held pulls, notices
+                └─ round ─┬─ group commit, pending answers, held pulls, notices
                           ├─ the role's tasks, registration
                           └─ ports ─ connections ─ jobs
 
@@ -144,11 +144,11 @@ class Rounds:
         broker.begin_round()
         role = self._role = self._new_role()
         await role.prepare()
-        services = broker.acks, broker.commits, broker.holds, broker.notices, broker.housekeeping
+        services = broker.acks, broker.batcher, broker.holds, broker.notices, broker.housekeeping
         window = await window_tasks(broker.duplicates, master=not broker.is_slave)
         async with _running(*(service.run for service in services), broker.housekeeping.watch, *window) as broker.nursery:
             await self._serve(role, change)
-            while len(broker.commits) and not broker.rounds.closes_store:
+            while len(broker.batcher) and not broker.rounds.closes_store:
                 with suppress(DiskFull):
                     await broker.commit()
         if not broker.rounds.closes_store:
@@ -193,7 +193,7 @@ class Rounds:
                 broker.rounds.handed_over_at = trio.current_time()
             if forwards(broker) and not broker.rounds.closes_store:
                 await self._ports.keep_senders(also_consuming=rule is not None)
-                kept = not len(broker.commits) and not len(broker.acks.pending)
+                kept = not len(broker.batcher) and not len(broker.acks.pending)
         finally:
             if not kept:
                 tasks.cancel_scope.cancel()

@@ -194,7 +194,7 @@ class BrokerState:
         self.registration = Registration(self.host, config, self.topics)
         self.disk_full = DiskFullReporter(lambda: self.store.refuse_writes)
         self.write_held = Signal()
-        self.commits = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
+        self.batcher = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
         self.send_ok = send_ok_for(config.region_id, config.trace_on)
@@ -388,7 +388,7 @@ class BrokerState:
 
     async def commit(self) -> None:
         """Write all appended records. Raises `DiskFull`: then none is stored."""
-        await self.commits.commit()
+        await self.batcher.commit()
 
     async def note_role(self, *, stands_back: bool = False, changed: bool = False) -> None:
         """Save the current role in the store; see `save_identity`."""
@@ -421,7 +421,7 @@ class BrokerState:
         """The error answers for a batch that was not stored."""
         self.disk_full.refused(error)
         code, remark = ResponseCode.SERVICE_NOT_AVAILABLE, f"service not available now, nothing was stored: {error}"
-        self.stats.refused(batch.answers, (self.commits.now() - batch.began) * 1000, code)
+        self.stats.refused(batch.answers, (self.batcher.now() - batch.began) * 1000, code)
         return [encode_response(one.request, code, remark=remark) for one in batch.singly() if one.answer is not None]
 
     def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:

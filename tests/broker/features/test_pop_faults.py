@@ -231,7 +231,7 @@ async def test_an_ack_that_the_slave_has_not_confirmed_is_no_success(autojump_cl
         client = await lab.client()
         await fill(client, 1)
         (one,) = await pop(client)
-        monkeypatch.setattr(lab.broker.commits, "_committed", lambda batch: batch.frames(flushed=1 << 62, held=0))
+        monkeypatch.setattr(lab.broker.batcher, "_committed", lambda batch: batch.frames(flushed=1 << 62, held=0))
         assert await ack(client, one) == 1
         monkeypatch.undo()
         assert await ack(client, one) == 0

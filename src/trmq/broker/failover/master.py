@@ -68,9 +68,9 @@ class ElectedMaster(MasterRole):
         self._failover, self._rule, self._reader, self._disk = failover, rule, reader, disk
         self._resumed = trio.Event()
         broker.locks = QueueLocks()
-        locks = LockJournal(broker.config, broker.store_service, broker.commits, rule, broker.locks, broker.clock_ms)
+        locks = LockJournal(broker.config, broker.store_service, broker.batcher, rule, broker.locks, broker.clock_ms)
         tables = broker.tables, broker.topics, broker.offsets, broker.delay, broker.deleted
-        self._writer = ChangeWriter(broker.config, broker.store_service, broker.commits, rule, *tables, locks)
+        self._writer = ChangeWriter(broker.config, broker.store_service, broker.batcher, rule, *tables, locks)
         broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
         if not same("serve as master", broker.group_file.lacks_from is None, broker.replica.may(Permission.SERVE_AS_MASTER)):
             logger.error("%s", late_log.problem(broker))

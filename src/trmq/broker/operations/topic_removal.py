@@ -81,7 +81,7 @@ async def _delete(broker: BrokerState, name: str, removal: Callable[[str], Steps
     await trio.lowlevel.checkpoint()  # there may be thousands
     remove_offsets = await finished(removal(name))
     with suppress(DiskFull):
-        while len(broker.commits):  # the messages sent so far belong to the deleted topic
+        while len(broker.batcher):  # the messages sent so far belong to the deleted topic
             await broker.commit()
     broker.offsets.unwritten.discard(name)  # the topic may be created again while the others are being deleted
     if unused and name in broker.topics:

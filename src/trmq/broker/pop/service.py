@@ -74,7 +74,7 @@ class Pops(Feature):
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
         self.store, self.offsets, self.topics, self.groups = broker.store, broker.offsets, broker.topics, broker.groups
-        self.deleted, self.holds, self.commits = broker.deleted, broker.holds, broker.commits
+        self.deleted, self.holds, self.batcher = broker.deleted, broker.holds, broker.batcher
         self.put, self.now_ms = broker.put, broker.now_ms
         self.topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
         self.journal = Journal(self.store, self.topic, self.now_ms)
@@ -166,7 +166,7 @@ class Pops(Feature):
         start = min(stored, queue.index.max_offset)
         if not self.broker.is_slave:
             self.journal.append([Span(place, start, start, anew=True)])
-            self.commits.commit_soon()
+            self.batcher.commit_soon()
         self.table.drop(place)
         offsets.take_reset(*place)
         offsets.commit(*place, start)
@@ -207,18 +207,18 @@ class Pops(Feature):
     def note(self, spans: list[Span]) -> None:
         """Write a record for which no answer waits."""
         if not self.broker.is_slave and self.journal.note(spans) is not None:
-            self.commits.commit_soon()
+            self.batcher.commit_soon()
 
     def commit_soon(self) -> None:
         if not self.broker.is_slave:
-            self.commits.commit_soon()
+            self.batcher.commit_soon()
 
     async def settle(self, spans: list[Span]) -> None:
         """Commit the appended records and these spans, and wait until they are visible. Raises `DiskFull`.
 
         If the journal cannot be written, this waits only for the commit. Otherwise the caller would append its records again and again."""
         end = 0 if self.journal.note(spans) is None else self.journal.end
-        await self.commits.commit()
+        await self.batcher.commit()
         await self.journal.visible.reach(end)
 
     def wake(self, place: Place) -> None:
@@ -423,7 +423,7 @@ class Pops(Feature):
             try:
                 await self._snapshot()
             except (WouldBlock, *UNWRITABLE):
-                self.commits.commit_soon()
+                self.batcher.commit_soon()
                 await trio.sleep(SPACE_RETRY_S)
                 self._changed.set()
                 continue
@@ -458,5 +458,5 @@ class Pops(Feature):
         await self._commit()
 
     async def _commit(self) -> None:
-        await self.commits.commit()
+        await self.batcher.commit()
         await trio.lowlevel.checkpoint()

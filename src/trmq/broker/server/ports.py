@@ -76,7 +76,7 @@ class MainPort:
         batch: list[Stored] = deferred  # type: ignore[assignment]  # every Deferred of a broker is a Stored
         if isinstance(batch[0], (RunAnswer, SendAnswer)):
             self.broker.rounds.senders[conn] = None
-        return self.broker.commits.add(conn, batch, self.broker.replication.policy.quorum())
+        return self.broker.batcher.add(conn, batch, self.broker.replication.policy.quorum())
 
     def opened(self, conn: Connection) -> None:
         if self.runs is not None:

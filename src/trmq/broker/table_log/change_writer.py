@@ -72,7 +72,7 @@ class ChangeWriter:
         self,
         config: BrokerConfig,
         service: StoreService,
-        commits: WriteBatcher,
+        batcher: WriteBatcher,
         rule: CommitRule,
         tables: Tables,
         topics: TopicTable,
@@ -83,7 +83,7 @@ class ChangeWriter:
     ) -> None:
         self.locks = locks
         """Queue locks expire, so they have records of their own."""
-        self._service, self._store, self._commits, self._rule = service, service.store, commits, rule
+        self._service, self._store, self._batcher, self._rule = service, service.store, batcher, rule
         self._tables, self._topics, self._offsets, self._delay, self._deleted = tables, topics, offsets, delay, deleted
         self._topic, self._timeout_s = log_topic(config), config.slave_timeout / 1000
         self._record_bytes = min(RECORD_BYTES, self._store.log.segment_size // 4)
@@ -125,7 +125,7 @@ class ChangeWriter:
             with suppress(WouldBlock, *UNWRITABLE):
                 deletions = [msgspec.json.encode(deletion) for deletion in self._deletions if deletion.name == name]
                 self._append([*deletions[-1:], self._text(key, None)])
-                self._commits.commit_soon()
+                self._batcher.commit_soon()
 
     def _deletion(self, name: str, end: int) -> None:
         if not name.startswith(HIDING):  # those have their record already
@@ -204,7 +204,7 @@ class ChangeWriter:
                 self.unapplied_from = await self._append_deletion(topic)
                 store.paused = resumed.wait
                 with trio.move_on_after(self._timeout_s):
-                    await self._commits.commit()
+                    await self._batcher.commit()
             except UNWRITABLE as error:
                 self.unapplied_from = None
                 raise RemoteProtocolError(f"{topic} was not deleted: {error}; repeat the request", ResponseCode.SYSTEM_ERROR) from None
@@ -314,7 +314,7 @@ class ChangeWriter:
             hiding += ((put.phy_offset, deletion) for deletion in deletions if deletion.name.startswith(HIDING))
             self._hiding += hiding
             with trio.CancelScope(shield=True):  # a deletion must not be written twice
-                await self._commits.commit()
+                await self._batcher.commit()
         except (WouldBlock, DiskFull, *UNUSABLE) as error:
             self._hiding = deque(one for one in self._hiding if one not in hiding)
             self._deletions.extendleft(reversed(deletions))

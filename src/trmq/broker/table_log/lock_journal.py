@@ -68,12 +68,12 @@ class LockJournal:
         self,
         config: BrokerConfig,
         service: StoreService,
-        commits: WriteBatcher,
+        batcher: WriteBatcher,
         rule: CommitRule,
         locks: QueueLocks,
         clock_ms: Callable[[], int],
     ) -> None:
-        self._service, self._store, self._commits, self._rule = service, service.store, commits, rule
+        self._service, self._store, self._batcher, self._rule = service, service.store, batcher, rule
         self._locks, self._clock_ms = locks, clock_ms
         self._topic, self._timeout_s = log_topic(config), config.slave_timeout / 1000
         self._record_chars = min(RECORD_CHARS, self._store.log.segment_size // 8)
@@ -149,7 +149,7 @@ class LockJournal:
         while not self._rule.over:
             try:
                 end = self._append(group, client, queues, released=released)
-                await self._commits.commit()
+                await self._batcher.commit()
             except WouldBlock as held:
                 await held.over()
             except (DiskFull, MessageIllegal, *UNUSABLE) as error:

@@ -94,5 +94,5 @@ def feature_points(broker: BrokerState) -> Points:
     yield UNSCANNED, LOCAL, int(timers["timerOffsetBehind"])
     yield OVERDUE, LOCAL, int(timers["timerReadBehind"]) * 1000
     yield HALF, (), len(broker.transactions.ledger or ())
-    yield WAITING, ("send",), len(broker.commits)
+    yield WAITING, ("send",), len(broker.batcher)
     yield WAITING, ("async_put",), len(broker.acks.pending)

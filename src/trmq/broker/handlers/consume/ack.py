@@ -214,7 +214,7 @@ def _finish(broker: BrokerState, progress: Progress, offsets: list[int], revive_
 def _answer(broker: BrokerState, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
     """Under elections, a success code means that every later master knows the ack."""
     if broker.failover is not None and (end is None or broker.pops.journal.gaps):
-        broker.commits.commit_soon()
+        broker.batcher.commit_soon()
         remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, True)

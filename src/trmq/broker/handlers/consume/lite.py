@@ -198,7 +198,7 @@ def _move(broker: BrokerState, one: Subscriber, name: str, option: OffsetOption)
         target = option.value if option.type == "OFFSET" else lite.index.first(topic, name, head, ms=option.value)
     if target is not None and target != position:
         lite.index.move(group, topic, name, max(0, min(target, end)))
-        broker.commits.commit_soon()
+        broker.batcher.commit_soon()
         lite.loans.drop(loan_place(group, topic, name))
         lite.wake(group, topic, name)
 
