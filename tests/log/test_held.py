@@ -35,13 +35,13 @@ async def test_what_is_held_is_there_when_it_is_over(autojump_clock: object) -> 
     machine = Machine()
     async with serving(machine, LARGE) as service:
         put(service, "A", 0, b"one")
-        held = held_for(machine, service, 4.0)
+        blocked = held_for(machine, service, 4.0)
         put(service, "A", 0, b"two")
         put(service, "B", 0, b"three")
         assert everything(service) == {}
         with pytest.raises(WouldBlock):
             service.store.commit()
-        await held.over()
+        await blocked.over()
         service.store.commit()
         assert everything(service) == {("A", 0): [b"one"]}
         service.store.commit()
@@ -54,11 +54,11 @@ async def test_a_held_write_that_is_refused_takes_along_what_was_built_upon_it(a
         put(service, "A", 0, b"one")
         service.store.commit()
         put(service, "A", 0, b"two")
-        held = held_for(machine, service, 4.0)
+        blocked = held_for(machine, service, 4.0)
         put(service, "A", 0, b"three")
         put(service, "B", 0, b"four")
         machine.disk.fail("write", errno.ENOSPC, path="commitlog/*")
-        await held.over()
+        await blocked.over()
         with pytest.raises(DiskFull):
             service.store.commit()
         assert put(service, "A", 0, b"five").queue_offset == 1
@@ -72,14 +72,14 @@ async def test_only_so_much_is_gathered_while_a_write_is_held(autojump_clock: ob
     machine = Machine()
     async with serving(machine, LARGE) as service:
         put(service, "A", 0, b"one")
-        held = held_for(machine, service, 4.0)
+        blocked = held_for(machine, service, 4.0)
         for _ in range(4):
             put(service, "A", 0, bytes(100))
         with pytest.raises(WouldBlock):
             put(service, "A", 0, bytes(600))
         service.store.rollback()  # drops the buffered records; the held write stays
         assert put(service, "A", 0, b"two").queue_offset == 1
-        await held.over()
+        await blocked.over()
         service.store.commit()
         put(service, "A", 0, bytes(2000))  # there is room again
         service.store.commit()
@@ -116,10 +116,10 @@ async def test_a_crash_while_writes_are_held_loses_nothing_that_was_committed(au
                 try:
                     service.store.commit()
                     kept, waiting = kept + waiting, []
-                except WouldBlock as held:
+                except WouldBlock as blocked:
                     if rng.random() < 0.2:
                         break
-                    await held.over()
+                    await blocked.over()
                     service.store.commit()
                     kept, waiting = kept + waiting, []
                 if rng.random() < 0.2:
@@ -189,15 +189,15 @@ async def test_no_checksum_is_lost_because_others_were_held(autojump_clock: obje
             try:
                 while follower.dispatch(rng.choice((500, 1 << 20))):
                     pass
-            except WouldBlock as held:
+            except WouldBlock as blocked:
                 if rng.random() < 0.5:
-                    await held.over()
+                    await blocked.over()
         while True:
             try:
                 if not follower.dispatch(1 << 20):
                     break
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
         slave.disk.hold = None
         await service.checkpoint_now()
         follower.write_checksums()

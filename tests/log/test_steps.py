@@ -118,8 +118,8 @@ async def test_a_long_queue_is_opened_in_steps(who: str, autojump_clock: object,
             while follower.waiting:
                 try:
                     follower.dispatch(1 << 20)
-                except WouldBlock as held:
-                    await held.over()
+                except WouldBlock as blocked:
+                    await blocked.over()
             assert store.indexes.ends() == {("T", 0): (290_000, 290_002), ("U", 0): (0, 1)}
         assert rows.longest < 1 << 20
 
@@ -161,8 +161,8 @@ async def test_a_slave_that_is_far_behind_does_not_wait_for_the_disk(autojump_cl
         while follower.waiting:
             try:
                 follower.dispatch(1000)
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
         monkeypatch.undo()
         assert not machine.disk.struck["cold-read"]
         assert service.store.indexes.ends() == {("T", 0): (0, 5)}

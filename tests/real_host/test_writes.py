@@ -36,12 +36,12 @@ async def test_a_write_that_the_system_keeps_waiting_goes_on_by_itself(tmp_path:
     monkeypatch.setattr(os, "pwrite", frozen)
     with pytest.raises(WouldBlock) as caught:
         disk.write([(other, 0, b"one"), (file, 0, b"two")])
-    held = caught.value
-    assert not held.done
+    blocked = caught.value
+    assert not blocked.done
     thaw.set()
-    await held.over()
-    assert held.done
-    assert held.error is None
+    await blocked.over()
+    assert blocked.done
+    assert blocked.error is None
     assert (tmp_path / "log").read_bytes() == b"two"
     assert (tmp_path / "other").read_bytes() == b"one"
     while True:  # a busy machine may keep it waiting, too
@@ -145,8 +145,8 @@ async def test_a_write_just_after_a_few_others_is_no_stream(tmp_path: Path, monk
     for number in range(real_writes.STREAM_MIN + 8):
         try:
             disk.write([(file, number, b"x")])
-        except WouldBlock as held:
-            await held.over()
+        except WouldBlock as blocked:
+            await blocked.over()
             disk._writes._slow_until = 0.0
             disk._writes._quick_until = 1e18
     file.close()

@@ -193,7 +193,7 @@ class BrokerState:
         self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
         self.registration = Registration(self.host, config, self.topics)
         self.disk_full = DiskFullReporter(lambda: self.store.refuse_writes)
-        self.write_held = Signal()
+        self.write_blocked = Signal()
         self.batcher = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
@@ -408,7 +408,7 @@ class BrokerState:
                 feature.refused()
             raise
         except WouldBlock:
-            self.write_held.set()
+            self.write_blocked.set()
             raise
         finally:
             self.holds.quiet = False

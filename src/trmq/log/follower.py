@@ -164,8 +164,8 @@ class Follower:
             if log.checksums is not None:
                 log.checksums.settle()
             self._write_checks()
-        if log.checksums is not None and log.checksums.held is not None:
-            return log.checksums.held[1]
+        if log.checksums is not None and log.checksums.blocked is not None:
+            return log.checksums.blocked[1]
         return self._checks_from if self._checks else self.store.confirm
 
     def _write_checks(self) -> None:

@@ -83,7 +83,7 @@ class StoreService:
         await self.durability.marks.save()
 
     async def settle(self) -> None:
-        """Wait for a held write, if there is one. Raises `DiskFull` if it failed: then none of its records exists."""
+        """Wait for a blocked write, if there is one. Raises `DiskFull` if it failed: then none of its records exists."""
         await settle_writes(self.store)
 
     # --- flush

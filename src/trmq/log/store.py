@@ -93,7 +93,7 @@ class Store(StoreReader):
         self._batch: list[Entry] = []
         self._touched: dict[Queue, None] = {}
         self._held: tuple[list[Entry], list[tuple[Queue, int]]] = [], []
-        """The entries of a held write, and the next offsets that their queues had before it."""
+        """The entries of a blocked write, and the next offsets that their queues had before it."""
         self._waiting: deque[Entry] = deque()  # committed, above confirm
         self._gone: set[Queue] = set()  # deleted, while entries below `_gone_end` may still name them
         self._gone_end = 0
@@ -288,7 +288,7 @@ class Store(StoreReader):
         """Write the gathered records, dispatch up to `confirm` and return `max_phy`. Raises `DiskFull` (none of them exists), `DiskFailed`
         or `WouldBlock`. After `WouldBlock`, wait and call again to get the result of the same group. If that group is refused, records
         appended meanwhile are dropped too. Otherwise the following call commits them."""
-        if self.log.held is not None:
+        if self.log.blocked is not None:
             return self._settle()
         batch = self._batch
         if not batch:
@@ -307,12 +307,12 @@ class Store(StoreReader):
         return end
 
     def _settle(self) -> int:
-        """Finish the held group. Raises `WouldBlock` while its write is running."""
+        """Finish the blocked group. Raises `WouldBlock` while its write is running."""
         batch, before = self._held
         try:
             end = self.log.commit()
         except DiskFull:
-            self._held = [], []  # a follower's held write ends here too, and must find no entries
+            self._held = [], []  # a follower's blocked write ends here too, and must find no entries
             for queue, committed_next in before:
                 queue.committed_next = committed_next
                 self._touched[queue] = None

@@ -137,10 +137,10 @@ class ConnectionReader:
                 answer = handle(conn, command)
             except AssertionError:
                 raise
-            except WouldBlock as held:
+            except WouldBlock as blocked:
                 ready, deferred = await self._deliver(ready, deferred)
                 hub.keep_waiting(conn, conn.request_bytes)
-                answer = await self._handle_after(held, command)
+                answer = await self._handle_after(blocked, command)
             except Exception as error:
                 answer = self.failed(command, error)
             if answer is None:
@@ -179,8 +179,8 @@ class ConnectionReader:
             answer = await self._unless_interrupted(steps, command)
         except AssertionError:
             raise
-        except WouldBlock as held:
-            answer = await self._handle_after(held, command)
+        except WouldBlock as blocked:
+            answer = await self._handle_after(blocked, command)
             if isinstance(answer, GeneratorType):
                 await self._take_steps(answer, command)
                 return
@@ -212,17 +212,17 @@ class ConnectionReader:
             self._service.disk_failed(error)
         return failure(command, error)
 
-    async def _handle_after(self, held: WouldBlock, command: Command) -> Answer:
+    async def _handle_after(self, blocked: WouldBlock, command: Command) -> Answer:
         """Repeat a request that had to wait for an earlier write. The connection waits with it, which bounds the peer's input."""
         while True:
-            await held.over()
+            await blocked.over()
             await trio.lowlevel.checkpoint()
             try:
                 return self._service.handle(self._conn, command)
             except AssertionError:
                 raise
             except WouldBlock as again:
-                held = again
+                blocked = again
             except Exception as error:
                 return self.failed(command, error)
 

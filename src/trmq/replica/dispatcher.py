@@ -58,8 +58,8 @@ class Dispatcher:
             except DiskFull:  # the records are in the log; only their indexes wait
                 await trio.sleep(PAUSE_MAX_S)
                 self.work.set()
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
                 self.work.set()
 
     async def _catch_up(self) -> None:
@@ -77,8 +77,8 @@ class Dispatcher:
         while more:
             try:
                 more = self._follower.dispatch(1 << 20)
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
             await trio.lowlevel.checkpoint()
 
     def _repair(self, error: CorruptRecord | CorruptIndex) -> TruncationNeeded:

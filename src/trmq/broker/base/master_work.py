@@ -46,8 +46,8 @@ async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awa
             try:
                 results.append(append())
                 break
-            except WouldBlock as held:
-                over = held.over
+            except WouldBlock as blocked:
+                over = blocked.over
             await commit()
             await over()
             await trio.lowlevel.checkpoint_if_cancelled()  # the step that ended the wait may have deposed this master

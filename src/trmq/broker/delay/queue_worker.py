@@ -105,7 +105,7 @@ class QueueWorker(Generic[C]):
         self._idle: set[int] = set()  # ids of the queues that were found empty
         self._arrival, self._moved = Signal(), Signal()
         self._first = 0  # position of the cursor with which the next round begins
-        self._held: WouldBlock | None = None  # a message that is due waits for the disk, or for room behind a held write
+        self._blocked: WouldBlock | None = None  # a message that is due waits for the disk, or for room behind a blocked write
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         """Messages have reached a queue of the topic. Cheap: the store calls this in the middle of a commit."""
@@ -146,7 +146,7 @@ class QueueWorker(Generic[C]):
 
     async def run(self) -> None:
         """Never returns. Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`."""
-        self._held = None
+        self._blocked = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(with_room, self._run_rounds)
             nursery.start_soon(self._save_progress)
@@ -174,9 +174,9 @@ class QueueWorker(Generic[C]):
             await self._service.flushed.reach(self._store.max_phy)
         if appended and self._store.keys_behind:
             await self._service.keys_indexed()
-        held, self._held = self._held, None
-        if held is not None:
-            await held.over()
+        blocked, self._blocked = self._blocked, None
+        if blocked is not None:
+            await blocked.over()
 
     # --- one round
 
@@ -219,8 +219,8 @@ class QueueWorker(Generic[C]):
             if cursor.index is None or cursor.offset >= cursor.index.min_offset:
                 return self._fill(cursor, batch)
             batch.lost = cursor.index.min_offset - cursor.offset  # they expired while the broker was down
-        except WouldBlock as held:
-            self._held = held
+        except WouldBlock as blocked:
+            self._blocked = blocked
         except DiskFull:
             return trio.current_time() + SPACE_RETRY_S
         return trio.current_time()

@@ -51,6 +51,6 @@ class Skipped:
                     with suppress(DiskFull):
                         try:
                             await retry(*place, trio.current_time() - self._since[place])
-                        except WouldBlock as held:
-                            await held.over()
+                        except WouldBlock as blocked:
+                            await blocked.over()
                 await trio.sleep(PAUSE_S if place in self._since else 0)

@@ -154,12 +154,12 @@ class DiskWatch:
 
     async def _until_a_write_hangs(self) -> None:
         while True:
-            await self._broker.write_held.wait()
+            await self._broker.write_blocked.wait()
             await trio.sleep(LOOK_S)
-            if (held := self._store.log.held) is not None:
+            if (blocked := self._store.log.blocked) is not None:
                 with trio.move_on_after(STALLED_S):
-                    await held.over()
-                if not held.done:
+                    await blocked.over()
+                if not blocked.done:
                     return
 
     async def _until_a_flush_hangs(self) -> None:

@@ -150,8 +150,8 @@ class ElectedMaster(MasterRole):
         broker.nursery.start_soon(broker.note_role)
         if broker.config.enable_dleger_commit_log:
             try:
-                while not self._rule.over and (held := self._append_first_record()) is not None:
-                    await held.over()
+                while not self._rule.over and (blocked := self._append_first_record()) is not None:
+                    await blocked.over()
                 await broker.commit()
                 broker.store_service.request_flush(broker.store.max_phy)
             except DiskFull as error:
@@ -163,8 +163,8 @@ class ElectedMaster(MasterRole):
         try:
             with beyond_the_disk_limit(self._broker.store):
                 self._broker.put(PutRequest(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
-        except WouldBlock as held:
-            return held
+        except WouldBlock as blocked:
+            return blocked
         return None
 
     def give_way(self, address: str) -> None:

@@ -221,8 +221,8 @@ class ChangeWriter:
         while not self._rule.over:
             try:
                 self._append([msgspec.json.encode(Deletion(topic, end := self._store.log.next_phy))])
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
             else:
                 return end
         raise _undecided(topic)

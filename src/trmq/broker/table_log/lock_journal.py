@@ -150,8 +150,8 @@ class LockJournal:
             try:
                 end = self._append(group, client, queues, released=released)
                 await self._batcher.commit()
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
             except (DiskFull, MessageIllegal, *UNUSABLE) as error:
                 raise _refusal(f"the log did not take the record: {error}") from None
             else:

@@ -22,7 +22,7 @@ from .pending_acks import AnswerSink, PendingBatch, Stored
 
 FINISH_S = 5.0
 ANSWERS_A_STEP = 200
-"""The number of batches that one step answers. After a held write, thousands may wait."""
+"""The number of batches that one step answers. After a blocked write, thousands may wait."""
 AT_ONCE = 63
 """After a group of only one batch, this many batches are committed at once."""
 
@@ -53,8 +53,8 @@ class WriteBatcher:
         self._gathered: list[PendingBatch | Outcome] = []
         self._group: list[PendingBatch | Outcome] = []
         """The group whose write the operating system holds up."""
-        self._held: WouldBlock | None = None
-        self._held_at = 0.0
+        self._blocked: WouldBlock | None = None
+        self._blocked_at = 0.0
         self._end: LogError | None = None
         """The error that ended `run`. Later commits raise it."""
         self._at_once = 0
@@ -68,21 +68,21 @@ class WriteBatcher:
         return len(self._gathered) + len(self._group)
 
     @property
-    def held_s(self) -> float:
+    def blocked_s(self) -> float:
         """How long the system has been blocking the present write."""
-        return 0.0 if self._held is None else trio.current_time() - self._held_at
+        return 0.0 if self._blocked is None else trio.current_time() - self._blocked_at
 
     def add(self, conn: AnswerSink, answers: list[Stored], quorum: Quorum) -> Iterable[bytes]:
         """Commit a read batch, now or with the next group. Returns the answers that are ready now. The others are posted later."""
         batch = PendingBatch(conn, answers, self.now(), quorum)
-        if self._at_once and not self._gathered and self._held is None and not self._answering:
+        if self._at_once and not self._gathered and self._blocked is None and not self._answering:
             self._at_once -= 1
             try:
                 self._commit()
             except DiskFull as error:
                 return self._refuse(batch, error)
-            except WouldBlock as held:
-                self._held, self._held_at, self._group = held, trio.current_time(), [batch]
+            except WouldBlock as blocked:
+                self._blocked, self._blocked_at, self._group = blocked, trio.current_time(), [batch]
             else:
                 return self._committed(batch)
         else:
@@ -101,7 +101,7 @@ class WriteBatcher:
             raise self._end
         outcome = Outcome()
         self._gathered.append(outcome)
-        if self._held is None and not self._answering:
+        if self._blocked is None and not self._answering:
             self._answer(*self._write())
         if not outcome.event.is_set():
             self._wake()
@@ -133,9 +133,9 @@ class WriteBatcher:
             self._give_up(DiskFull("the broker stops"))
 
     async def _step(self) -> None:
-        if self._held is not None:
-            await self._held.over()
-            self._held = None
+        if self._blocked is not None:
+            await self._blocked.over()
+            self._blocked = None
         elif len(self._gathered) == 1:
             self._at_once = AT_ONCE
         group, error = self._write()
@@ -157,13 +157,13 @@ class WriteBatcher:
                 one.event.set()
 
     def _write(self) -> tuple[list[PendingBatch | Outcome], DiskFull | None]:
-        """Commit the gathered batches, or finish the held group. Returns the group to answer, and its error."""
+        """Commit the gathered batches, or finish the blocked group. Returns the group to answer, and its error."""
         if not self._group:
             self._group, self._gathered = self._gathered, []
         try:
             self._commit()
-        except WouldBlock as held:
-            self._held, self._held_at = held, trio.current_time()
+        except WouldBlock as blocked:
+            self._blocked, self._blocked_at = blocked, trio.current_time()
             return [], None
         except DiskFull as error:
             group, self._group, self._gathered = self._group + self._gathered, [], []  # later offsets depend on the failed records

@@ -67,7 +67,7 @@ def encode_group(start: int, checks: Sequence[int]) -> bytes:
 class ChecksumFile:
     """The checksum file of the segment at `base`. Appends go to `position`. Earlier bytes are never rewritten."""
 
-    __slots__ = ("_disk", "_file", "base", "held", "lent", "path", "position", "stale")
+    __slots__ = ("_disk", "_file", "base", "blocked", "lent", "path", "position", "stale")
 
     def __init__(self, disk: Disk, base: int, position: int | None = None) -> None:
         """Without a `position`, appends go to the file's end."""
@@ -82,7 +82,7 @@ class ChecksumFile:
         """The file was truncated, and a power cut could undo that. Sync it before new records count as durable."""
         self.lent = False
         """A flush may be about to sync the file, so it must stay open."""
-        self.held: tuple[WouldBlock, int, int] | None = None
+        self.blocked: tuple[WouldBlock, int, int] | None = None
         """A delayed write, the log offset of its first record, and its size in bytes."""
 
     @property
@@ -98,29 +98,29 @@ class ChecksumFile:
 
     def write(self, start: int, checks: Sequence[int]) -> None:
         """Append without waiting for a slow disk. Call `settle` before any other use of the file."""
-        assert self.held is None
+        assert self.blocked is None
         group = encode_group(start, checks)
         try:
             self._disk.write([(self.file, self.position, group)])
-        except WouldBlock as held:
-            self.held = held, start, len(group)
+        except WouldBlock as blocked:
+            self.blocked = blocked, start, len(group)
         else:
             self.position += len(group)
 
     def settle(self) -> None:
-        """Finish the held write. On a full disk its records get no checksums. Raises `WouldBlock` while the write is running."""
-        if self.held is None:
+        """Finish the blocked write. On a full disk its records get no checksums. Raises `WouldBlock` while the write is running."""
+        if self.blocked is None:
             return
-        held, _, size = self.held
-        if not held.done:
-            raise held
-        self.held = None
-        if held.error is None:
+        blocked, _, size = self.blocked
+        if not blocked.done:
+            raise blocked
+        self.blocked = None
+        if blocked.error is None:
             self.position += size
-        elif isinstance(held.error, DiskFull):
+        elif isinstance(blocked.error, DiskFull):
             self.cut(self.position)
         else:
-            raise held.error
+            raise blocked.error
 
     def cut(self, position: int) -> None:
         """Drop everything from `position` on. Raises `DiskFull`."""

@@ -30,7 +30,7 @@ from trmq.log.commitlog.segment import OpenSegments, Segment, blank, zero_again,
 
 ZEROED_AT_ONCE = 4 << 20
 HELD_BYTES_MAX = 512 << 10
-"""This many bytes may be gathered during a held write. Further appends must wait."""
+"""This many bytes may be gathered during a blocked write. Further appends must wait."""
 
 
 class Chunk(NamedTuple):
@@ -61,11 +61,11 @@ class CommitLog:
         self.write_limit = 1 << 62
         """The checkpoint promises recovery that no byte is written at or above this offset. `MarkKeeper` keeps it ahead of `max_phy`."""
         self.checksums: ChecksumFile | None = None
-        self.held: WouldBlock | None = None
+        self.blocked: WouldBlock | None = None
         """The write of a group that the operating system is delaying."""
         self.failed = False
         """A write failed. Only the next start can find out what the files contain."""
-        self._held_end = 0
+        self._blocked_end = 0
         self._growing: tuple[ChecksumFile | None, int] = None, 0
         self._partial_end: int | None = None
         self._checks_before: tuple[int, int] | None = None
@@ -143,8 +143,8 @@ class CommitLog:
 
     def _roll(self, size: int) -> int:
         self.must_fit(size)
-        if self.held is not None:
-            raise self.held  # even if the write has ended: `commit` must read its result first
+        if self.blocked is not None:
+            raise self.blocked  # even if the write has ended: `commit` must read its result first
         segment = self._segment
         base = self.next_phy if segment is None else segment.end
         following = self.segment_at(base) or self._new_segment(base)
@@ -180,7 +180,7 @@ class CommitLog:
     def commit(self) -> int:
         """Write the gathered records and return the new `max_phy`. Raises `DiskFull` (nothing was added), `DiskFailed` or `WouldBlock`.
         After `WouldBlock`, wait and call again to get the result of the same group. The next group can be gathered meanwhile."""
-        if self.held is not None:
+        if self.blocked is not None:
             return self._settle()
         end, segment = self.next_phy, self._segment
         if end == self.max_phy:
@@ -200,8 +200,8 @@ class CommitLog:
                 self._write(segment)
         except DiskFull as error:
             self._refuse(error)
-        except WouldBlock as held:
-            self._hold(held, segment)
+        except WouldBlock as blocked:
+            self._hold(blocked, segment)
             raise
         except DiskFailed:
             self.failed = True
@@ -265,28 +265,28 @@ class CommitLog:
             raise error
         raise DiskFull(f"{error}; {hint}") from error
 
-    def _hold(self, held: WouldBlock, segment: Segment) -> None:
+    def _hold(self, blocked: WouldBlock, segment: Segment) -> None:
         """The operating system delays this group's write. Begin to gather the next group."""
-        self.held = held
-        self._held_end, self._held_segment = self.next_phy, segment
+        self.blocked = blocked
+        self._blocked_end, self._blocked_segment = self.next_phy, segment
         self.parts = []
         self.checks = []
         self._start = self.next_phy
         self.room = min(self.room, self.next_phy + HELD_BYTES_MAX)
 
     def _settle(self) -> int:
-        """Finish the held group. Raises `WouldBlock` while its write is running."""
-        assert self.held is not None
-        if not self.held.done:
-            raise self.held
-        error, self.held = self.held.error, None
-        self._held_segment.dirty = True  # a sync may have run meanwhile
+        """Finish the blocked group. Raises `WouldBlock` while its write is running."""
+        assert self.blocked is not None
+        if not self.blocked.done:
+            raise self.blocked
+        error, self.blocked = self.blocked.error, None
+        self._blocked_segment.dirty = True  # a sync may have run meanwhile
         if isinstance(error, DiskFull):
             self._refuse(error)
         if error is not None:
             self.failed = True
             raise error
-        self._end_at(self._held_end)
+        self._end_at(self._blocked_end)
         if self._segment is not None and self.room >= 0:
             self.room = self._segment.end - BLANK_SIZE_MIN
         return self.max_phy
@@ -332,11 +332,11 @@ class CommitLog:
         return [checksums.file], left
 
     def rollback(self) -> None:
-        """Drop the records gathered since the last commit, except a held group. A segment created for them stays, empty."""
+        """Drop the records gathered since the last commit, except a blocked group. A segment created for them stays, empty."""
         self._rewind()
 
     def _rewind(self) -> None:
-        end = self.max_phy if self.held is None else self._held_end
+        end = self.max_phy if self.blocked is None else self._blocked_end
         segment = self.segment_at(end)
         self._chunks.clear()
         if segment is not None:

@@ -148,7 +148,7 @@ class Checkpoints:
         self._unsure = self.marks is not None and not self.marks.clean
         """The newest slot may be one that a killed process had written without a sync."""
         self._own: File | None = None
-        self._held: WouldBlock | None = None
+        self._blocked: WouldBlock | None = None
         self._apache_file: File | None = None
 
     def _load(self) -> None:
@@ -194,7 +194,7 @@ class Checkpoints:
 
     def note(self, marks: Marks) -> None:
         """Write `marks` without a sync, unless a sync is running. They survive a kill, but perhaps not a power cut."""
-        if self._held is not None and not self._held.done:
+        if self._blocked is not None and not self._blocked.done:
             return  # the previous write is still running
         if not self._syncing:
             slot = self._free_slot()
@@ -202,8 +202,8 @@ class Checkpoints:
             self._sequence += 1
             try:
                 self._disk.write([(file, _SLOT_POSITIONS[slot], marks.encode(self._sequence))])
-            except WouldBlock as held:
-                self._held = held
+            except WouldBlock as blocked:
+                self._blocked = blocked
             self.marks = marks
 
     def _free_slot(self) -> int:
@@ -220,8 +220,8 @@ class Checkpoints:
     async def _write(self, marks: Marks) -> int:
         """Write to the slot that was not synced last, and return its number."""
         await self._disk.ready()
-        while self._held is not None and not self._held.done:  # the held write goes to the same slot, so it must end first
-            await self._held.over()
+        while self._blocked is not None and not self._blocked.done:  # the blocked write goes to the same slot, so it must end first
+            await self._blocked.over()
         if self._unsure:
             await self._sync_newest()
         slot, file = self._free_slot(), self._file()

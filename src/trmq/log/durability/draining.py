@@ -17,24 +17,24 @@ DISPATCH_BYTES = 128 << 10
 
 
 async def settle_writes(store: Store) -> None:
-    """Wait for a held write, if there is one. Raises `DiskFull` if it failed: then none of its records exists."""
-    while (held := store.log.held) is not None:
-        await held.over()
+    """Wait for a blocked write, if there is one. Raises `DiskFull` if it failed: then none of its records exists."""
+    while (blocked := store.log.blocked) is not None:
+        await blocked.over()
         with suppress(WouldBlock):  # another task waited, too, and has written more
             store.commit()
     await settle_checksums(store.log)
 
 
 async def settle_checksums(log: CommitLog) -> None:
-    """Wait for a held write of checksums. Without one, no other task runs."""
-    while log.checksums is not None and log.checksums.held is not None:
-        await log.checksums.held[0].over()
+    """Wait for a blocked write of checksums. Without one, no other task runs."""
+    while log.checksums is not None and log.checksums.blocked is not None:
+        await log.checksums.blocked[0].over()
         with suppress(WouldBlock):
             log.checksums.settle()
 
 
 async def flush_all(store: Store, flush: Callable[[], Awaitable[object]]) -> None:
-    """Wait for a held write, then run the driver's `flush`."""
+    """Wait for a blocked write, then run the driver's `flush`."""
     with suppress(DiskFull):  # the held records do not exist
         await settle_writes(store)
     await flush()
@@ -66,8 +66,8 @@ async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, paus
         while store.confirm < min(end, store.flushed):
             try:
                 follower.dispatch(DISPATCH_BYTES)
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
             await pause()
 
 

@@ -60,8 +60,8 @@ def why_not_master(broker: BrokerState) -> str:
 def _of_master(broker: BrokerState) -> str:
     if broker.replication.newer:
         return f"the master at {broker.replication.newer} has replaced this one"
-    if (held_s := broker.batcher.held_s) > broker.config.sync_flush_timeout / 1000:
-        return f"the disk has blocked a write for {held_s:.0f} s"
+    if (blocked_s := broker.batcher.blocked_s) > broker.config.sync_flush_timeout / 1000:
+        return f"the disk has blocked a write for {blocked_s:.0f} s"
     if refusal := broker.store.refuse_writes or broker.replication.policy.refusal():
         return f"the master refuses sends: {refusal}"
     return "the master does not know yet whether its newest messages are committed" if broker.unsure() else ""

@@ -103,8 +103,8 @@ class _Inquiry:
         while True:
             try:
                 return (yield from read_in_steps(self._broker.host.disk, read))
-            except WouldBlock as held:
-                yield held.over
+            except WouldBlock as blocked:
+                yield blocked.over
 
     def _wait_for_leases(self) -> Work[bool]:
         try:

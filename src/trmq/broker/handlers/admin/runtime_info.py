@@ -80,7 +80,7 @@ def _about_store(broker: BrokerState) -> dict[str, str]:
         "remainHowManyDataToFlush": _readable(store.max_phy - store.flushed),
         "earliestMessageTimeStamp": str(store.earliest_ms()),
         "storeProblem": broker.disk_full.problem,
-        "pageCacheLockTimeMills": str(round(broker.batcher.held_s * 1000)),
+        "pageCacheLockTimeMills": str(round(broker.batcher.blocked_s * 1000)),
         "remainTransientStoreBufferNumbs": str((1 << 31) - 1),
     }
 

@@ -52,8 +52,8 @@ def patiently(call: Callable[[], T]) -> Work[T]:
     while True:
         try:
             return call()
-        except WouldBlock as held:
-            wait = held.over
+        except WouldBlock as blocked:
+            wait = blocked.over
         yield wait
 
 
@@ -275,9 +275,9 @@ class LitePoll:
             return False
         try:
             search, waits_for = self.search(hold.conn, hold)
-        except WouldBlock as held:
+        except WouldBlock as blocked:
             self.loading = True
-            self.broker.nursery.start_soon(self._look_after, held, hold.key)
+            self.broker.nursery.start_soon(self._look_after, blocked, hold.key)
             return False
         except (DiskFailed, AssertionError):
             raise
@@ -297,8 +297,8 @@ class LitePoll:
             throttle.hold_back(hold, final=True)
         hold.conn.post(self.answer(self._new_search()), soon=False)
 
-    async def _look_after(self, held: WouldBlock, key: QueueKey) -> None:
-        await held.over()
+    async def _look_after(self, blocked: WouldBlock, key: QueueKey) -> None:
+        await blocked.over()
         self.loading = False
         self.broker.holds.look_again(key)
 

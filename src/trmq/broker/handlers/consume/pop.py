@@ -73,8 +73,8 @@ async def _after_hand_back(poll: Poll, conn: Connection) -> bytes | None:
     while True:
         try:
             return await loaded(broker.host.disk, partial(poll.start, conn))
-        except WouldBlock as held:
-            await held.over()
+        except WouldBlock as blocked:
+            await blocked.over()
 
 
 def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -318,12 +318,12 @@ class Poll:
             terms = replace(terms, count=min(terms.count, allowed))
         try:
             search = read_nowait(broker.host.disk, partial(self.search, terms)) if self.loads < LOADS_MAX else self.search(terms)
-        except WouldBlock as held:
+        except WouldBlock as blocked:
             if final:
                 return self.answer(Search(pops, terms))
             self.loads += 1
             pops.dry.add(alike)
-            broker.nursery.start_soon(self._look_after, held)
+            broker.nursery.start_soon(self._look_after, blocked)
             return None
         if throttle is not None and search.count and terms.invisible_ms is not None:
             throttle.took(hold.conn, self.key, search.count)
@@ -335,8 +335,8 @@ class Poll:
                 broker.holds.look_again(self.key)
         return None
 
-    async def _look_after(self, held: WouldBlock) -> None:
-        await held.over()
+    async def _look_after(self, blocked: WouldBlock) -> None:
+        await blocked.over()
         self.broker.holds.look_again(self.key)
 
 

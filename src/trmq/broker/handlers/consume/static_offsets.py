@@ -69,8 +69,8 @@ class LogicalQueue:
             except Crowded as crowded:  # this request is one of the jobs already, and they would all wait for each other
                 answer = crowded.job
                 break
-            except WouldBlock as held:
-                await held.over()
+            except WouldBlock as blocked:
+                await blocked.over()
             else:
                 break
         if isinstance(answer, Stored) and (changes := self.broker.changes) is not None:  # a commit under elections
