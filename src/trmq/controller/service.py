@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+import attrs
 import trio
 
 from trmq.config import ControllerConfig, properties_text
@@ -52,6 +53,14 @@ WITHOUT_BODY: dict[int, tuple[type[Header], Callable[[Rules, Any, float], Decisi
     RequestCode.CONTROLLER_GET_REPLICA_INFO: (headers.GetReplicaInfo, Rules.replica_info),
     RequestCode.CLEAN_BROKER_DATA: (headers.CleanBrokerData, Rules.clean),
 }
+
+
+@attrs.define
+class Heartbeats:
+    """The state of a broker's connection."""
+
+    groups: set[str] = attrs.Factory(set)
+    """The broker groups whose heartbeats came on it. When it ends, their liveness changes."""
 
 
 def _change_details(command: Command) -> dict[str, str] | None:
@@ -166,7 +175,7 @@ class Controller:
 
     def closed(self, conn: Connection) -> None:
         self.node.peers.closed(conn)
-        for name in conn.state.get("groups", ()):
+        for name in conn.state_of(Heartbeats).groups:
             self._rules.liveness.closed(name, conn)
             self._watch.wake.set()
 
@@ -187,7 +196,7 @@ class Controller:
         if (group := self.state.groups.get(beat.broker_name)) is not None:
             was_alive = liveness.alive(group, beat.broker_id, now)
             if liveness.heartbeat(group, beat, conn, now):
-                conn.state.setdefault("groups", set()).add(group.name)
+                conn.state_of(Heartbeats).groups.add(group.name)
                 sooner = beat.broker_id == group.master and liveness.deadline(group, beat.broker_id) < self._watch.due
                 if not was_alive or group.master is None or (sooner and self.node.raft.leading):
                     self._watch.wake.set()

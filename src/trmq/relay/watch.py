@@ -9,6 +9,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 
+import attrs
 import trio
 
 from trmq.client.core.calls import API_TIMEOUT, call
@@ -31,8 +32,14 @@ POLL_S, QUICK_POLL_S = 0.5, 0.02
 QUICK_FOR_S = 30.0
 """How long after the loss of a master the polls are quick."""
 LIST_AGAIN_S = 5.0
-NOTICES = "asked for notices"
-"""A key in a connection's `state`."""
+
+
+@attrs.define
+class Notices:
+    """The state of a connection to a name server."""
+
+    asked: bool = False
+    """The name server was asked to announce new masters on it."""
 
 
 class Watch:
@@ -97,9 +104,10 @@ class Watch:
 
     async def _ask(self, server: Address) -> Report:
         conn = await self._remoting.connection(server)
-        if not conn.state.get(NOTICES):
+        if not (notices := conn.state_of(Notices)).asked:
             fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
-            conn.state[NOTICES] = await conn.request(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=API_TIMEOUT) is not None
+            await conn.request(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=API_TIMEOUT)
+            notices.asked = True
         answer = await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, None, b"", API_TIMEOUT)
         return {name: group.broker_addrs for name, group in decode_body(answer.body, ClusterInfo).broker_addr_table.items()}
 

@@ -1,7 +1,7 @@
 """Connections that carry the commands of `wire` over Trio: a server, a client pool, and their shared read loop."""
 
 from trmq.remoting.budget import Budget
-from trmq.remoting.client import RemotingClient, parse_address
+from trmq.remoting.client import Dialled, RemotingClient, parse_address
 from trmq.remoting.connection import Connection
 from trmq.remoting.delay_histogram import loop_delay
 from trmq.remoting.hub import close_by_turns
@@ -14,6 +14,7 @@ __all__ = [
     "Budget",
     "Connection",
     "Deferred",
+    "Dialled",
     "HandlerSteps",
     "Job",
     "Limits",

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Any
 
+import attrs
 import trio
 
 from trmq.credentials import Credentials
@@ -37,6 +38,16 @@ def parse_address(text: str) -> Address:
     if not ip or not port.isascii() or not port.isdigit() or len(port) > 5 or int(port) > 65535:
         raise ConfigError(f"{text!r} is not an address: write host:port")
     return ip, int(port)
+
+
+@attrs.define
+class Dialled:
+    """The state of each connection that the pool has opened."""
+
+    address: Address
+    """As the caller gave it. It may have a host name, unlike `Connection.peer`."""
+    broker_name: str | None = None
+    """A trmq broker with authentication tells it together with its nonce."""
 
 
 class _Peer:
@@ -198,7 +209,7 @@ class RemotingClient:
     async def _serve(self, address: Address, peer: _Peer, stream: trio.abc.Stream) -> None:
         try:
             conn = self._hub.connection(stream, *self._host.ends(stream))
-            conn.state["dialled"] = address
+            conn.states[Dialled] = Dialled(address)
             if self.credentials is None:
                 peer.conn = conn
                 peer.settled.set()
@@ -221,15 +232,17 @@ class RemotingClient:
             peer.error = str(error)
             peer.scope.cancel()
             return
-        conn.signer, conn.state[BROKER_NAME] = Signer(credentials, told.get(NONCE, "")), told.get(BROKER_NAME)
+        conn.signer = Signer(credentials, told.get(NONCE, ""))
+        conn.states[Dialled].broker_name = told.get(BROKER_NAME)
         peer.conn = conn
         peer.settled.set()
 
     def _ended(self, conn: Connection) -> None:
         """Call `on_closed` before the waiting requests fail, so that the owner's heartbeat comes before their retries."""
-        peer = self._peers.get(conn.state["dialled"])
+        address = conn.states[Dialled].address
+        peer = self._peers.get(address)
         if not self._closed and self._on_closed is not None and peer is not None and peer.conn is conn:
-            self._on_closed(conn.state["dialled"])
+            self._on_closed(address)
 
     async def _dial(self, address: Address, peer: _Peer) -> trio.abc.Stream | None:
         while True:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 import attrs
 import trio
@@ -38,9 +38,20 @@ LATE, CATCH_UP = 0.01, 1.0
 """Seconds. If the event loop notices a deadline more than `LATE` after it, the request waits up to `CATCH_UP` longer."""
 
 
+class States(Protocol):
+    """What the users of a connection know about it: at most one object of each class. It is a plain dictionary, because each pull reads it.
+
+    A state ends with its connection, and must not refer to the connection: that would be a reference cycle.
+    """
+
+    def __getitem__(self, kind: type[T], /) -> T: ...
+    def __setitem__(self, kind: type[T], state: T, /) -> None: ...
+    def __contains__(self, kind: type, /) -> bool: ...
+
+
 @attrs.define(eq=False, repr=False)
 class Connection:
-    """One open stream of commands. `state` belongs to the service; `reason` says why it ended, once it has.
+    """One open stream of commands. `reason` says why it ended, once it has.
 
     Answers, posted frames and requests share one outbox, and each of them is on the path of every message.
     """
@@ -56,6 +67,8 @@ class Connection:
     _flush_soon: Callable[[Connection], None]
 
     state: dict[str, Any] = attrs.Factory(dict)
+    states: States = attrs.Factory(lambda: cast(States, {}))
+    born_host: bytes = b""  # `peer` as a record holds it. A broker sets it
     jobs: Jobs = attrs.Factory(Jobs)
     steps: Jobs | None = None  # the handler that the reader runs in steps; made for the first one
     language: str = ""  # of the peer's first frame
@@ -87,6 +100,12 @@ class Connection:
 
     def __repr__(self) -> str:
         return f"<Connection {self.local[0]}:{self.local[1]} - {self.peer[0]}:{self.peer[1]}{' closed' if self.closed else ''}>"
+
+    def state_of(self, kind: type[T]) -> T:
+        """The state of this class. It is created at the first use."""
+        if kind not in self.states:
+            self.states[kind] = kind()
+        return self.states[kind]
 
     # --- writing
 

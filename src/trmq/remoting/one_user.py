@@ -33,13 +33,13 @@ class OneUser:
         self._refused, self._quiet_until = 0, -math.inf
 
     def opened(self, conn: Connection) -> None:
-        conn.state[NONCE] = Stamps(nonce=new_nonce(self._host))
+        conn.states[Stamps] = Stamps(nonce=new_nonce(self._host))
         self._service.opened(conn)
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         if command.code == RequestCode.TRMQ_NONCE:
-            return encode_response(command, ResponseCode.SUCCESS, {NONCE: conn.state[NONCE].nonce})
-        if self._is_signed(command, conn.state[NONCE]):
+            return encode_response(command, ResponseCode.SUCCESS, {NONCE: conn.states[Stamps].nonce})
+        if self._is_signed(command, conn.states[Stamps]):
             return self._service.handle(conn, command)
         self._refused += 1
         if (now := trio.current_time()) >= self._quiet_until:

@@ -81,8 +81,8 @@ class MainPort:
     def opened(self, conn: Connection) -> None:
         if self.runs is not None:
             conn.decoder.cut_run, conn.take_run = self.runs.cut, self.runs.take
-        conn.state["born_host"] = encode_host(conn.peer)
-        conn.state["history"] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
+        conn.born_host = encode_host(conn.peer)
+        conn.state["history"] = conn.states[ConnectionHistory] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
 
     def closed(self, conn: Connection) -> None:
         self.broker.replication.joined.pop(conn, None)

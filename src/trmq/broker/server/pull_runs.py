@@ -23,6 +23,7 @@ from trmq.broker.clients.holds import Hold
 from trmq.broker.handlers.consume import pull
 from trmq.broker.operations.offset_check import doubts_log, in_doubt
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.common.message_filter import TAG
 from trmq.errors import TrmqError
 from trmq.log.base.index_files import UNIT_SIZE
@@ -84,7 +85,7 @@ class PullRuns:
 
     def _take_decided(self, conn: Connection, run: FrameRun, facts: Facts, permits: Callable[[int], bool] | None) -> bytes:
         broker, held, now = self.broker, self._held, self._now()
-        moment, history, holds_max = self._moment(facts), conn.state["history"], broker.holds.holds.kernel_holds_max
+        moment, history, holds_max = self._moment(facts), conn.states[ConnectionHistory], broker.holds.holds.kernel_holds_max
         taken, answers, delivered, commits = held.take(run.frames, run.at, self._decided, moment, conn, history, now, holds_max, permits)
         run.at += taken
         broker.holds.wake_by(held.next_deadline)
@@ -215,7 +216,7 @@ class KnownPull(Struct, kw_only=True, eq=False):
     def needs_handler(self, conn: Connection) -> bool:
         """To check a connection's first offset, or to announce a reset. The kernel asks once for a connection, and not for each pull."""
         pull.note_puller(self.broker, conn, self.header)
-        history = conn.state["history"]
+        history = conn.states[ConnectionHistory]
         if (self.in_doubt or self.group in history.shows) and (self.group, self.queue_number) not in history.served:
             return True
         return self.queue_id in self.broker.offsets.resets.get(self.name, ())

@@ -57,7 +57,7 @@ class SendRuns:
             return None
         admit = self._admit if permits is None else partial(self._admit, permits=permits)
         ask_each = permits is not None or broker.duplicates is not None
-        encoded, frames, timers, commits = sends.append(run.at, target, conn.state["born_host"], admit, ask_each, waiting)
+        encoded, frames, timers, commits = sends.append(run.at, target, conn.born_host, admit, ask_each, waiting)
         _, _, _, _, ends, _ = encoded
         if not ends:
             return None

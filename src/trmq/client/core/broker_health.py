@@ -34,12 +34,13 @@ import attrs
 import trio
 
 from trmq.errors import ConnectionLost, RequestTimeout
-from trmq.remoting import Connection, RemotingClient
+from trmq.remoting import Connection, Dialled, RemotingClient
 from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.signature import BROKER_NAME, NOT_AUTHENTICATED
+from trmq.wire.signature import NOT_AUTHENTICATED
 
+from .broker_session import BrokerSession
 from .lost_brokers import ANSWER, PROBE, LostBrokers
 from .routes import MASTER, UNLISTED, TopicRoute
 
@@ -47,10 +48,6 @@ logger = logging.getLogger("trmq.client")
 
 QUIET, QUIET_ALONE = 1.0, 3.0
 UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
-INTRODUCED, NAMED, REFUSED = "groups", "named", "refused"
-"""Keys in a connection's `state`: the consumer groups that the broker knows, and whether it was asked for its name."""
-DENIED = "denied"
-"""A key in a connection's `state`: group -> the remark with which the broker refused it for want of a right."""
 NAME = re.compile(rb"^brokerName=([^\r\n]+)", re.MULTILINE)
 """Finds the name in a broker's configuration."""
 
@@ -219,14 +216,14 @@ class BrokerHealth:
 
     def knows(self, conn: Connection, group: str) -> bool:
         """Whether the broker at the other end was told of this consumer group."""
-        return group in conn.state.get(INTRODUCED, ())
+        return group in conn.state_of(BrokerSession).introduced
 
     def refusal(self, group: str) -> str | None:
         """Why a broker refuses this client as a member of the group, if one has said so."""
         if self._refusal.startswith(f"group {group}:"):
             return self._refusal
         connected = filter(None, map(self._remoting.connected, sorted(self._met)))
-        return next(filter(None, (conn.state.get(DENIED, {}).get(group) for conn in connected)), None)
+        return next(filter(None, (conn.state_of(BrokerSession).denied.get(group) for conn in connected)), None)
 
     def turn(self, address: str) -> trio.Lock:
         """The lock that is held during a heartbeat or an unregister request to this broker."""
@@ -260,11 +257,11 @@ class BrokerHealth:
             raise ConnectionLost(f"another broker than {broker_name!r} is at {address}", definite=True)
 
     async def _learn_name(self, conn: Connection, address: str) -> None:
-        if name := conn.state.get(BROKER_NAME):  # the user may not be allowed to read the configuration
+        if name := conn.states[Dialled].broker_name:  # the user may not be allowed to read the configuration
             self._names[address] = name
-        elif NAMED not in conn.state:
+        elif not conn.state_of(BrokerSession).asked_for_name:
             answer = await conn.request(RequestCode.GET_BROKER_CONFIG, {}, timeout=ANSWER)
-            conn.state[NAMED] = True
+            conn.state_of(BrokerSession).asked_for_name = True
             if (found := NAME.search(answer.body)) is not None:
                 self._names[address] = found[1].decode("utf-8", "replace").strip()
 
@@ -331,16 +328,17 @@ class BrokerHealth:
 
 def _note_answer(conn: Connection, answer: Command, groups: frozenset[str] | None, *, whole: bool) -> None:
     """Remember which groups a heartbeat has introduced. `whole`: it named all groups of the client."""
+    session = conn.state_of(BrokerSession)
     if groups is not None:
-        others = {} if whole else {group: remark for group, remark in conn.state[DENIED].items() if group not in groups}
-        conn.state[DENIED] = others | dict.fromkeys(groups if answer.code == ResponseCode.NO_PERMISSION else (), answer.remark)
+        others = {} if whole else {group: remark for group, remark in session.denied.items() if group not in groups}
+        session.denied = others | dict.fromkeys(groups if answer.code == ResponseCode.NO_PERMISSION else (), answer.remark)
     if answer.code != ResponseCode.SUCCESS:
-        level = logging.WARNING if answer.code == ResponseCode.NO_PERMISSION and REFUSED not in conn.state else logging.INFO
-        conn.state[REFUSED] = True
+        level = logging.WARNING if answer.code == ResponseCode.NO_PERMISSION and not session.refused_heartbeat else logging.INFO
+        session.refused_heartbeat = True
         logger.log(level, "a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
     elif groups is not None:
-        conn.state[INTRODUCED] = groups if whole else groups.union(conn.state.get(INTRODUCED, ()))
+        session.introduced = groups if whole else groups | session.introduced
 
 
 def _lacks_a_right(conn: Connection) -> bool:
-    return any(remark != NOT_AUTHENTICATED for remark in conn.state.get(DENIED, {}).values())
+    return any(remark != NOT_AUTHENTICATED for remark in conn.state_of(BrokerSession).denied.values())

@@ -12,17 +12,16 @@ import msgspec
 import trio
 
 from trmq.host import Address
-from trmq.remoting import Connection, RemotingClient
+from trmq.remoting import Connection, Dialled, RemotingClient
 from trmq.runtime.signals import Signal
 from trmq.wire.command import Command
 
 from .broker_health import BrokerHealth
+from .broker_session import BrokerSession
 from .name_servers import NameServers
 from .parallel import ask_each
 from .route_table import POLL_NAME_SERVER, RouteTable
 
-HANDS_OVER = "hands over"
-"""A key in a connection's `state`: its broker has refused a send for that reason."""
 LAST_ANSWERS_S = 0.1
 """A master that has handed over gets this time to refuse the sends that are under way. A reset would leave their outcome unknown."""
 
@@ -43,7 +42,7 @@ class NewMasters:
 
     def notified(self, conn: Connection, command: Command) -> None:
         """Handle TRMQ_NEW_MASTERS."""
-        source = conn.state["dialled"]
+        source = conn.states[Dialled].address
         if source not in self._names.addresses or self._table.closed:
             return
         for name, address in msgspec.json.decode(command.body, type=dict[str, str]).items():
@@ -59,7 +58,8 @@ class NewMasters:
             await ask_each(stale, table.refresh)
         self._following.remove((source, name, address))
         if (former := table.replaced.pop(name, None)) is not None and not table.knows(former):
-            if (conn := self._remoting.connected(former)) is not None and conn.state.pop(HANDS_OVER, False):
+            if (conn := self._remoting.connected(former)) is not None and conn.state_of(BrokerSession).hands_over:
+                conn.state_of(BrokerSession).hands_over = False
                 await trio.sleep(LAST_ANSWERS_S)
             if not table.knows(former):
                 self._remoting.abandon(former)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import trio
 
+from trmq.client.core.broker_session import BrokerSession
 from trmq.client.core.calls import API_TIMEOUT
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER
@@ -14,8 +15,6 @@ from trmq.client.core.routes import MASTER
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.keeping import KeepLeases
 
-STANDS_IN = "stands in"
-"""A key in a connection's `state`. A change of the broker's role ends the connection."""
 AGAIN_S = 0.5
 """The pause between two searches in one broker group."""
 
@@ -32,7 +31,7 @@ class StandIns:
         if self._has_master(topic, broker):
             return None
         for address in self._slaves(topic, broker):
-            if (conn := self._instance.remoting.connected(address)) is not None and STANDS_IN in conn.state:
+            if (conn := self._instance.remoting.connected(address)) is not None and conn.state_of(BrokerSession).stands_in:
                 return address
         return None
 
@@ -73,5 +72,5 @@ class StandIns:
             self._instance.health.lost(address)
             return False
         if answer.code == ResponseCode.SUCCESS:
-            conn.state[STANDS_IN] = True
-        return STANDS_IN in conn.state
+            conn.state_of(BrokerSession).stands_in = True
+        return conn.state_of(BrokerSession).stands_in

@@ -24,8 +24,8 @@ from math import inf
 import attrs
 import trio
 
+from trmq.client.core.broker_session import BrokerSession
 from trmq.client.core.instance import Instance
-from trmq.client.core.new_masters import HANDS_OVER
 from trmq.client.core.parallel import NO_ANSWER
 from trmq.client.core.routes import TopicRoute
 from trmq.client.core.window import Window
@@ -282,7 +282,7 @@ class Sender:
         send.problem = RemoteRefused(answer.code, answer.remark, definite=is_definite(answer.code, answer.remark))
         if verdict is Verdict.TRY_ANOTHER:
             if master_is_changing(answer.code, answer.remark, answer.ext) and (conn := self.instance.remoting.connected(address)):
-                conn.state[HANDS_OVER] = True
+                conn.state_of(BrokerSession).hands_over = True
             if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
                 send.tries.master_changed()
         elif answer.code == ResponseCode.FLOW_CONTROL:

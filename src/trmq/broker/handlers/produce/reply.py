@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+import attrs
+
 from trmq.broker.handlers.admin.relay import CLIENT_TIMEOUT_S
 from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import SendAnswer
@@ -32,9 +34,15 @@ PENDING_BYTES_MAX = 16 << 20
 """A requester gets no further push while it has not confirmed this many bytes."""
 TASK_BYTES = 8 << 10
 """Each push counts this much more than its size."""
-PENDING = "pending_reply_bytes"
-"""The key of that count in the `state` of the requester's connection."""
 NAME_CHARS_MAX = 255
+
+
+@attrs.define
+class PendingReplies:
+    """The state of a requester's connection."""
+
+    size: int = 0
+    """The bytes of the replies that it has not confirmed."""
 
 
 def send_reply(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -70,14 +78,15 @@ def _check(broker: BrokerState, command: Command, header: SendMessage) -> None:
 @contextmanager
 def _reserve(broker: BrokerState, requester: Connection, size: int) -> Iterator[None]:
     """Count a pending push. Raises SYSTEM_BUSY at a limit."""
-    if requester.state.setdefault(PENDING, 0) >= PENDING_BYTES_MAX:
+    pending = requester.state_of(PendingReplies)
+    if pending.size >= PENDING_BYTES_MAX:
         raise RemoteProtocolError("the requester has not confirmed its earlier replies; try again later", ResponseCode.SYSTEM_BUSY)
     with broker.clients.asking(size):
-        requester.state[PENDING] += size
+        pending.size += size
         try:
             yield
         finally:
-            requester.state[PENDING] -= size
+            pending.size -= size
 
 
 def _store_copy(broker: BrokerState, conn: Connection, command: Command) -> SendAnswer | None:

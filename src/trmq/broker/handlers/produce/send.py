@@ -223,7 +223,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         if (again := repeated(broker, duplicates, command, request, hashed)) is not None:
             return again
         duplicates.window.add(hashed, phy)
-    born_ms, host, times, keys = header.born_timestamp, conn.state["born_host"], header.reconsume_times or 0, (unique, *own.keys)
+    born_ms, host, times, keys = header.born_timestamp, conn.born_host, header.reconsume_times or 0, (unique, *own.keys)
     try:
         if own.fast_path is None:
             put, more = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys), None
@@ -306,7 +306,7 @@ def _send_rare(
         properties[UNIQ_KEY] = broker.unique_key()
     properties.update(broker.own_properties)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
-    born = header.born_timestamp, conn.state["born_host"]
+    born = header.born_timestamp, conn.born_host
     request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
     return _store_request(broker, command, request)
 
@@ -401,7 +401,7 @@ def _inner_in_steps(
     properties.update(broker.own_properties)
     properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
-    born = header.born_timestamp, conn.state["born_host"]
+    born = header.born_timestamp, conn.born_host
     request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
     stored = _store_request(broker, command, request)
     broker.send_limits.count_batch(command, topic, count)
@@ -418,7 +418,7 @@ def _batch_in_steps(
     if waits:
         check_replicas(broker)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
-    born_host = conn.state["born_host"]
+    born_host = conn.born_host
     batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
     parts: list[BatchPart] = []
     parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))

@@ -47,7 +47,7 @@ def recall(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     key = f"{handle.topic}+{handle.unique_key}" if broker.config.append_topic_for_timer_delete_key else handle.unique_key
     properties = {TAGS: RECALL_TAG, TIMER_DEL_UNIQKEY: key, UNIQ_KEY: handle.unique_key}
     properties |= {TIMER_DELIVER_MS: str(handle.out_ms + 1), TIMER_OUT_MS: str(handle.out_ms)}
-    request = PutRequest(handle.topic, 0, b"0", {}, born_host=conn.state["born_host"]).via(TIMER_TOPIC, QUEUE, properties)
+    request = PutRequest(handle.topic, 0, b"0", {}, born_host=conn.born_host).via(TIMER_TOPIC, QUEUE, properties)
     broker.timers.admit(request, 0, RECALL_SHARE)
     put = broker.put(request)
     if broker.duplicates is not None:  # else a new send of the message would get the answer of the cancelled timer

@@ -1,0 +1,22 @@
+"""`BrokerSession`: what a client remembers about one connection to a broker."""
+
+from __future__ import annotations
+
+import attrs
+
+
+@attrs.define
+class BrokerSession:
+    """It ends with the connection. A restart of the broker or a change of its role ends that, so nothing here outlives them."""
+
+    introduced: frozenset[str] = frozenset()
+    """The consumer groups that the broker knows from heartbeats."""
+    denied: dict[str, str] = attrs.Factory(dict)
+    """Group -> the remark with which the broker refused its heartbeat for want of a right."""
+    refused_heartbeat: bool = False
+    """Only the first refusal is logged as a warning."""
+    asked_for_name: bool = False
+    hands_over: bool = False
+    """The broker has refused a send because it hands over to a new master. Answers to earlier sends may still come."""
+    stands_in: bool = False
+    """The broker is a slave that serves pops for its missing master."""
