@@ -15,8 +15,6 @@ from broker.secured import ROOT, SECURED, member, user
 from kernel.frames import FORMS, LETTERS, batch, fields, frame, ordinary, sends
 from kernel.paths import needs_kernel
 from kernel.stories import CONFIGS, codes, plain, request, same_on_both, topic_frame, writes
-from trmq.broker.server.refusals import as_replaced
-from trmq.broker.server.requests import handlers
 from trmq.log.commitlog.scan import Scan
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.signature import signature, signed_values
@@ -154,7 +152,7 @@ def test_only_the_sends_of_a_run_that_ask_for_it_wait_for_a_slave():
 
 def test_a_master_that_may_not_store_stores_no_run():
     async def story(peer):
-        peer.lab.broker.handlers = handlers(as_replaced)
+        peer.lab.broker.role.give_way("127.0.0.9:10911")
         return await peer.ask(plain(0, 3))
 
     seen, taken = same_on_both({}, story)

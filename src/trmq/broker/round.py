@@ -37,7 +37,7 @@ from .roles.master_role import MasterRole
 from .roles.slave_role import SlaveRole
 from .roles.truncation import note_damage, truncate_log
 from .server.ports import Ports
-from .state import BrokerState
+from .state import BrokerState, RoleHandlers
 from .timers.handing_back import hand_back
 
 logger = logging.getLogger("trmq.broker")
@@ -45,6 +45,9 @@ logger = logging.getLogger("trmq.broker")
 
 class Role(Protocol):
     """A role lives for one round. The methods are called in this order."""
+
+    def handlers(self) -> RoleHandlers:
+        """The handler of each request. A role whose handlers change during its round passes the new ones to `use_handlers`."""
 
     async def prepare(self) -> None:
         """Make the role durable."""
@@ -143,6 +146,7 @@ class Rounds:
         broker = self._broker
         broker.begin_round()
         role = self._role = self._new_role()
+        broker.use_handlers(role.handlers())
         await role.prepare()
         services = broker.acks, broker.batcher, broker.holds, broker.notices, broker.housekeeping
         window = await window_tasks(broker.duplicates, master=not broker.is_slave)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 import attrs
 import msgspec
@@ -113,6 +113,14 @@ ROLE_FROM_UPDATE = f"A role change set one of the two: set both in the configura
 Handler: TypeAlias = Callable[["BrokerState", Connection, Command], Answer]
 
 
+class RoleHandlers(NamedTuple):
+    """How a role answers requests at present."""
+
+    by_code: dict[int, Handler]
+    accepts_sends: bool
+    """Sends and ends of transactions have their usual handlers, and not a refusal. Only then may the kernel store them itself."""
+
+
 class BrokerState:
     """The tables live as long as the process. `attach` adds the open store, and `begin_round` the parts that one role uses.
 
@@ -149,7 +157,7 @@ class BrokerState:
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
         self.lost_tail = LostTail(host.disk)
-        self.handlers: dict[int, Handler] = {}
+        self.use_handlers(RoleHandlers({}, accepts_sends=False))
         self.use_config(config)
         self._make_tables(config)
         self._make_services(config)
@@ -283,6 +291,11 @@ class BrokerState:
         self.acks = AckService(self.config, holders, service.flushed, service.request_flush, self.stats.stored, frames)
         parts = self.store, self.stats, self.topics, self.deleted, self.not_sendable, self._stamp
         self.kernel_writer = KernelWriter(*parts) if kernel.compiled else None
+
+    def use_handlers(self, handlers: RoleHandlers) -> None:
+        """Answer the next requests as `Role.handlers` says. The parts are attributes, because each request reads one."""
+        self.handlers = handlers.by_code
+        self.accepts_sends = handlers.accepts_sends
 
     def _stamp(self) -> Stamp:
         config, own = self.store.config, self.own_properties

@@ -17,7 +17,7 @@ from trmq.broker.operations import late_log
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
 from trmq.broker.server.requests import REQUESTS
-from trmq.broker.state import BrokerState, Handler
+from trmq.broker.state import BrokerState, Handler, RoleHandlers
 from trmq.broker.table_log.change_writer import ChangeWriter
 from trmq.broker.table_log.lock_journal import QUEUE_ID as LOCK_QUEUE
 from trmq.broker.table_log.lock_journal import LockJournal
@@ -71,15 +71,23 @@ class ElectedMaster(MasterRole):
         locks = LockJournal(broker.config, broker.store_service, broker.batcher, rule, broker.locks, broker.clock_ms)
         tables = broker.tables, broker.topics, broker.offsets, broker.delay, broker.deleted
         self._writer = ChangeWriter(broker.config, broker.store_service, broker.batcher, rule, *tables, locks)
-        broker.changes, broker.handlers = self._writer, confirming(broker.handlers, self._writer)
-        if not same("serve as master", broker.group_file.lacks_from is None, broker.replica.may(Permission.SERVE_AS_MASTER)):
+        broker.changes = self._writer
+        self._lacks_old_records = not same(
+            "serve as master", broker.group_file.lacks_from is None, broker.replica.may(Permission.SERVE_AS_MASTER)
+        )
+        if self._lacks_old_records:
             logger.error("%s", late_log.problem(broker))
-            broker.handlers |= dict.fromkeys(NEED_THE_WHOLE_LOG, late_log.refuse)
         elif broker.identity.was_master or not broker.store.min_phy:
             broker.group_file.note_whole()
         broker.system_queues[reader.topic] = self._changes_committed
         if isinstance(rule, SyncStateSet):
             rule.learners = self.master.sessions.learners
+
+    def _working_handlers(self) -> RoleHandlers:
+        by_code = confirming(super()._working_handlers().by_code, self._writer)
+        if self._lacks_old_records:
+            by_code |= dict.fromkeys(NEED_THE_WHOLE_LOG, late_log.refuse)
+        return RoleHandlers(by_code, accepts_sends=not self._lacks_old_records)
 
     def _members_changed(self) -> None:
         super()._members_changed()

@@ -14,8 +14,8 @@ from trmq.broker.cluster.cluster_lookup import is_master, newer_master, slaves_r
 from trmq.broker.delay import service as delay
 from trmq.broker.operations.remapping import watch_remapping
 from trmq.broker.server.refusals import as_replaced, while_leaving
-from trmq.broker.server.requests import handlers
-from trmq.broker.state import BrokerState
+from trmq.broker.server.requests import Request, handlers
+from trmq.broker.state import BrokerState, Handler, RoleHandlers
 from trmq.broker.tables import offsets
 from trmq.config import BrokerConfig
 from trmq.remoting.lookup import ips_of
@@ -45,8 +45,9 @@ class MasterRole:
         self._look, self._unsaved = Signal(), Signal()
         self._slave_ips: dict[str, list[str]] = {}
         self._began = trio.current_time()
+        self._refusal: Callable[[Request], Handler] | None = None
+        """Set when this master has been replaced, or is leaving. It refuses the requests that need a master until the round ends."""
         self.master = broker.replication.master = self._new_master(broker.config, new_end)
-        broker.handlers = handlers()
         broker.metadata.on_mark = broker.replication.table_changed
         broker.registration.on_replaced = self.give_way
 
@@ -75,6 +76,16 @@ class MasterRole:
         while True:
             await self._broker.group_file.save()
             await self._unsaved.wait()
+
+    def handlers(self) -> RoleHandlers:
+        return self._working_handlers() if self._refusal is None else RoleHandlers(handlers(self._refusal), accepts_sends=False)
+
+    def _working_handlers(self) -> RoleHandlers:
+        return RoleHandlers(handlers(), accepts_sends=True)
+
+    def _refuse_from_now_on(self, refusal: Callable[[Request], Handler]) -> None:
+        self._refusal = refusal
+        self._broker.use_handlers(self.handlers())
 
     async def prepare(self) -> None:
         self._broker.group_file.note_whole()  # an operator has chosen this log
@@ -112,7 +123,7 @@ class MasterRole:
         if self._replication.newer:
             return
         self._replication.newer = address
-        broker.handlers = handlers(as_replaced)
+        self._refuse_from_now_on(as_replaced)
         broker.registration.withdraw()
         broker.features.stop()
         logger.error(
@@ -133,7 +144,7 @@ class MasterRole:
         if broker.group_file.lacks_from is not None:  # it refuses clients already, and must pass no table on (`late_log`)
             await self._log_copied(trio.current_time() + HAND_OVER_S)
             return
-        broker.handlers = handlers(while_leaving)
+        self._refuse_from_now_on(while_leaving)
         await broker.features.stopped()
         if broker.changes is not None:
             await broker.changes.write()

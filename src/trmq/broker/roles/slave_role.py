@@ -20,7 +20,7 @@ from trmq.broker.operations.parting import doubt_as_slave
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.server.refusals import as_slave
 from trmq.broker.server.requests import handlers
-from trmq.broker.state import BrokerState
+from trmq.broker.state import BrokerState, RoleHandlers
 from trmq.broker.tables import deletion, offsets, topics
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError, Unreadable
 from trmq.log.base.index_files import CorruptIndex
@@ -90,8 +90,10 @@ class SlaveRole:
         broker.metadata.register(offsets.PATH, self._progress.encode_offsets)
         broker.replication.slave = self.slave
         broker.clean_as_slave = self.clean_unused
-        broker.handlers = handlers(as_slave)
         doubt_as_slave(broker)
+
+    def handlers(self) -> RoleHandlers:
+        return RoleHandlers(handlers(as_slave), accepts_sends=False)
 
     async def prepare(self) -> None:
         await self._broker.note_role(stands_back=self._joining.rules.was_master)

@@ -12,7 +12,6 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from trmq.broker.dedup.recent_keys import key_hash
-from trmq.broker.handlers.produce import send, transaction
 from trmq.broker.handlers.produce.fast_paths import OF_HOOKS
 from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import RunAnswer, Stored
@@ -47,7 +46,7 @@ class SendRuns:
         """Append the next requests of the run, as far as they are plain. `permits` gets the number of each send."""
         broker, sends = self._broker, run.frames
         writer, policy = broker.kernel_writer, broker.replication.policy
-        if broker.handlers[send.SEND_BATCH_MESSAGE] is not send.send_message_v2 or not broker.writable or broker.store.keys_behind:
+        if not broker.accepts_sends or not broker.writable or broker.store.keys_behind:
             return None
         needs_replicas = policy.gated and (sends.waits or sends.has_transactions)
         if broker.rounds.between or conn in broker.rounds.forwarded or (needs_replicas and policy.refusal()):
@@ -80,7 +79,7 @@ class SendRuns:
         the commit needs the right to the half message's topic."""
         broker = self._broker
         now_ms, timer_rules = broker.now_ms(), broker.timers.rules_for_run(sends.count) if sends.has_timers else None
-        if not sends.has_transactions or is_guarded or broker.handlers[END_TRANSACTION] is not transaction.end_transaction:
+        if not sends.has_transactions or is_guarded:
             return now_ms, timer_rules, False, None
         broker.store.log.blocks.keep_recent_writes()
         return now_ms, timer_rules, broker.transactions.refusal() is None, broker.transactions.open_half
