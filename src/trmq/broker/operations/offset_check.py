@@ -6,6 +6,7 @@ give one (`change_of`). `valid_offset` weighs it against what the consumer shows
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -23,6 +24,8 @@ from trmq.wire.command import Command
 from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL_SUSPEND, UNPROVEN, PullMessage, UpdateConsumerOffset
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Mark, read_trail
+
+from .offset_rule import ACCEPT, NOTHING_READ, AskMaster, Facts, Lookup, Rewind, Verdict, judge_offset
 
 NO_END = 1 << 63
 
@@ -71,10 +74,10 @@ def _queue_offset(broker: BrokerState, topic: str, queue_id: int, queue: Queue, 
     return found if found > queue.index.min_offset else broker.compaction.min_offset(topic, queue_id)
 
 
-# --- the decision
+# --- the facts for the rule
 
 
-def valid_offset(
+def check_offset(
     broker: BrokerState,
     conn: Connection,
     group: str,
@@ -82,39 +85,147 @@ def valid_offset(
     queue_id: int,
     offset: int,
     *,
-    early: bool = False,
+    may_precede_heartbeat: bool = False,
     trail: str | None = None,
     own_place: bool | None = None,
-) -> int:
-    """The consumer's offset if it is valid here, or else the offset where its history diverges from this queue's.
+    pull: Command | None = None,
+) -> Verdict:
+    """Gather the `Facts` of a pull or a commit, and let `judge_offset` decide. `pull` may say that the application chose the offset.
 
-    `early`: the request may come before the first heartbeat, as commits and Lite pulls do.
-    `own_place`: the consumer does not use its group's committed offset."""
+    Raises `NotInMemory` if a read must wait for the disk. Nothing has changed then, and the request runs again."""
     queue = broker.store.find_queue(topic, queue_id)
     served = queue is not None and (group, queue.number) in conn.state["history"].served
-    if served and not trail:  # nearly every pull
-        return offset
     same, differs = compared(broker, queue, trail) if trail and queue is not None else Compared(0, None)
+
+    guard = broker.offsets.guard
+    known = broker.clients.consumers.get(group)
+    member = None if known is None else known.members.get(conn)
+    subscribed_ms = 0 if member is None else member.since_ms
+    committed = 0 if own_place or queue is None else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
+    commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
+    change = change_of(broker, topic, subscribed_ms, is_new=commits_here and not committed)
+    facts = Facts(
+        offset=offset,
+        is_slave=broker.is_slave,
+        chosen=pull is not None and _is_chosen(broker, pull),
+        own_place=bool(own_place),
+        broadcasting=known is not None and known.broadcasting,
+        is_member=member is not None,
+        subscribed_ms=subscribed_ms,
+        may_precede_heartbeat=may_precede_heartbeat,
+        served=served,
+        given_out=queue is not None and guard.gave_out(conn.state["history"], _names(conn, member)[0], group, queue, offset),
+        same=same,
+        differs=differs,
+        queue_exists=queue is not None,
+        min_offset=0 if queue is None else queue.index.min_offset,
+        committed=committed,
+        in_doubt=in_doubt(broker, topic),
+        change_ms=change.ms,
+        log_diverged=doubts_log(broker) and not guard.began_ms,
+        took_over=guard.own_from > 0,
+        deleted_here=topic in broker.deleted.seen,
+    )
+
+    reads = _Reads(broker, topic, queue_id, queue)
+    old = _old_offset(broker, conn, group, topic, queue_id, offset, may_precede_heartbeat, trail, own_place, served, same, differs, reads)
+    lookups = []
+    index = NOTHING_READ
+    while isinstance(verdict := judge_offset(facts, index), Lookup):
+        assert queue is not None
+        lookups.append(verdict.name)
+        match verdict:
+            case Lookup.TRAIL_PREDATES_TAKEOVER:
+                index = index._replace(trail_predates_takeover=bool(reads.replay("below", same, guard.own_from)))
+            case Lookup.OFFSET_AT_DIVERGENCE:
+                index = index._replace(offset_at_divergence=reads.replay("first", guard.parted_at))
+            case Lookup.OFFSET_PREDATES_CHANGE:
+                index = index._replace(offset_predates_change=bool(reads.replay("below", offset, change.phy)))
+            case Lookup.OFFSET_AT_CHANGE:
+                index = index._replace(offset_at_change=reads.replay("first", change.phy))
+    accepted = old == offset or (not broker.is_slave and pull is not None and _is_chosen(broker, pull))
+    expected = ACCEPT if accepted else AskMaster(old) if broker.is_slave else Rewind(old)
+    agree = verdict == expected and not reads.made
+    case = "served" if served and not trail else "proved" if offset <= same else "mismatch" if differs is not None else "other"
+    COMPARISONS[type(verdict).__name__ if agree else "DISAGREE", case, *lookups] += 1
+    assert agree, (verdict, expected, reads.made, facts)
+    return verdict
+
+
+COMPARISONS: Counter[tuple[str, ...]] = Counter()
+
+
+class _Reads:
+    """The old decision reads the disk. The new one must ask for the same reads in the same order, and gets their results."""
+
+    def __init__(self, broker: BrokerState, topic: str, queue_id: int, queue: Queue | None) -> None:
+        self._place, self._queue = (broker, topic, queue_id), queue
+        self.made: list[tuple[tuple[object, ...], int]] = []
+
+    def below(self, offset: int, phy: int) -> bool:
+        assert self._queue is not None
+        self.made.append((("below", offset, phy), found := self._queue.index.holds_below(offset, phy)))
+        return found
+
+    def first(self, phy: int) -> int:
+        assert self._queue is not None
+        self.made.append((("first", phy), found := _queue_offset(*self._place, self._queue, phy)))
+        return found
+
+    def replay(self, *read: object) -> int:
+        if not self.made or self.made[0][0] != read:
+            COMPARISONS["DISAGREE", "read"] += 1
+            raise AssertionError((read, self.made))
+        return self.made.pop(0)[1]
+
+
+def _old_offset(
+    broker: BrokerState,
+    conn: Connection,
+    group: str,
+    topic: str,
+    queue_id: int,
+    offset: int,
+    early: bool,
+    trail: str | None,
+    own_place: bool | None,
+    served: bool,
+    same: int,
+    differs: int | None,
+    reads: _Reads,
+) -> int:
+    queue = broker.store.find_queue(topic, queue_id)
+    if served and not trail:
+        return offset
     if offset <= same:
         return offset
     guard = broker.offsets.guard
     if queue is not None and differs is None and same and guard.own_from:
         known = broker.clients.consumers.get(group)
         on_its_own = own_place or (known is not None and known.broadcasting and not served)
-        if on_its_own and queue.index.holds_below(same, guard.own_from):  # its filter may have skipped ahead in the other log
-            return min(offset, max(same, _queue_offset(broker, topic, queue_id, queue, guard.parted_at)))
+        if on_its_own and reads.below(same, guard.own_from):  # its filter may have skipped ahead in the other log
+            return min(offset, max(same, reads.first(guard.parted_at)))
     if queue is None or differs is None:
         if served or not in_doubt(broker, topic):
             return offset
-        return max(same, _guess_offset(broker, conn, group, topic, queue_id, offset, early=early, own_place=own_place))
+        return max(same, _guess_offset(broker, conn, group, topic, queue_id, offset, reads, early=early, own_place=own_place))
     committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
-    parting = _queue_offset(broker, topic, queue_id, queue, guard.parted_at) if doubts_log(broker) and not guard.began_ms else 0
+    parting = reads.first(guard.parted_at) if doubts_log(broker) and not guard.began_ms else 0
     shared = parting if same <= parting <= differs else same
     return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched further than it has consumed
 
 
 def _guess_offset(
-    broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int, offset: int, *, early: bool, own_place: bool | None
+    broker: BrokerState,
+    conn: Connection,
+    group: str,
+    topic: str,
+    queue_id: int,
+    offset: int,
+    reads: _Reads,
+    *,
+    early: bool,
+    own_place: bool | None,
 ) -> int:
     """Guess the valid offset for a consumer that sends no trail."""
     guard, queue, known = broker.offsets.guard, broker.store.find_queue(topic, queue_id), broker.clients.consumers.get(group)
@@ -134,9 +245,9 @@ def _guess_offset(
         return 0
     if offset <= committed or guard.gave_out(conn.state["history"], _names(conn, member)[0], group, queue, offset):
         return offset
-    if offset > queue.index.min_offset and queue.index.holds_below(offset, change.phy):  # usually cheaper than a search
+    if offset > queue.index.min_offset and reads.below(offset, change.phy):  # usually cheaper than a search
         return offset
-    return min(offset, max(committed, _queue_offset(broker, topic, queue_id, queue, change.phy)))
+    return min(offset, max(committed, reads.first(change.phy)))
 
 
 def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
@@ -194,25 +305,39 @@ def _is_chosen(broker: BrokerState, command: Command) -> bool:
 # --- pulls
 
 
-def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> int | None:
-    """The offset from which this consumer may have read other messages. None if its pull may be served."""
+def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Rewind | AskMaster | None:
+    """The verdict on a pull's offset, or None if the pull may be served."""
     if header.own_place and _was_chosen_in_a_deleted_topic(broker, command, header):
-        return 0
+        # A reader chose an offset. Before its first pull, the topic was deleted and created again. It has read none of the new messages.
+        return AskMaster(0) if broker.is_slave else Rewind(0)
     if not header.last_read and not _may_resume(broker, header):
         if broker.offsets.guard.awaits_slave and not _is_chosen(broker, command):
             _check_offset_of_new_store(broker, conn, header)
         return None
-    group, topic, offset, lite = header.consumer_group, header.topic, header.queue_offset, bool(header.sys_flag & PULL_LITE)
-    found = valid_offset(
-        broker, conn, group, topic, header.queue_id, offset, early=lite, trail=header.last_read, own_place=header.own_place
+    verdict = check_offset(
+        broker,
+        conn,
+        header.consumer_group,
+        header.topic,
+        header.queue_id,
+        header.queue_offset,
+        may_precede_heartbeat=bool(header.sys_flag & PULL_LITE),
+        trail=header.last_read,
+        own_place=header.own_place,
+        pull=command,
     )
-    return None if found == offset or (not broker.is_slave and _is_chosen(broker, command)) else found
+    return None if verdict is ACCEPT else verdict
 
 
 def _check_offset_of_new_store(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
-    """Raises `RemoteProtocolError` for an offset that this broker has not given out. It is wrong if the store was wiped."""
-    group, topic, queue_id, offset = header.consumer_group, header.topic, header.queue_id, header.queue_offset
-    if group != TOOLS_GROUP and valid_offset(broker, conn, group, topic, queue_id, offset, early=True) != offset:
+    """Raises `RemoteProtocolError` for an offset that this broker has not given out.
+
+    This master has an empty store, and its slave has not joined yet. If the store is new, the offset is the consumer's own choice. If it
+    was wiped, the offset is from the lost log, and would skip new messages. The slave's log will tell, so the consumer must wait."""
+    group, offset = header.consumer_group, header.queue_offset
+    if group == TOOLS_GROUP:
+        return
+    if check_offset(broker, conn, group, header.topic, header.queue_id, offset, may_precede_heartbeat=True) is not ACCEPT:
         remark = f"this master began with an empty store, and only its slave can show whether offset {offset} is of a lost log: try again"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 
@@ -270,7 +395,9 @@ def offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsume
     """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
     offset, group, topic, queue_id = header.commit_offset, header.consumer_group, header.topic, header.queue_id
     if broker.is_slave and in_doubt(broker, topic):  # else the commit would vouch for the next pull, here and after a promotion
-        offset = valid_offset(broker, conn, group, topic, queue_id, offset, early=True, trail=header.last_read)
+        verdict = check_offset(broker, conn, group, topic, queue_id, offset, may_precede_heartbeat=True, trail=header.last_read)
+        if verdict is not ACCEPT:
+            offset = verdict.offset
     if broker.is_slave or handed_back:
         queue = broker.store.find_queue(topic, queue_id)
         end = 0 if queue is None or broker.deleted.covers(topic, queue.index.end_phy - 1) else queue.index.max_offset
@@ -289,7 +416,9 @@ def checked_commit(
     """The offset to store for a commit. If the commit is from before the topic was deleted, the group's current offset stays. A consumer
     may learn late that its topic was created again."""
     if in_doubt(broker, topic):
-        offset = valid_offset(broker, conn, group, topic, queue_id, offset, early=True, trail=trail)
+        verdict = check_offset(broker, conn, group, topic, queue_id, offset, may_precede_heartbeat=True, trail=trail)
+        if verdict is not ACCEPT:
+            offset = verdict.offset
     if topic not in broker.deleted.table:
         return offset
     queue = broker.store.find_queue(topic, queue_id)

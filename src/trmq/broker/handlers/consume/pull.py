@@ -34,6 +34,7 @@ from trmq.broker.operations.offset_check import (
     store_commit,
     was_served,
 )
+from trmq.broker.operations.offset_rule import AskMaster
 from trmq.broker.operations.parts import is_physical
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
@@ -152,15 +153,15 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
             return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
         conn.state["history"].shown(header.consumer_group)
-    if (trail or in_doubt(broker, header.topic)) and (found := changed_for_pull(broker, conn, command, header)) is not None:
-        if broker.is_slave:
+    if (trail or in_doubt(broker, header.topic)) and (verdict := changed_for_pull(broker, conn, command, header)) is not None:
+        if isinstance(verdict, AskMaster):
             if trail or broker.replication.link_is_up:  # only the master corrects the offset
                 elsewhere = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
                 return elsewhere if trail or not header.sys_flag & PULL_SUSPEND else Job(partial(_after_a_pause, elsewhere))
             if broker.failover is not None:  # a new master comes soon; in a manual group, reading from the slave must go on
                 raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
         else:
-            found = _resume_at(broker, header, offset, found)
+            found = _resume_at(broker, header, offset, verdict.offset)
             if header.sys_flag & PULL_COMMIT_OFFSET:
                 broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
             return _moved_answer(broker, command, header, found, OTHER_HISTORY)
