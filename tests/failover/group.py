@@ -62,7 +62,7 @@ class Group:
 
         def found() -> list[str]:
             brokers = [(name, broker) for name, broker in self.lab.brokers.items() if name != but and not broker.is_slave]
-            return [name for name, broker in brokers if has_slave(broker) and not broker.failover.unsure]
+            return [name for name, broker in brokers if has_slave(broker) and broker.replica.may_serve_reads]
 
         await until(lambda: bool(found()), within)
         return found()[0]
@@ -71,7 +71,7 @@ class Group:
         """Under a vote, the master's log then pauses for a second."""
         away = self.others(master)[0]
         self.cut(away)
-        await self[master].failover.transfer(int(away) + 1)
+        await self[master].failover.elector.transfer(int(away) + 1)
         await trio.sleep(0.05)
 
     async def client(self, name: str) -> Client:

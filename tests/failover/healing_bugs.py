@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from failover.mutants import Patch, after, nothing, pin
 from store_faults.mutants import Mutant, Seed
-from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.join_protocol import SlaveJoin
+from trmq.broker.cluster.replica_state import ReplicaState
 from trmq.broker.failover.slave import ElectedJoining
 from trmq.broker.handlers.admin import replica
 from trmq.broker.handlers.consume import pull
@@ -41,7 +41,7 @@ async def refuses(*_: object, **__: object) -> None:
 @mutant("P-HEAL-1", "P-HEAL-2", story="random_failovers")
 def a_new_master_moves_consumers_to_its_epoch(patch: Patch) -> None:
     """Each new master doubts all offsets beyond its log, and only the commit flag limits a move."""
-    pin(patch, Failover, "intact", False)
+    pin(patch, ReplicaState, "intact", False)
     patch.setattr(replica, "told_to_slaves", lambda broker: None)
     patch.setattr(pull, "finished_by", lambda broker, header: header.commit_offset if header.sys_flag & PULL_COMMIT_OFFSET else None)
 

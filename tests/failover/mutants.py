@@ -12,6 +12,7 @@ from store_faults.mutants import Mutant, Seed
 from trmq.broker import state
 from trmq.broker.cluster import assignment, join_protocol
 from trmq.broker.cluster.assignment import Failover
+from trmq.broker.cluster.replica_state import ReplicaState
 from trmq.broker.failover import change_reader
 from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.failover.master import ElectedMaster
@@ -142,7 +143,7 @@ def a_timeout_is_a_success(patch: Patch) -> None:
 @mutant("P-EL-5", story="the_master_is_cut_off/vote")
 def masters_show_uncommitted_records(patch: Patch) -> None:
     patch.setattr(ElectedPolicy, "confirm_limit", lambda self: None)
-    pin(patch, Failover, "unsure", False)
+    pin(patch, ReplicaState, "may_serve_reads", True)
 
 
 @mutant("P-EL-5", story=ONE_SLAVE)
@@ -158,7 +159,7 @@ def the_confirm_offset_is_the_end_of_the_log(patch: Patch) -> None:
 
 @mutant("P-EL-5", story=ONE_SLAVE)
 def recovered_records_count_as_committed(patch: Patch) -> None:
-    pin(patch, Failover, "unsure", False)
+    pin(patch, ReplicaState, "may_serve_reads", True)
 
 
 @mutant("P-EL-5", story="an_old_record_reaches_a_majority/vote")

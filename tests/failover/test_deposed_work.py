@@ -23,7 +23,7 @@ async def test_messages_that_fall_due_in_a_transfer_leave_no_diverged_tail(autoj
         await client.send("T", b"delayed", {"DELAY": "1"})
         await trio.sleep(0.9)
         made[new].host.disk.latency = 0.08  # its vote takes until both are due
-        await made[old].failover.transfer(int(new) + 1)
+        await made[old].failover.elector.transfer(int(new) + 1)
         assert await made.master(but=old) == new
         await made.settled()
         assert sorted(await made.read(new)) == [b"delayed", b"timer"]

@@ -102,11 +102,12 @@ async def test_a_stop_has_one_successor_so_the_other_voter_takes_the_next_transf
         for host in made.world.hosts.values():
             host.disk.latency = SYNC_S
         failover = made[old].failover
-        failover.stopping, rule = True, failover.serving.rule
+        failover.replica.stop_began()
+        rule = failover.serving.rule
         while not rule.transferring:
             await trio.sleep(0.001)
         with suppress(ConfigError):
-            await failover.transfer(made[made.others(old)[planned]].config.broker_id)
+            await failover.elector.transfer(made[made.others(old)[planned]].config.broker_id)
         new = await made.master(but=old)
         (other,) = set(made.names) - {old, new}
         await trio.sleep(0.5)
@@ -119,7 +120,7 @@ async def test_a_transfer_that_cannot_succeed_says_why(autojump_clock, caplog):
         master = await made.master()
         await trio.sleep(1)
         away, stopping = made.others(master)
-        made[stopping].failover.stopping = True
+        made[stopping].replica.stop_began()
         await trio.sleep(0.3)
         with pytest.raises(RemoteRefused, match=f"n{stopping} takes no transfer now"):
             await mq.admin.elections.transfer(made.lab.address(master), made.lab.address(stopping))

@@ -9,7 +9,7 @@ import trio
 from failover.group import OK, group
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.failover.vote import PATH
-from trmq.broker.failover.voter import LONELY_S
+from trmq.broker.failover.voter import QUORUM_TIMEOUT_S
 from trmq.errors import DiskFull
 from trmq.raft.vote_file import VoteFile
 
@@ -52,7 +52,7 @@ async def test_a_group_whose_promotions_are_all_slow_gets_a_master(autojump_cloc
     open_epoch = Failover.open_epoch
 
     async def slowly(self: Failover, epoch: int) -> int:
-        await trio.sleep(LONELY_S + 2)
+        await trio.sleep(QUORUM_TIMEOUT_S + 2)
         return await open_epoch(self, epoch)
 
     async with group("vote", seed=seed) as made:

@@ -160,7 +160,7 @@ async def test_a_message_that_is_popped_during_a_transfer_stays_invisible(autoju
         await made.settled()
         client, new, got = await made.client(old), made.others(old)[0], []
         made.world.net.delay = 0.03
-        await made[old].failover.transfer(int(new) + 1)
+        await made[old].failover.elector.transfer(int(new) + 1)
         with suppress(ConnectionLost):
             got += decode_records((await ask(client, invisibleTime=60_000)).body)
         assert await made.master(but=old) == new
@@ -251,7 +251,7 @@ async def test_the_first_record_waits_for_a_held_write_at_the_end_of_a_segment(a
     async def hand_over(old: str, new: str) -> int:
         """The number of bytes that the promotion writes."""
         before = made[old].store.max_phy
-        await made[old].failover.transfer(int(new) + 1)
+        await made[old].failover.elector.transfer(int(new) + 1)
         await trio.sleep(2)
         return made[new].store.max_phy - before
 

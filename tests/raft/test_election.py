@@ -7,7 +7,7 @@ import random
 import pytest
 
 from raft.voters import Voters
-from trmq.raft.election import Election, Role
+from trmq.raft.election import Election, Fitness, Role
 from trmq.raft.messages import Heartbeat, HeartbeatAnswer, Position, SurveyAnswer, Vote, VoteRequest
 
 
@@ -164,12 +164,12 @@ def test_a_wiped_member_follows_nobody_before_its_survey_and_gives_no_second_vot
 @pytest.mark.parametrize(("mine", "theirs"), [(True, True), (True, False), (False, True)])
 def test_a_leader_is_sure_of_its_log_only_if_all_its_voters_were(mine, theirs):
     election = Election("a", "abc", Vote(1), lambda: (1, 100), random.Random(0), 0.0)
-    election.intact = mine
+    election.fitness = Fitness(intact=mine)
     election.tick(10.0)
     for _ in ("pre-vote", "vote"):
         request = election.ready().messages[0]
         voter = Election("b", "abc", Vote(1), lambda: (1, 100), random.Random(0), 0.0)
-        voter.intact = theirs
+        voter.fitness = Fitness(intact=theirs)
         voter.step(request, 10.0)
         (answer,) = voter.ready().messages
         election.step(answer, 10.0)
@@ -181,7 +181,7 @@ def test_a_member_with_older_records_that_cannot_win_does_not_block_the_others(s
     leader = group.elect()
     whole, first, second, third = group.others(leader)
     for name in group.names.replace(whole, ""):
-        group.up[name].begins = 100
+        group.up[name].fitness = Fitness(log_start=100)
     group.kill(leader)
     group.kill(third)
     group.cut(whole, second)

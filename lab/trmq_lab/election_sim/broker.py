@@ -61,11 +61,9 @@ class Broker(Node):
         self.leaving.clear()
         if assignment.rule is not None:
             assignment.rule.start = await failover.open_epoch(assignment.epoch)
-            failover.serving = assignment
-            failover.replica.role_taken(assignment.rule)
+            failover.begin_serving(assignment)
             return MasterRound(self, assignment.rule)
-        failover.serving = assignment
-        failover.replica.role_taken(None)
+        failover.begin_serving(assignment)
         if at is not None:
             self.group.moment("a truncation", self)
             await sleep(self.world.fsync_s())

@@ -184,7 +184,7 @@ class Group:
         log, world = node.log, self.world
         if log.confirm == log.max_phy:
             self.changed()
-        if self._read.startswith(shown := log.data[: log.confirm]) or node.role is None or node.failover.unsure:
+        if self._read.startswith(shown := log.data[: log.confirm]) or node.role is None or not node.failover.replica.may_serve_reads:
             return
         for at in range(len(self._read) if shown.startswith(self._read) else 0, len(shown), SIZE):
             if not self._read.startswith(record := shown[at : at + SIZE], at) and (found := message(record)) is not None:
@@ -202,13 +202,13 @@ class Group:
         now = self.world.seconds
         for name, node in self.brokers.items():
             retries.note_log(node)
-            if node.role is not None and not node.failover.unsure:
+            if node.role is not None and node.failover.replica.may_serve_reads:
                 self.world.note(QueueListed(name, _listed(node.log.data[: node.log.confirm]), now))
         self.world.note(TopicDrained(CONSUMERS, TOPIC, now))
 
 
 def _shows_all(node: Node) -> bool:
-    return node.log.confirm == node.log.max_phy and not node.failover.unsure
+    return node.log.confirm == node.log.max_phy and node.failover.replica.may_serve_reads
 
 
 @lru_cache(1)

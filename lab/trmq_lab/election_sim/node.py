@@ -89,7 +89,7 @@ class Node(Machine):
         self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
         replica = ReplicaState(self.store, _StoreFiles(Identity(), Known(), LostTail(self.disk)))
         loss = Loss.PAGE_CACHE if self.rebooted else Loss.PROCESS_MEMORY
-        self.failover = Failover(self.store, replica, self.leaving.set, loss, rebooted=self.rebooted)
+        self.failover = Failover(self.store, replica, self.leaving.set, loss)
         self.rebooted = False
         self.failover.wake = cast(Signal, self.wake)
 

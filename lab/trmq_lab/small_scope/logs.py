@@ -30,8 +30,7 @@ class _Failover(assignment.Failover):
     """Without a disk, so that its coroutines never wait."""
 
     def __init__(self, log: Log, epoch: int = 0) -> None:
-        self.epochs, self.assignment, self.committed = EpochList(log.epochs), assignment.RoleAssignment(epoch), 0
-        self.newcomer = False
+        self.epochs, self.assignment = EpochList(log.epochs), assignment.RoleAssignment(epoch)
         self._records, self.lost_tail = log.records, cast(Any, SimpleNamespace(damaged_at=None))
         self._store = cast(Any, SimpleNamespace(min_phy=0, max_phy=len(log.records)))
         self.replica = ReplicaState(self._store, cast(Any, self))

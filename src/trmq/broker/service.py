@@ -51,7 +51,7 @@ class Broker(BrokerState):
         await unless(self.rounds.stopping, change.done.wait)
         if not change.done.is_set():
             raise ConfigError(f"the broker stopped before it served as {role}")
-        if self.config.broker_role != role and (refusal := self.lost_tail.refusal):
+        if self.config.broker_role != role and (refusal := self.replica.refusal_to_lead):
             raise ConfigError(refusal)
 
     def check_keys(self) -> None:
@@ -129,7 +129,7 @@ class Broker(BrokerState):
                 if warning := self.identity.renamed(self.config):
                     logger.warning("%s", warning)
                 await prepare_store(self)
-                if not self.is_slave and (refusal := self.lost_tail.refusal):
+                if not self.is_slave and (refusal := self.replica.refusal_to_lead):
                     raise StoreMismatch(refusal)
                 await load_tables(self)
                 await Rounds(self, self._round_started).run()

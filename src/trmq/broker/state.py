@@ -69,6 +69,7 @@ from .clients.throttles import Throttles
 from .cluster.answers import committed_frames
 from .cluster.assignment import Failover
 from .cluster.registration import Registration
+from .cluster.replica_state import ReplicaState
 from .cluster.replication import Replication
 from .cluster.routes import Routes
 from .compaction.service import Compaction
@@ -130,6 +131,8 @@ class BrokerState:
     remoting: RemotingClient
     """For requests to name servers and other brokers."""
     identity: Identity
+    replica: ReplicaState
+    """Whether the open store's log may lead, serve or be truncated."""
     nursery: trio.Nursery
     """For tasks that end with the round."""
 
@@ -313,7 +316,7 @@ class BrokerState:
 
     def unsure(self) -> bool:
         """Whether the queues may show records that a failover can remove."""
-        return self.failover is not None and self.failover.unsure
+        return self.failover is not None and not self.replica.may_serve_reads
 
     def reconfigure(self, config: BrokerConfig) -> None:
         """Apply `config`. It may differ only in keys that can change at run time."""

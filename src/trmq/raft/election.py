@@ -4,10 +4,18 @@ The shell calls `step` for each message, `tick` at `deadline`, and `peer_lost` f
 makes the vote durable, and only then sends the messages and acts on `role` and `leader`. From the moment that `term` rises, the log must
 acknowledge nothing more to the leader of an older term.
 
-**A member without saved state** is new, or has lost its disk. It cannot know which. It may have voted and acknowledged records before. So
-it first asks *every* other member for its term and position, and does nothing else until all have answered. It takes the highest term as
-its own, and gives no vote in that term. It takes the highest position as its *floor*. Until its own log has reached the floor, it does not
-campaign, and votes only for a log that has reached it. A new group starts in the same way, so its first leader has the best log of all.
+**Beyond basic Raft.** A member first asks for *pre-votes*, which change no state, and raises its term only if a majority would elect it. So
+a member that was cut off deposes no working leader. In a *transfer*, the leader stops appending, and sends `TakeOver` to a follower that
+has caught up. A leader transfers by itself to the *preferred* member, to a member with older records, and when it is unfit (`Fitness`).
+
+**A log may lose acknowledged records**, which Raft does not allow: a broker need not flush before it acknowledges. So a member that has
+*rebooted* says so with its vote. A majority that needs such a vote waits a while for the votes of all members.
+
+**A member without saved state** is *blank*. It is new, or has lost its disk. It cannot know which. It may have voted and acknowledged
+records before. So it first asks *every* other member for its term and position (a *survey*), and does nothing else until all have answered.
+It takes the highest term as its own, and gives no vote in that term. It takes the highest position as its *floor*. Until its own log has
+reached the floor, it does not campaign, and votes only for a log that has reached it. A new group starts in the same way, so its first
+leader has the best log of all.
 
 * Guaranteed: one leader per term, and every leader has all committed records, if one member at a time is without its data.
 * The price: the first election of a group needs all members. A wiped member takes part again only when all others are reachable.
@@ -41,10 +49,12 @@ from .messages import (
 )
 
 HEARTBEATS_PER_TIMEOUT = 10
+"""So a few lost or late heartbeats cause no election."""
 TRANSFER_BEATS = 10
 """Heartbeats are this many times more frequent during a transfer, because their answers show when the follower has caught up."""
 PREFERRED_PAUSE = 5
-"""After a failed transfer, the leader waits this many election timeouts before it tries the preferred leader again."""
+"""After a failed transfer, the leader waits this many election timeouts before it begins another one by itself. A member that steps
+back for others, or objects to a candidate, does so for the same time: it is enough for several campaigns."""
 VOTE_WAIT_MIN, VOTE_WAIT_MAX = 0.25, 16
 """The wait for the result of a real vote, in election timeouts."""
 COMPARE_S = 30.0
@@ -76,6 +86,19 @@ class Timeouts:
     @classmethod
     def of_ms(cls, election_ms: int) -> Timeouts:
         return cls(election_ms / 1000 / HEARTBEATS_PER_TIMEOUT, election_ms / 1000)
+
+
+class Fitness(NamedTuple):
+    """What the shell knows about this member's log, beyond its position. The defaults fit a log that is flushed before each ack."""
+
+    unfit_to_lead: bool = False
+    """It would serve badly, as with a full disk. It can win an election. But it takes no transfer, and as the leader it hands over."""
+    log_start: int = 0
+    """The offset of the oldest record. Of two logs with the same end, the one that begins earlier is preferred. Messages call it `begins`."""
+    intact: bool = True
+    """False while the log may lack records that this member has acknowledged, as after any crash."""
+    rebooted: bool = False
+    """True while it has not caught up after a power cut. Its vote may then go to a log that lacks what it has acknowledged."""
 
 
 class Ready(NamedTuple):
@@ -113,38 +136,42 @@ class Election:
         """It has no saved state, and still waits for the answers of the members in `awaited`."""
         self.transferring: str | None = None
         """The member that is taking over. Meanwhile the leader must append nothing."""
-        self.reluctant = False
-        """Set while this member would serve badly. It takes no transfer, and as the leader it hands over to any willing follower."""
-        self.intact = True
-        """Cleared while this member's log may lack records that it has acknowledged, as after a power cut."""
-        self.rebooted = False
-        """Set while this member has not caught up after a power cut. Its vote may go to a log that lacks what it has acknowledged."""
+        self.fitness = Fitness()
+        """The shell keeps it up to date."""
         self.won_intact = True
         """For a leader: only intact members have elected it, so it has all committed records."""
-        self.begins = 0
-        """The start of the log. Of two logs with the same end, the one that begins earlier is preferred."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
         self._floor = saved.floor if saved else None
+        """A position that covers all that this member may have acknowledged and lost. None once its log has reached it."""
         self._saved = saved
         self._read_position = position
         self._dice = dice
         self._outbox: list[Message] = []
-        self._token = 0  # of the running campaign
-        self._granted: dict[str, bool] = {}  # voter -> whether it has rebooted
-        self._compares_until: float | None = None
-        self._began = 0  # `begins` at the campaign: what a leader deletes later is no reason to hand over
+        self._token = 0
+        """The random number of the running campaign, or 0. An answer repeats it."""
+        self._granted: dict[str, bool] = {}
+        """The votes of the running campaign: voter -> whether it has rebooted."""
+        self._all_votes_until: float | None = None
+        """When the wait for the votes of all ends. It lasts across campaigns, until a leader is known."""
+        self._log_start_at_election = 0
+        """A follower whose log begins before this offset should take over. 0 after a transfer."""
         self._survey_token = dice.getrandbits(62)
         self._survey: dict[str, SurveyAnswer] = {}
         self._followers = Followers(now)
-        self._leader_heard, self._started = NEVER, now
-        self._patience = self.timeouts.hurry
+        self._leader_heard_at = NEVER
+        self._started_at = now
+        self._election_wait = self.timeouts.hurry
+        """The next campaign begins after a random time between this many seconds and twice that."""
         self._vote_wait = VOTE_WAIT_MIN
-        self._transfer_ends = self._preferred_after = self._declines_until = NEVER
+        self._transfer_ends = NEVER
+        self._next_transfer_at = NEVER
+        """The leader begins no transfer by itself before this time."""
+        self._declines_until = NEVER
         self._resigned = False
         if not self.blank and self._others:
-            self._wait(now)
+            self._schedule_campaign(now)
 
     # --- what the shell reads
 
@@ -184,16 +211,18 @@ class Election:
         """For a leader: the last answer of this follower says that it takes no transfer."""
         return member in self._followers.answers and not self._followers.answers[member].eligible
 
-    def heir(self, now: float) -> str | None:
+    def follower_with_older_records(self, now: float) -> str | None:
         """For a leader: a follower with older records than this member had at its election. It takes over when it has caught up."""
-        return self._followers.with_older_records(self._began, now - self.timeouts.election) if self._began else None
+        start = self._log_start_at_election
+        return self._followers.with_older_records(start, now - self.timeouts.election) if start else None
 
     def ready(self) -> Ready:
         """Take the work that the calls so far have caused."""
         if self._floor is not None and self.position >= self._floor:
             self._floor = None
         vote = None if self.blank else Vote(self.term, self._voted_for, self._floor)
-        changed, self._saved = vote != self._saved, vote
+        changed = vote != self._saved
+        self._saved = vote
         messages, self._outbox = self._outbox, []
         return Ready(vote if changed else None, messages)
 
@@ -207,15 +236,17 @@ class Election:
             self._lead(now)
         elif self.blank:
             self.deadline = now + self.timeouts.heartbeat
-            self._ask_all(now)
+            self._send_survey(now)
         else:
             self._follow(None)
-            self._patience = min(2 * self._patience, self.timeouts.election)
-            self._wait(now)
+            self._election_wait = min(2 * self._election_wait, self.timeouts.election)
+            self._schedule_campaign(now)
             if self.eligible:
                 self._campaign(now, Role.PRE_CANDIDATE)
-            elif self._floor is not None:  # a power cut may have taken the end of the log that set the floor
-                self._ask_all(now)
+            elif self._floor is not None:
+                # No leader is in sight. A power cut may have taken the end of the log that set the floor. Then no log reaches it, and
+                # this member would never vote again. A new survey lowers the floor to the best log that still exists.
+                self._send_survey(now)
 
     def step(self, message: ElectionMessage, now: float) -> None:
         if isinstance(message, Survey):
@@ -223,6 +254,7 @@ class Election:
         elif isinstance(message, SurveyAnswer):
             self._on_survey_answer(message, now)
         elif self.blank:
+            # Before it lost its disk, it may have voted in this term, or in a later one than the sender's. So it neither votes nor follows.
             return
         elif isinstance(message, VoteRequest):
             self._on_vote_request(message, now)
@@ -233,16 +265,18 @@ class Election:
                 self._campaign(now, Role.CANDIDATE, transfer=True)
         elif isinstance(message, VoteAnswer):
             self.see_term(message.term, now)
+            # A late answer to an earlier campaign, or to the pre-vote, is no vote in this one.
             if message.granted and message.token == self._token:
                 self._count(message.sender, message.intact, message.rebooted, now)
         elif self.see_term(message.term, now) and self.role is Role.LEADER and message.sender in self.members:
             self._followers.answered(message)
-            self._hand_over(message, now)
+            self._consider_transfer(message, now)
 
     def see_term(self, term: int, now: float) -> bool:
         """Another member has this term: follow it if it is newer. Returns whether it is the current term now."""
         if term > self.term and not self.blank:
-            self.term, self._voted_for = term, None
+            self.term = term
+            self._voted_for = None
             self._step_down(now)
         return term == self.term and not self.blank
 
@@ -251,9 +285,11 @@ class Election:
         if not self.see_term(message.term, now) or self.role is Role.LEADER:
             return False
         self._follow(message.sender)
-        self._compares_until = None
-        self._leader_heard, self._patience, self._vote_wait = now, self.timeouts.election, VOTE_WAIT_MIN
-        self._wait(now)
+        self._all_votes_until = None
+        self._leader_heard_at = now
+        self._election_wait = self.timeouts.election
+        self._vote_wait = VOTE_WAIT_MIN
+        self._schedule_campaign(now)
         return True
 
     def peer_lost(self, member: str, now: float) -> None:
@@ -262,9 +298,10 @@ class Election:
         if member == self.transferring:
             self._end_transfer(now)
         elif member == self.leader != self.me:
+            # The leader's process has probably died. Campaigning at once saves the group an election timeout without a leader.
             self._follow(None)
-            self._patience = self.timeouts.hurry
-            self._wait(now)
+            self._election_wait = self.timeouts.hurry
+            self._schedule_campaign(now)
 
     def confirm(self, now: float) -> int:
         """For a leader: send a heartbeat now, and return its number. When `confirmed` reaches it in the same term, no newer leader existed
@@ -280,7 +317,8 @@ class Election:
         """
         if self.role is not Role.LEADER or member not in self._others or self.transferring not in (None, member):
             return False
-        self.transferring, self._transfer_ends = member, now + self.timeouts.election
+        self.transferring = member
+        self._transfer_ends = now + self.timeouts.election
         self._beat(now)
         return True
 
@@ -292,23 +330,25 @@ class Election:
         if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
             self._step_down(now)
 
-    def decline(self, until: float, *, pause: bool) -> None:
-        """For a member that could not win or serve: ask for no transfer before `until`. With `pause`, let the others campaign first."""
+    def decline(self, until: float, *, delay_campaign: bool) -> None:
+        """For a member that could not win or serve: take no transfer before `until`. With `delay_campaign`, the others campaign first."""
         self._declines_until = until
-        if pause:
+        if delay_campaign:
             self.deadline += PREFERRED_PAUSE * self.timeouts.election
 
     def lost(self, floor: Position, now: float) -> None:
         """The log has lost its end, which was at `floor`. That is the member's floor now, until all others have shown a lower one."""
         self._floor = max(floor, self._floor or floor)
-        self._survey, self._survey_token = {}, self._dice.getrandbits(62)
+        self._reset_survey()
         if self.role is not Role.FOLLOWER:
             self._step_down(now)
 
     def forget(self, now: float) -> None:
         """The saved state has turned out to be old. Begin again like a member without one."""
         self._follow(None)
-        self.blank, self.deadline, self._survey, self._survey_token = True, now, {}, self._dice.getrandbits(62)
+        self.blank = True
+        self.deadline = now
+        self._reset_survey()
 
     def end_campaign(self) -> None:
         if self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
@@ -333,38 +373,50 @@ class Election:
         return self.me, member, self.term
 
     def _best_position(self) -> Position:
+        """The position that a leader needs for this member's vote. Its own log alone would let a wiped member vote for any log."""
         return self.position if self._floor is None else max(self.position, self._floor)
 
-    def _wait(self, now: float) -> None:
-        self.deadline = now + self._dice.uniform(self._patience, 2 * self._patience)
+    def _schedule_campaign(self, now: float) -> None:
+        self.deadline = now + self._dice.uniform(self._election_wait, 2 * self._election_wait)
 
     def _follow(self, leader: str | None) -> None:
-        self.role, self.leader, self.transferring, self._token = Role.FOLLOWER, leader, None, 0
+        self.role = Role.FOLLOWER
+        self.leader = leader
+        self.transferring = None
+        self._token = 0
         self._followers.answers.clear()
 
     def _step_down(self, now: float) -> None:
         if self.role is Role.LEADER:
-            self._patience = self.timeouts.election
-            self._wait(now)
+            self._election_wait = self.timeouts.election
+            self._schedule_campaign(now)
         self._follow(None)
 
     def _on_heartbeat(self, message: Heartbeat, now: float) -> None:
-        """An old leader learns the new term from the answer. That answer confirms no heartbeat: its receiver may lead the new term too."""
+        # A deposed leader gets an answer too, and learns the new term from it. But that answer repeats no heartbeat: its receiver may have
+        # won the new term meanwhile, and would take the old number for the confirmation of a new heartbeat.
         beat, sent = (message.beat, message.sent) if self.from_leader(message, now) else (0, NEVER)
-        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, self._willing(now), self.begins))
+        accepts = self._accepts_transfer(now)
+        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, accepts, self.fitness.log_start))
 
-    def _willing(self, now: float) -> bool:
-        return self.eligible and not self.reluctant and now >= self._declines_until
+    def _accepts_transfer(self, now: float) -> bool:
+        return self.eligible and not self.fitness.unfit_to_lead and now >= self._declines_until
 
     # --- a member without saved state
 
-    def _ask_all(self, now: float) -> None:
+    def _reset_survey(self) -> None:
+        """Forget the answers so far. The new token also excludes those that are still on their way."""
+        self._survey = {}
+        self._survey_token = self._dice.getrandbits(62)
+
+    def _send_survey(self, now: float) -> None:
         self._outbox += [Survey(*self._to(member), self._survey_token) for member in self._others if member not in self._survey]
         self._finish_survey(now)
 
     def _on_survey(self, message: Survey) -> None:
         self._outbox.append(SurveyAnswer(*self._to(message.sender), message.token, self.position))
-        if message.sender in self.awaited and not message.in_return:  # it has just started, and has missed our question
+        # The sender has just started, and has missed this member's question. `in_return` keeps two members from asking back for ever.
+        if message.sender in self.awaited and not message.in_return:
             self._outbox.append(Survey(*self._to(message.sender), self._survey_token, in_return=True))
 
     def _on_survey_answer(self, message: SurveyAnswer, now: float) -> None:
@@ -373,109 +425,156 @@ class Election:
             self._finish_survey(now)
 
     def _finish_survey(self, now: float) -> None:
+        # A majority of answers is too few. The one member that is missing may be the only other one with a record that this member
+        # acknowledged, or the candidate that got its forgotten vote.
         if any(member not in self._survey for member in self._others):
             return
-        answers, self._survey, self._survey_token = self._survey.values(), {}, self._dice.getrandbits(62)
+        answers = self._survey.values()
+        self._reset_survey()
         self._floor = max((answer.position for answer in answers), default=None)
         if self.blank:
-            self.blank, self.term, self._voted_for = False, max([self.term, *(answer.term for answer in answers)]), self.me
-            self._patience = self.timeouts.hurry
-            self._wait(now)
+            self.blank = False
+            self.term = max([self.term, *(answer.term for answer in answers)])
+            # It may have voted in this term before it lost its disk. A second vote could elect a second leader.
+            self._voted_for = self.me
+            self._election_wait = self.timeouts.hurry
+            self._schedule_campaign(now)
+            # The only member of a group has nobody to wait for.
             if not answers:
                 self.deadline = now
 
     # --- voting
 
     def _on_vote_request(self, request: VoteRequest, now: float) -> None:
-        has_leader = self.role is Role.LEADER or (self.leader is not None and now < self._leader_heard + self.timeouts.election)
+        hears_leader = self.leader is not None and now < self._leader_heard_at + self.timeouts.election
+        has_leader = self.role is Role.LEADER or hears_leader
         granted = False
+        # A member that has lost only its own link to the leader must not depose it. In a transfer, the leader itself wants the election.
         if request.transfer or not has_leader:
             if not request.pre:
                 self.see_term(request.for_term, now)
-            granted = self._may_vote(request) and request.position >= self._best_position() and not self._goes_first(request, now)
+            is_up_to_date = request.position >= self._best_position()
+            granted = self._may_vote(request) and is_up_to_date and not self._is_better_candidate(request, now)
         if granted and not request.pre:
             self._voted_for = request.sender
             self._follow(None)
             self._wait_for_votes(now)
         elif granted and self.role is Role.PRE_CANDIDATE and (request.position > self.position or request.sender < self.me):
-            self._follow(None)  # two members campaign at once: one gives way, or they would split the vote
-        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.intact, self.rebooted))
+            # Two members campaign at once, and would split the vote. The one with the worse log, or else the higher name, gives way.
+            self._follow(None)
+        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.fitness.intact, self.fitness.rebooted))
 
-    def _goes_first(self, request: VoteRequest, now: float) -> bool:
-        """This member has the sender's log and older records too. It insists only for a while, because it may be unable to win."""
-        has_more = request.begins > self.begins and request.position == self.position
-        until = max(self._leader_heard, self._started) + PREFERRED_PAUSE * self.timeouts.election
-        return request.pre and has_more and self._willing(now) and now < until
+    def _is_better_candidate(self, request: VoteRequest, now: float) -> bool:
+        """Whether to refuse a pre-vote because this member has the sender's log and older records too, which its readers would skip."""
+        has_older_records = request.begins > self.fitness.log_start and request.position == self.position
+        # This member may be unable to win, because it reaches no majority. If it refused for ever, the group might get no leader.
+        objects_until = max(self._leader_heard_at, self._started_at) + PREFERRED_PAUSE * self.timeouts.election
+        return request.pre and has_older_records and self._accepts_transfer(now) and now < objects_until
 
     def _may_vote(self, request: VoteRequest) -> bool:
         return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
 
     def _wait_for_votes(self, now: float) -> None:
         """A real vote needs two disks, so it gets more time than a pre-vote. The time doubles until a leader is known: all may be slow."""
-        self._patience = max(self._patience, self._vote_wait * self.timeouts.election)
+        self._election_wait = max(self._election_wait, self._vote_wait * self.timeouts.election)
         self._vote_wait = min(2 * self._vote_wait, VOTE_WAIT_MAX)
-        self._wait(now)
+        self._schedule_campaign(now)
 
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
-        position, pre = self.position, role is Role.PRE_CANDIDATE
-        term = max(self.term, position.last_term) + 1  # the log may come from another mode, with its own epochs
-        self.role, self.leader, self._token, self._granted = role, None, 1 + self._dice.getrandbits(62), {}
+        position, fitness = self.position, self.fitness
+        pre = role is Role.PRE_CANDIDATE
+        # The log may have been written under a controller, with terms that this election never had. New records need a higher one.
+        term = max(self.term, position.last_term) + 1
+        self.role = role
+        self.leader = None
+        self._token = 1 + self._dice.getrandbits(62)
+        self._granted = {}
         if not pre:
-            self.term, self._voted_for = term, self.me
+            self.term = term
+            self._voted_for = self.me
             self._wait_for_votes(now)
-        self._outbox += [VoteRequest(*self._to(member), self._token, term, position, pre, transfer, self.begins) for member in self._others]
-        self.won_intact, self._began = True, 0 if transfer else self.begins
-        self._count(self.me, self.intact, self.rebooted, now)
+        request = self._token, term, position, pre, transfer, fitness.log_start
+        self._outbox += [VoteRequest(*self._to(member), *request) for member in self._others]
+        self.won_intact = True
+        # Only the start at this moment counts: a leader's retention deletes before its followers' does, and that is no reason to hand over.
+        # The target of a transfer keeps the role whatever its start, because an operator may have chosen it.
+        self._log_start_at_election = 0 if transfer else fitness.log_start
+        self._count(self.me, fitness.intact, fitness.rebooted, now)
 
     def _count(self, voter: str, intact: bool, rebooted: bool, now: float) -> None:
         self._granted[voter] = rebooted
         self.won_intact &= intact
-        if len(self._granted.keys() & self.members) < self.majority or self._compares(now):
+        if len(self._granted.keys() & self.members) < self.majority or self._needs_all_votes(now):
             return
         if self.role is Role.PRE_CANDIDATE:
             self._campaign(now, Role.CANDIDATE)
         elif self.role is Role.CANDIDATE:
-            self.role, self.leader, self._token, self._followers = Role.LEADER, self.me, 0, Followers(now)
-            self._vote_wait, self._compares_until = VOTE_WAIT_MIN, None
+            self.role = Role.LEADER
+            self.leader = self.me
+            self._token = 0
+            self._followers = Followers(now)
+            self._vote_wait = VOTE_WAIT_MIN
+            self._all_votes_until = None
             self._beat(now)
 
-    def _compares(self, now: float) -> bool:
-        """Whether a majority is too little. If it needs a rebooted member, only the votes of all show that no log is better."""
+    def _needs_all_votes(self, now: float) -> bool:
+        """Whether a candidate that has a majority must still wait. The first such call starts the time of that wait.
+
+        A and B have committed a record. B loses it in a power cut, and A is down. B and C are a majority, but their leader would lack the
+        record, and A would have to truncate it. If all members vote, A has seen that the candidate's log is no worse than its own."""
         rebooted = [self._granted[member] for member in self.members if member in self._granted]
-        if not any(rebooted) or rebooted.count(False) >= self.majority or len(rebooted) == len(self.members):
+        has_majority_without_rebooted = rebooted.count(False) >= self.majority
+        all_have_voted = len(rebooted) == len(self.members)
+        if not any(rebooted) or has_majority_without_rebooted or all_have_voted:
             return False
-        self._compares_until = self._compares_until or now + COMPARE_S
-        return now < self._compares_until
+        # The missing member may be gone for good. After the wait, the group accepts the possible loss, so that it has a leader again.
+        self._all_votes_until = self._all_votes_until or now + COMPARE_S
+        return now < self._all_votes_until
 
     # --- leading
 
     def _lead(self, now: float) -> None:
         if self.transferring is not None and now >= self._transfer_ends:
             self._end_transfer(now)
-        if not self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1):
+        # This leader is cut off from the majority, which may have elected another. Its clients should learn that, and look for that one.
+        if not self._has_quorum(now):
             self._step_down(now)
         if self.role is Role.LEADER:
             self._beat(now)
 
+    def _has_quorum(self, now: float) -> bool:
+        return self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1)
+
     def _beat(self, now: float) -> None:
-        if not self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1):
-            self.deadline = now  # frequent calls of `confirm` must not put off the check of the quorum
+        if not self._has_quorum(now):
+            # Each call of `confirm` comes here. If each moved the deadline, a busy leader that is cut off would never step down.
+            self.deadline = now
         else:
             self.deadline = now + self.timeouts.heartbeat / (1 if self.transferring is None else TRANSFER_BEATS)
         beat = self._followers.next_beat(self.position)
         self._outbox += [Heartbeat(*self._to(member), beat, now) for member in self._others]
 
-    def _hand_over(self, answer: HeartbeatAnswer, now: float) -> None:
+    def _consider_transfer(self, answer: HeartbeatAnswer, now: float) -> None:
+        """Go on with the transfer to the sender, or begin one if the sender should lead."""
         if not answer.eligible:
             return
-        wanted = self.reluctant or answer.sender == self.heir(now) or (answer.sender == self.preferred and answer.begins <= self.begins)
         if answer.sender == self.transferring:
+            # With a shorter log, the follower would depose this leader by its higher term, and could then lose the vote.
             if answer.position >= self.position:
                 self._outbox.append(TakeOver(*self._to(answer.sender)))
-        elif wanted and not self.transferring and now >= self._preferred_after and self._followers.keeps_up(answer):
+            return
+        # A preferred member whose log begins later would make readers skip the older records.
+        is_preferred = answer.sender == self.preferred and answer.begins <= self.fitness.log_start
+        should_lead = self.fitness.unfit_to_lead or answer.sender == self.follower_with_older_records(now) or is_preferred
+        # A transfer stops all appends. So none begins to a follower that is far behind, or soon after one has failed.
+        may_begin = not self.transferring and now >= self._next_transfer_at
+        if should_lead and may_begin and self._followers.keeps_up(answer):
             self.transfer(answer.sender, now)
 
     def _end_transfer(self, now: float) -> None:
-        self.transferring, self._preferred_after = None, now + PREFERRED_PAUSE * self.timeouts.election
+        """The transfer has failed: its target is gone, or has not taken over in time."""
+        self.transferring = None
+        self._next_transfer_at = now + PREFERRED_PAUSE * self.timeouts.election
+        # The leader is stopping, so it cannot wait for another attempt. The others elect as after a crash.
         if self._resigned:
             self._step_down(now)

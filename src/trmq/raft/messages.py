@@ -55,7 +55,7 @@ class VoteRequest(Message, tag="VoteRequest", frozen=True):
 
 
 class VoteAnswer(Message, tag="VoteAnswer", frozen=True):
-    """`intact` and `rebooted` repeat those of the sender's `Election`."""
+    """`intact` and `rebooted` repeat those of the sender's `Fitness`."""
 
     token: int
     granted: bool

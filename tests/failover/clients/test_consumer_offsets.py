@@ -107,7 +107,7 @@ async def test_a_master_that_has_committed_since_its_crash_is_sure_after_a_clean
         made[master].stop()
         await trio.sleep(10)
         made.crash(master)
-        assert (await made.start(master)).failover.intact
+        assert (await made.start(master)).replica.intact
 
 
 async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):

@@ -139,7 +139,7 @@ async def test_a_winner_that_cannot_read_the_locks_leaves_them_to_another(autoju
         assert await made.send(old, b"x") == [OK]
         await trio.sleep(1)
         getattr(made[bad].host.disk, fault)(path, at + 90)
-        await made[old].failover.transfer(int(bad) + 1)
+        await made[old].failover.elector.transfer(int(bad) + 1)
         await until(lambda: bool(said), 5)
         assert path in said[f"broker-{bad}"]
         assert await lock(made, await made.master(but=bad), "second", 0, 1) == [1]

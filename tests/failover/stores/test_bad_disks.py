@@ -11,6 +11,7 @@ import trio
 from broker.stopping import last_words
 from broker.timed import later
 from failover.group import MODES, OK, group, until
+from trmq.broker.cluster.replica_state import Permission
 from trmq.errors import ConnectionLost
 
 LOG = f"commitlog/{0:020d}"
@@ -46,7 +47,7 @@ async def test_a_winner_that_cannot_read_what_is_done_stops_and_repeats_nothing(
         await trio.sleep(5)
         bad = made.others(old)[0]
         made[bad].host.disk.spoil(LOG, 0, made[bad].store.max_phy)
-        await made[old].failover.transfer(made[bad].config.broker_id)
+        await made[old].failover.elector.transfer(made[bad].config.broker_id)
         await until(lambda: bool(said), 5)
         new = await made.master(but=bad)
         await trio.sleep(15)
@@ -110,10 +111,10 @@ async def test_a_broker_avoids_the_role_while_its_bad_sector_lasts(autojump_cloc
             await made.start(old)
             await trio.sleep(40)
             assert await made.master() == new
-            assert made[old].failover.lacks_room
+            assert not made[old].replica.may(Permission.STAY_LEADER)
         made.crash(old)
         disk.heal()
         await made.start(old)
         await trio.sleep(40)
-        assert not made[old].failover.lacks_room
+        assert made[old].replica.may(Permission.STAY_LEADER)
         assert await made.master() == (old if mode == "vote" else new)

@@ -43,7 +43,7 @@ async def test_a_slave_with_a_nearly_full_disk_keeps_what_its_master_has(autojum
         assert made[slave].store.min_phy == 0
         made[slave].host.disk.capacity = None
         await trio.sleep(11)  # it takes no transfer before it has measured its disk again
-        await made[master].failover.transfer(made[slave].config.broker_id)
+        await made[master].failover.elector.transfer(made[slave].config.broker_id)
         assert await made.master(but=master) == slave
         assert len(messages(made[slave])) == 15
 

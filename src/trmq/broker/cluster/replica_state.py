@@ -24,6 +24,7 @@ from typing import Protocol
 from trmq.broker.tables.identity import CLEAN, Identity
 from trmq.broker.tables.lost_tail import LostTail
 from trmq.log import Store
+from trmq.raft.election import Fitness
 from trmq.replica.commit import CommitRule
 from trmq.replica.quorum import EVERYTHING
 
@@ -193,6 +194,14 @@ class ReplicaState:
     def refusal_to_lead(self) -> str | None:
         """For the operator: why this broker must not become the master, and what to do. None if it may."""
         return None if self.may(Permission.LEAD) else self.lost_tail.refusal
+
+    def fitness(self) -> Fitness:
+        """The answers that a Raft election needs."""
+        return self.fitness_for_a_vote(Fitness(unfit_to_lead=not self.may(Permission.TAKE_OVER), log_start=self._store.min_phy))
+
+    def fitness_for_a_vote(self, last: Fitness) -> Fitness:
+        """`last`, with fresh answers for the two fields that go out with a vote."""
+        return last._replace(intact=self.may(Permission.VOUCH_FOR_COMMITS), rebooted=not self.may(Permission.DECIDE_ELECTION))
 
     @property
     def intact(self) -> bool:

@@ -17,15 +17,13 @@ import logging
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from functools import partial
 from typing import Protocol
 
 import trio
 
-from trmq.broker.cluster.assignment import Failover, RoleAssignment
+from trmq.broker.cluster.assignment import Failover, RoleAssignment, no_voters
 from trmq.broker.cluster.cluster_lookup import has_run, is_master
 from trmq.broker.cluster.replica_state import Permission
-from trmq.broker.cluster.side_by_side import same
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN
 from trmq.config import BrokerConfig
@@ -85,6 +83,7 @@ class ControllerSession(ABC):
         self, config: BrokerConfig, broker: Caller, failover: Failover, controller: ControllerClient, clock: Callable[[], float]
     ) -> None:
         self._config, self._broker, self._failover, self._controller, self._clock = config, broker, failover, controller, clock
+        self._replica = failover.replica
         self._group = config.broker_cluster_name, config.broker_name
         self._registered = False
         self._beats = False
@@ -120,6 +119,17 @@ class ControllerSession(ABC):
             logger.warning("%s", problem)
         self._failover.problem = problem
 
+    @property
+    def _rebooted(self) -> bool:
+        """The controller's word for a broker that must not decide an election."""
+        return not self._replica.may(Permission.DECIDE_ELECTION)
+
+    def _has_room(self) -> bool | None:
+        """`BrokerHeartbeat.trmq_has_room`: False asks for a successor, True offers to take over, and None does neither."""
+        if not self._replica.may(Permission.STAY_LEADER):
+            return False
+        return True if self._replica.may(Permission.TAKE_OVER) and self._clock() >= self._declines_until else None
+
     def _awaited(self) -> int | None:
         """`ElectMaster.trmq_awaits`."""
         return (self._awaits or None) if self._clock() < self._awaits_until else 0
@@ -128,10 +138,9 @@ class ControllerSession(ABC):
 
     async def _heartbeat(self, address: str) -> None:
         config, failover = self._config, self._failover
-        if not failover.may_lead():
+        if not self._replica.may(Permission.LEAD):
             return
-        (epoch, end), declines = failover.position(), failover.stopping or self._clock() < self._declines_until
-        same("take over", not (failover.stopping or failover.lacks_room), failover.replica.may(Permission.TAKE_OVER))
+        epoch, end = failover.position()
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,
@@ -143,11 +152,11 @@ class ControllerSession(ABC):
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
             trmq_keeps_set=True,
-            trmq_min_offset=failover.begins if failover.assignment.rule is None else self._began,
-            trmq_rebooted=failover.rebooted or None,
+            trmq_min_offset=self._broker.store.min_phy if failover.assignment.rule is None else self._began,
+            trmq_rebooted=self._rebooted or None,
             trmq_known_epoch=max(epoch, failover.assignment.epoch),
             trmq_all_ack=config.all_ack_in_sync_state_set,
-            trmq_has_room=None if declines and not failover.lacks_room else not failover.lacks_room,
+            trmq_has_room=self._has_room(),
             trmq_awaits=self._awaited() or None,
             trmq_was_member=self._was_member or None,
         )
@@ -157,11 +166,11 @@ class ControllerSession(ABC):
 
     async def _look(self) -> None:
         failover, asked_at = self._failover, self._clock()
-        failover.note_reboot()
+        failover.update_reboot_marker()
         if isinstance(rule := failover.assignment.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
-        if self._beats and not failover.may_lead():
+        if self._beats and not self._replica.may(Permission.LEAD):
             self._beats = False
             await self._controller.hang_up()
         told, members = await self._replica_info()
@@ -194,8 +203,8 @@ class ControllerSession(ABC):
             self._complain(refusal)
 
     def _follow(self, assignment: RoleAssignment) -> None:
-        vacant = self._failover.lost_tail.refusal or "the controller has no broker of the SyncStateSet to elect"
-        if self._failover.rebooted:
+        vacant = self._replica.refusal_to_lead or "the controller has no broker of the SyncStateSet to elect"
+        if self._rebooted:
             vacant += f"; after this broker's reboot or move, trmq's controller waits up to {COMPARE_S:g} s for the other members"
         self._failover.problem = "" if assignment.master else vacant
         if assignment != self._failover.assignment:
@@ -214,7 +223,8 @@ class ControllerSession(ABC):
     async def _register(self) -> None:
         if not self._registered:
             broker, failover = self._broker, self._failover
-            store, end, rebooted = self._store_id(), None if not failover.may_lead() else failover.position()[1], failover.rebooted
+            store, rebooted = self._store_id(), self._rebooted
+            end = failover.position()[1] if self._replica.may(Permission.LEAD) else None
             fields = RegisterToController(*self._group, failover.own_id, broker.public_address, broker.now_ms(), store, end, rebooted)
             taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             moved = () if rebooted else (ResponseCode.CONTROLLER_INVALID_REPLICAS,)
@@ -232,7 +242,7 @@ class ControllerSession(ABC):
                     "has lost its log, do that for all brokers of the group, and start the last master first"
                 )
             self._registered, self._id_taken_since = True, math.inf
-        if not self._beats and self._failover.may_lead():
+        if not self._beats and self._replica.may(Permission.LEAD):
             self._beats, self._stepped_down_at = True, -math.inf
             self._beat_soon()
 
@@ -273,9 +283,10 @@ class ControllerSession(ABC):
         failover, rule = self._failover, self._failover.assignment.rule
         if not isinstance(rule, SyncStateSet) or failover.assignment.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
-            intact = failover.intact and len(members.sync_state_set) > 1  # a winner from outside the set begins alone
+            # A winner from outside the set begins alone in it.
+            intact = self._replica.may(Permission.VOUCH_FOR_COMMITS) and len(members.sync_state_set) > 1
             failover.assign(RoleAssignment(epoch, self._broker.public_address, rule, intact))
-            self._serve_by, self._began = self._clock() + self._serve_s, failover.begins
+            self._serve_by, self._began = self._clock() + self._serve_s, self._broker.store.min_phy
             self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
         failover.problem = ""
         rule.expect(alive)
@@ -306,7 +317,7 @@ class ControllerSession(ABC):
 
 
 class ControllerLink(ControllerSession):
-    """An elector. Its connections live in `nursery`."""
+    """An `Elector`. Its connections live in `nursery`."""
 
     _broker: BrokerState
 
@@ -316,7 +327,19 @@ class ControllerLink(ControllerSession):
         )
         super().__init__(broker.config, broker, failover, controller, trio.current_time)
         self._beat_now = Broadcast()
-        failover.transfer = partial(controller.designate, *self._group)
+
+    async def transfer(self, broker_id: int) -> None:
+        await self._controller.designate(*self._group, broker_id)
+
+    async def change_voters(self, peers: str) -> None:
+        raise no_voters(self._config.broker_name)
+
+    async def retire(self) -> None:
+        """The controller elects when this broker's connection closes."""
+        await trio.lowlevel.checkpoint()
+
+    def on_loss(self) -> None:
+        """Each heartbeat asks `ReplicaState` first, so none leaves from now on."""
 
     async def own_id(self) -> int:
         """A new store waits for the controller. Raises `StoreMismatch`."""

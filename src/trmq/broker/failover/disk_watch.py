@@ -60,19 +60,11 @@ class DiskWatch:
         self._offered_at: float | None = None
         """Since when a deletion waits for an emptier slave."""
         failover.replica.disk_is_bad = self._disk_is_bad
-        failover.unfit, self._service.cleaner.may_force = self._is_unfit, self._may_force
+        self._service.cleaner.may_force = self._may_force
         self._service.cleaner.before_round = self._before_round
 
     def _disk_is_bad(self) -> bool:
         if self._unreadable is not None or trio.current_time() < self._unfit_until:
-            return True
-        if self._failover.late_epoch == self._failover.assignment.epoch:
-            return False
-        must_force = self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
-        return must_force or self._store.refuse_writes is not None
-
-    def _is_unfit(self) -> bool:
-        if self._unreadable is not None or trio.current_time() < self._unfit_until or self._broker.group_file.lacks_from is not None:
             return True
         if self._failover.late_epoch == self._failover.assignment.epoch:
             return False

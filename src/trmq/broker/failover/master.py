@@ -12,7 +12,6 @@ from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.replica_state import Permission
-from trmq.broker.cluster.side_by_side import same
 from trmq.broker.operations import late_log
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
@@ -72,9 +71,7 @@ class ElectedMaster(MasterRole):
         tables = broker.tables, broker.topics, broker.offsets, broker.delay, broker.deleted
         self._writer = ChangeWriter(broker.config, broker.store_service, broker.batcher, rule, *tables, locks)
         broker.changes = self._writer
-        self._lacks_old_records = not same(
-            "serve as master", broker.group_file.lacks_from is None, broker.replica.may(Permission.SERVE_AS_MASTER)
-        )
+        self._lacks_old_records = not broker.replica.may(Permission.SERVE_AS_MASTER)
         if self._lacks_old_records:
             logger.error("%s", late_log.problem(broker))
         elif broker.identity.was_master or not broker.store.min_phy:
@@ -103,7 +100,7 @@ class ElectedMaster(MasterRole):
     async def start(self, nursery: trio.Nursery) -> None:
         self._disk.start(nursery, self._rule)
         await nursery.start(self._count_own_copy)
-        if self._broker.group_file.lacks_from is None:
+        if self._broker.replica.may(Permission.SERVE_AS_MASTER):
             await nursery.start(self._writer.run)
         await nursery.start(self._writer.locks.run)
         self._failover.on_master = self._deposed
@@ -184,10 +181,10 @@ class ElectedMaster(MasterRole):
         if not self._rule.over:
             await super().hand_over()
             if self._broker.rounds.closes_store:
-                await self._failover.retire()
+                await self._failover.elector.retire()
 
     async def finish(self) -> None:
-        self._failover.heard(self._rule.committed)
+        self._broker.replica.commit_heard(self._rule.committed)
         self._failover.on_master = lambda former: None
         await super().finish()
 

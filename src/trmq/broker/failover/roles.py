@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import logging
-from typing import Protocol
 
 import attrs
 import trio
 
 from trmq.broker.base.version import next_version
-from trmq.broker.cluster.assignment import Failover, RoleAssignment, forget_epochs
-from trmq.broker.cluster.replica_state import Loss, ReplicaState, loss_at_start
-from trmq.broker.cluster.side_by_side import same
+from trmq.broker.cluster.assignment import Elector, Failover, RoleAssignment, forget_epochs
+from trmq.broker.cluster.replica_state import Condition, Loss, Permission, ReplicaState, loss_at_start
 from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.identity import CLEAN
 from trmq.errors import DiskFull
 from trmq.runtime.nursery import unless
 
@@ -31,14 +28,6 @@ logger = logging.getLogger("trmq.replica")
 IF_UNWANTED = "if that is a mistake, stop the broker, and start it with --voters or --controller"
 
 
-class Elector(Protocol):
-    async def own_id(self) -> int:
-        """The broker's id while it is a slave."""
-
-    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Give the broker its assignments. The broker's port must be open."""
-
-
 class ElectedRoles:
     """Lives as long as the store is open. The elector runs in `nursery`, also between two rounds."""
 
@@ -46,6 +35,7 @@ class ElectedRoles:
         self._broker, self._failover, self._nursery = broker, failover, nursery
         voting = broker.config.enable_dleger_commit_log
         self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
+        failover.elector = self._elector
         self._running = False
         self._disk = DiskWatch(broker, failover)
         self.changes = ChangeReader(broker)
@@ -56,7 +46,7 @@ class ElectedRoles:
         broker, failover = self._broker, self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
-        if (rule := failover.assignment.rule) is not None and not failover.may_lead():
+        if (rule := failover.assignment.rule) is not None and not broker.replica.may(Permission.LEAD):
             if broker.config.enable_dleger_commit_log:  # the vote has shown that no other voter has the lost records
                 await broker.lost_tail.forget()
             else:
@@ -69,8 +59,7 @@ class ElectedRoles:
             except DiskFull as error:
                 self._nursery.start_soon(give_up, failover, assignment.rule, error)
                 assignment = RoleAssignment(assignment.epoch)
-        failover.serving = assignment
-        failover.replica.role_taken(assignment.rule)
+        failover.begin_serving(assignment)
         broker.log_start.settings_pending = assignment.rule is not None
         _use_role(broker, 0 if assignment.rule is not None else failover.own_id or 1)
 
@@ -89,9 +78,10 @@ class ElectedRoles:
         await self.changes.save()
         broker, failover = self._broker, self._failover
         if failover.serving.rule is not None:
-            failover.heard(failover.serving.rule.committed)
-        if broker.identity.catches_up or not failover.intact:
-            broker.identity.catches_up = not failover.intact
+            broker.replica.commit_heard(failover.serving.rule.committed)
+        catching_up = broker.replica.holds(Condition.CATCHING_UP)
+        if broker.identity.catches_up or catching_up:
+            broker.identity.catches_up = catching_up
             await broker.note_role(stands_back=broker.is_slave and broker.identity.was_master, changed=True)
 
     def role(self) -> ElectedMaster | ElectedSlave:
@@ -112,16 +102,10 @@ async def prepare_store(broker: BrokerState) -> None:
     if not broker.config.enable_dleger_commit_log:
         await forget_vote(broker.host.disk)
     broker.replica = ReplicaState(broker.store, broker)
-    same("lead (start)", broker.lost_tail.refusal, broker.replica.refusal_to_lead)
     if broker.config.elects:
         loss = loss_at_start(broker.identity, broker.last_stop, broker.host.boot_id, sync_flush=broker.store.config.sync_flush)
-        clean = broker.last_stop in CLEAN and not (broker.last_stop == "new" and broker.identity.role)  # a power cut can take a whole log
-        intact = (clean or broker.store.config.sync_flush) and not broker.identity.catches_up
-        broker.identity.catches_up = not intact  # saved with the new boot id, before a port is opened
-        killed = not clean and broker.identity.boot_id == broker.host.boot_id != ""
-        rebooted = not (intact or killed or broker.store.config.sync_flush)
-        same("loss at start", (intact, rebooted), (loss is Loss.NOTHING, loss is Loss.PAGE_CACHE))
-        broker.failover = Failover(broker.store, broker.replica, broker.rounds.restart_role, loss, intact=intact, rebooted=rebooted)
+        broker.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
+        broker.failover = Failover(broker.store, broker.replica, broker.rounds.restart_role, loss)
         _use_role(broker, 1)
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import broker_config
 from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation_for
+from trmq.broker.cluster.replica_state import Condition
 from trmq.broker.operations import late_log
 from trmq.broker.roles.apache_master import ApacheMaster
 from trmq.broker.roles.joining import Joining
@@ -48,7 +49,7 @@ class ElectedJoining(Joining):
     """Asks the assignment for the master, not the name servers."""
 
     def __init__(self, broker: BrokerState, follower: Follower, failover: Failover) -> None:
-        super().__init__(broker, follower, broker.identity.was_master)
+        super().__init__(broker, follower)
         then = "`trmq ha forget` their ids, and `trmq ha elect`" if broker.config.enable_controller_mode else "start them with empty stores"
         self._how_to_promote = f"stop the other brokers, then {then}"
         self._failover = failover
@@ -131,7 +132,7 @@ class ElectedJoining(Joining):
         log, common = self._broker.store.log, self._common
         if common is None:  # no election has shown that these records are uncommitted
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
-            when = "before the controller knew it" if self._failover.newcomer else "without elections"
+            when = "before the controller knew it" if self._broker.replica.holds(Condition.NEWCOMER) else "without elections"
             keep = f"to keep the rest instead of the master's own part, make this slave the master ({self._how_to_promote}); "
             raise CannotFollow(
                 f"this log was written {when} and ends at {log.max_phy}, but the elected master at {self.master} has "
@@ -211,7 +212,7 @@ class ElectedSlave(SlaveRole):
         while True:
             await reader.arrival.wait()
             async with reader.turn:
-                end = min(self._broker.store.confirm, self._failover.committed)
+                end = min(self._broker.store.confirm, self._broker.replica.committed)
                 if not (self._joining.apache and self.slave.master is not None):
                     await reader.apply(end, self.topics.forget)
                     self._progress.follows_log(reader.applied_end)

@@ -60,7 +60,7 @@ async def forget_vote(disk: Disk) -> None:
 
 
 class GroupVote:
-    """An elector. Raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store."""
+    """An `Elector`. Raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store."""
 
     def __init__(self, broker: BrokerState, failover: Failover) -> None:
         config, host = broker.config, broker.host
@@ -76,16 +76,15 @@ class GroupVote:
             raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")
         self._election = Election(group.me, members, saved, failover.position, host.random, now, timeouts, preferred)
         self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms), saved
-        failover.change_voters, self._changing = self._change, trio.Lock()
+        self._changing = trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
         self._voter = Voter(self._election, failover, lambda: broker.public_address)
-        failover.transfer, failover.on_loss = self._transfer, self._note_loss
-        self._note_loss()
+        self.on_loss()
         self._sent = Broadcast()
-        failover.retire = self._retire
 
-    def _note_loss(self) -> None:
-        if not self._failover.may_lead() and (former := self._failover.lost_tail.former) is not None:
+    def on_loss(self) -> None:
+        """A vote withholds `Permission.LEAD` by a floor. So it can give the lost records up when no other voter has them."""
+        if (former := self._failover.replica.lost_tail.former) is not None:
             self._election.lost(Position(former.epoch, former.end), trio.current_time())
 
     async def own_id(self) -> int:
@@ -171,7 +170,7 @@ class GroupVote:
                 await trio.sleep(FULL_DISK_S)
                 vote = self._election.ready().vote or vote
 
-    async def _retire(self) -> None:
+    async def retire(self) -> None:
         """Name a successor. It needs neither a random wait nor a pre-vote, and no other voter competes with it."""
         election, term = self._election, self._election.term
         election.resign(trio.current_time())
@@ -184,7 +183,7 @@ class GroupVote:
         if self._file.loses_floor(vote):
             await self._broker.store_service.flush()
 
-    async def _transfer(self, broker_id: int) -> None:
+    async def transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
         election, member = self._election, f"n{broker_id - 1}"
         if election.declines(member):
@@ -200,7 +199,7 @@ class GroupVote:
 
     # --- changes of the voters
 
-    async def _change(self, peers: str) -> None:
+    async def change_voters(self, peers: str) -> None:
         """Returns when this list counts for good. Raises `ConfigError`."""
         if len(peers) > LIST_MAX:
             raise ConfigError(f"the list has more than {LIST_MAX} characters: use shorter host names")

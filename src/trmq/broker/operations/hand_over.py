@@ -51,7 +51,7 @@ async def transfer(broker: BrokerState, broker_id: int) -> None:
             await master.log_copied()
         await broker.acks.answered(broker.store.log.next_phy)
         with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
-            await failover.transfer(broker_id)
+            await failover.elector.transfer(broker_id)
     except BaseException:
         rule.set_draining(rule.over)
         raise
@@ -83,7 +83,7 @@ async def drain(broker: BrokerState) -> None:
     """Call this before a stop. Returns when no producer needs this broker any more, or when no other broker can serve them."""
     if broker.failover is None or not (drain_s := _drain_s(broker)):
         return
-    broker.failover.stopping = True
+    broker.replica.stop_began()
     if (rule := broker.failover.serving.rule) is not None and rule.on_change is not None:  # it serves
         tried = trio.Event()
         broker.nursery.start_soon(_try_each_slave, broker, rule, tried)

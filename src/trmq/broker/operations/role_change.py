@@ -13,7 +13,6 @@ import trio
 from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.cluster_lookup import refuse_duplicate_broker
-from trmq.broker.cluster.side_by_side import same
 from trmq.broker.state import BrokerState
 from trmq.common.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
@@ -29,7 +28,7 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
     config, _ = _with_role(broker.config, change)
     if not config.is_slave and (newer := broker.replication.newer):
         raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")
-    if not config.is_slave and (refusal := same("lead (role change)", broker.lost_tail.refusal, broker.replica.refusal_to_lead)):
+    if not config.is_slave and (refusal := broker.replica.refusal_to_lead):
         raise ConfigError(refusal)
     if config == broker.config and broker.rounds.change is None:
         change.done.set()
@@ -48,7 +47,7 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
 def apply_change(broker: BrokerState, change: RoleChange) -> None:
     """Call this between two rounds. The end of the last one may have shown damage: then a slave stays a slave."""
     config, keys = _with_role(broker.config, change)
-    if not config.is_slave and (refusal := same("lead (role change)", broker.lost_tail.refusal, broker.replica.refusal_to_lead)):
+    if not config.is_slave and (refusal := broker.replica.refusal_to_lead):
         logger.error("%s", refusal)
         return
     logger.info("changing the role from %s to %s, brokerId=%d", broker.config.broker_role, config.broker_role, config.broker_id)

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from trmq.broker.cluster.cluster_lookup import cluster_info, is_master
 from trmq.broker.cluster.join_protocol import ASK_S, EXPIRED, SlaveJoin, expired, join_request
 from trmq.broker.cluster.replica_state import Permission
-from trmq.broker.cluster.side_by_side import same
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.log.base.cold_reads import loaded
@@ -39,10 +38,9 @@ FIRST_ANSWER_S = 1.0
 class Joining:
     """Finds and joins the master. Set `client` before the first request."""
 
-    def __init__(self, broker: BrokerState, follower: Follower, was_master: bool) -> None:
+    def __init__(self, broker: BrokerState, follower: Follower) -> None:
         self._broker = broker
-        same("truncate by records", was_master, broker.replica.may(Permission.TRUNCATE_BY_RECORDS))
-        self.rules = SlaveJoin(broker.store, was_master=was_master)
+        self.rules = SlaveJoin(broker.store, was_master=broker.replica.may(Permission.TRUNCATE_BY_RECORDS))
         self.follower = follower
         self.client: RemotingClient
         self.master = ""

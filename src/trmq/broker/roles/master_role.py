@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 import trio
 
 from trmq.broker.cluster.cluster_lookup import is_master, newer_master, slaves_registered, vacant
+from trmq.broker.cluster.replica_state import Permission
 from trmq.broker.delay import service as delay
 from trmq.broker.operations.remapping import watch_remapping
 from trmq.broker.server.refusals import as_replaced, while_leaving
@@ -98,7 +99,7 @@ class MasterRole:
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
         broker.updates.publish()
-        if broker.group_file.lacks_from is None:
+        if broker.replica.may(Permission.SERVE_AS_MASTER):
             for feature in broker.features:
                 feature.start(nursery)
             for topic in broker.topics.mappings:
@@ -141,7 +142,7 @@ class MasterRole:
         broker = self._broker
         if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
-        if broker.group_file.lacks_from is not None:  # it refuses clients already, and must pass no table on (`late_log`)
+        if not broker.replica.may(Permission.SERVE_AS_MASTER):  # it refuses clients already, and must pass no table on (`late_log`)
             await self._log_copied(trio.current_time() + HAND_OVER_S)
             return
         self._refuse_from_now_on(while_leaving)

@@ -76,7 +76,7 @@ class SlaveRole:
         self._install(broker)
 
     def _new_joining(self) -> Joining:
-        return Joining(self._broker, self.follower, self._broker.identity.was_master)
+        return Joining(self._broker, self.follower)
 
     def _new_slave(self) -> Slave:
         broker = self._broker

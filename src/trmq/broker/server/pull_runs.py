@@ -62,7 +62,7 @@ class PullRuns:
 
         Resets and the connection's history are looked up for each pull. A deletion that expires only ends a doubt."""
         broker = self.broker
-        if broker.is_slave or broker.rounds.between or (broker.failover is not None and broker.failover.unsure):
+        if broker.is_slave or broker.rounds.between or (broker.failover is not None and not broker.replica.may_serve_reads):
             return None
         tables = broker.topics.version, broker.groups.version, broker.clients.changes, broker.deleted.changes
         facts = broker.config, broker.handlers, tables, broker.store.queues_dropped, doubts_log(broker)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from trmq.broker.cluster.replica_state import Condition
 from trmq.broker.operations import late_log
 from trmq.broker.state import BrokerState
 from trmq.config.fields import peer_entries
@@ -24,7 +25,7 @@ LAG_SECONDS = Family("gauge", "trmq_replication_lag_seconds", "The age of the ol
 
 def problem_of(broker: BrokerState) -> str:
     """A SYNC_MASTER without a slave is ready, if it stores sends. Otherwise a slave that starts after it could wait for ever."""
-    if broker.rounds.stopping.is_set() or (broker.failover is not None and broker.failover.stopping):
+    if broker.rounds.stopping.is_set() or (broker.failover is not None and broker.replica.holds(Condition.STOPPING)):
         return "the broker is stopping"
     if not broker.rounds.serving:
         return "the broker is changing its role, or repairing its store"
@@ -72,7 +73,7 @@ def _of_slave(broker: BrokerState) -> str:
     slave = broker.replication.slave
     if slave is None or slave.master is None:
         return f"the slave follows no master: {(slave and slave.problem) or 'not connected'}"
-    heard = 0 if broker.failover is None else broker.failover.committed - broker.config.ha_max_gap_not_in_sync
+    heard = 0 if broker.failover is None else broker.replica.committed - broker.config.ha_max_gap_not_in_sync
     behind = max(slave.master.end, heard) - broker.store.max_phy
     return f"the slave is copying the log, and lacks at least {behind} bytes" if behind > 0 else ""
 

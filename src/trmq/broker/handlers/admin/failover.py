@@ -5,7 +5,7 @@ Source: ref:ha#5.1; `AdminBrokerProcessor#getBrokerEpochCache`, `#notifyBrokerRo
 
 from __future__ import annotations
 
-from trmq.broker.cluster.assignment import Failover
+from trmq.broker.cluster.assignment import Failover, no_voters
 from trmq.broker.operations import hand_over
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError, TrmqError
@@ -59,9 +59,9 @@ def change_voters(broker: BrokerState, conn: Connection, command: Command) -> An
 
     async def work() -> bytes:
         try:
-            if broker.failover is None or broker.failover.change_voters is None:
-                raise ConfigError(f"{broker.config.broker_name} has no voters: that needs enableDLegerCommitLog=true")
-            await broker.failover.change_voters(peers)
+            if broker.failover is None:
+                raise no_voters(broker.config.broker_name)
+            await broker.failover.elector.change_voters(peers)
         except ConfigError as error:
             raise RemoteProtocolError(str(error), ResponseCode.INVALID_PARAMETER) from None
         return encode_response(command, ResponseCode.SUCCESS)
