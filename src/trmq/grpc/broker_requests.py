@@ -34,7 +34,7 @@ from . import schema as pb
 from .access import Access
 from .flow import Flow, Tasks, run
 from .http2 import Call, Channel
-from .links import BROKER
+from .links import LinkState
 from .messages import fill
 from .meter import Meter
 from .receipts import TransactionId
@@ -86,7 +86,7 @@ class BrokerRequests:
         session = self._session
         telemetry = session.telemetry if session.telemetry is not None and session.telemetry.open else None
         if command.code == RequestCode.CHECK_TRANSACTION_STATE and telemetry is not None:
-            run(self._check(telemetry, conn.state[BROKER], command))
+            run(self._check(telemetry, conn.states[LinkState].broker, command))
         elif command.code == RequestCode.NOTIFY_UNSUBSCRIBE_LITE:
             name = command.header(NotifyUnsubscribeLite).lite_topic
             (session.lite_topics or {}).pop(name, None)
@@ -96,7 +96,7 @@ class BrokerRequests:
         elif command.code == RequestCode.GET_CONSUMER_RUNNING_INFO:
             run(_post(conn, command, self._running_info(telemetry, command)))
         elif command.code == RequestCode.CONSUME_MESSAGE_DIRECTLY:
-            run(_post(conn, command, self._consume_directly(telemetry, conn.state[BROKER], command)))
+            run(_post(conn, command, self._consume_directly(telemetry, conn.states[LinkState].broker, command)))
         elif not command.is_oneway:
             return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark="this client uses gRPC, and cannot be asked so")
         return None

@@ -34,7 +34,7 @@ from trmq.wire.pop import real_topic
 
 from .flow import Flow, gather, ignoring_errors, run
 from .leases import Lease, Leases, PushReceive
-from .links import Links
+from .links import Links, LinkState
 from .status import ITEMS_MAX
 from .topics import Topics
 
@@ -45,8 +45,6 @@ CONFIRM_RETRY_S = 120.0
 invisible time (30 s) have ended, so there is no lease left to confirm."""
 RECEIVES_PER_REQUEST = 64
 """Bounds the size of one confirmation, and so the broker's work for it."""
-CANNOT_KEEP = "cannot keep leases"
-"""A key in a connection's `state`."""
 
 
 def holder_of(user: str, client_id: str) -> int:
@@ -239,7 +237,7 @@ class Keeper:
         links = self._links
         address = links.consumer_address(topic, broker)
         conn = links.open_to(address) or (yield from links.connect_to(address, topic, broker))
-        if CANNOT_KEEP not in conn.state:
+        if conn.states[LinkState].can_keep_leases:
             fields = KeepLeases(group, self.holder, self._leases.alive_ms())
             try:
                 yield from links.request(topic, broker, RequestCode.TRMQ_KEEP_LEASES, fields, encode_body(body))
@@ -247,5 +245,5 @@ class Keeper:
                 if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
                     raise
                 # Apache's broker, or an older trmq. Only the connection remembers that, so an upgraded broker is asked again.
-                conn.state[CANNOT_KEEP] = True
-        return CANNOT_KEEP not in conn.state
+                conn.states[LinkState].can_keep_leases = False
+        return conn.states[LinkState].can_keep_leases

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, Protocol
 
+import attrs
 import trio
 
 from trmq.client.core.calls import SOON
@@ -41,8 +42,6 @@ DEADLINE_MARGIN_S = 0.3
 """A response leaves this long before the client's deadline, so that it arrives before the client cancels the call."""
 WAIT_MAX_S = 60.0
 """The longest time of retries, or of long polling. It bounds a call whose deadline is later, or that has none."""
-BROKER, HEARD = "broker", "heard"
-"""Keys in a connection's `state`: the name of its broker group, and its count of reads at a probe that is not judged yet."""
 CONSUMER_REQUESTS = frozenset(
     {
         RequestCode.POP_MESSAGE,
@@ -53,6 +52,20 @@ CONSUMER_REQUESTS = frozenset(
     }
 )
 """The requests that go to a slave while it stands in. All others need the master."""
+
+
+@attrs.define
+class LinkState:
+    """The state of a connection to a broker. `Links` sets it when it opens the connection."""
+
+    broker: str = ""
+    """The name of the broker group."""
+    heard_at_probe: int | None = None
+    """`Connection.heard` at a probe that is not judged yet."""
+    knows_lite_topics: bool = False
+    """The broker has got the client's present set of lite topics."""
+    can_keep_leases: bool = True
+    """False after the broker has answered that it does not support TRMQ_KEEP_LEASES."""
 
 
 class Caller(Protocol):
@@ -174,7 +187,7 @@ class Links:
             self._topics[broker] = topic
             self._instance.watch(topic, self._changed)
         self._open[address] = conn
-        conn.state[BROKER] = broker
+        conn.state_of(LinkState).broker = broker
         self._changed()
         return conn
 
@@ -188,7 +201,8 @@ class Links:
             if conn.reason:
                 del self._open[address]
                 continue
-            place = self._topics[conn.state[BROKER]], conn.state[BROKER]
+            broker = conn.states[LinkState].broker
+            place = self._topics[broker], broker
             # A route without a master is no proof: the broker may only have lost its name server.
             has_other_master = self._instance.master(*place) not in (address, None)
             # The route may still name a dead master while this address is the slave that stands in for it.
@@ -201,7 +215,9 @@ class Links:
         This finds a broker that is frozen or cut off while the route still names it. Its requests would else wait for ever.
         """
         for address, conn in list(self._open.items()):
-            if conn.state.pop(HEARD, None) == conn.heard and not conn.reason:
+            state = conn.states[LinkState]
+            heard_at_probe, state.heard_at_probe = state.heard_at_probe, None
+            if heard_at_probe == conn.heard and not conn.reason:
                 self._remoting.abandon(address)
                 self._instance.health.lost(address)
 
@@ -210,7 +226,7 @@ class Links:
         for conn in self.connections():
             conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, language)
             if is_probe:
-                conn.state[HEARD] = conn.heard
+                state.heard_at_probe = conn.heard
 
     def connections(self) -> list[Connection]:
         return [conn for conn in self._open.values() if not conn.reason]

@@ -8,7 +8,7 @@ from typing import Any
 from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow, gather
 from trmq.grpc.http2 import Call
-from trmq.grpc.links import BROKER
+from trmq.grpc.links import LinkState
 from trmq.grpc.messages import checked_lite_topic
 from trmq.grpc.schema import Code
 from trmq.grpc.schema import LiteSubscriptionAction as Action
@@ -22,8 +22,6 @@ from trmq.wire.lite import LiteSubscription, LiteSubscriptions, OffsetOption
 
 QUOTA = 2000
 """Lite topics of one client, as in Apache."""
-TOLD = "lite topics"
-"""A key in a connection's `state`."""
 _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 
 
@@ -46,8 +44,8 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
     yield from gather([session.links.retry(call, topic.name, partial(attempt, broker)) for broker in up])
     # A broker group that was down has missed this change. It gets the whole set again before its next pop.
     for conn in session.links.connections():
-        if conn.state[BROKER] not in up:
-            conn.state.pop(TOLD, None)
+        if conn.states[LinkState].broker not in up:
+            conn.states[LinkState].knows_lite_topics = False
     session.lite_topics = _after(request.action, session.lite_topics or {}, named)
     return pb.Response(status=OK)
 
@@ -63,7 +61,7 @@ def restore_subscriptions(session: Session, topic: str, broker: str, group: str)
     """Send all the client's lite topics to the master, once for each connection. A restart or a failover gives a new connection."""
     links = session.links
     conn = links.connected(topic, broker) or (yield from links.connect(topic, broker))
-    if TOLD not in conn.state and session.lite_topics is not None:
+    if not conn.states[LinkState].knows_lite_topics and session.lite_topics is not None:
         entry = LiteSubscription("COMPLETE_ADD", session.client_id, group, topic, list(session.lite_topics))
         yield from links.request(topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])))
-    conn.state[TOLD] = True
+    conn.states[LinkState].knows_lite_topics = True
