@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -96,7 +97,7 @@ async def test_retention_leaves_what_a_slave_is_about_to_copy_unless_the_disk_is
     machine.disk.usage = lambda folder: used  # type: ignore[method-assign]
     async with serving(machine, attrs.evolve(SMALL, reserve_ms=0)) as service:
         await fill(service)
-        service.cleaner.needs.append(lambda: 2500)
+        service.cleaner.policy.needs.append(lambda: 2500)
         assert await service.clean_expired(machine.now_ms, due=True) == 2
         assert await service.clean_expired(machine.now_ms, due=True) == 0
         used = 0.86
@@ -119,9 +120,9 @@ async def test_retention_stops_before_what_somebody_begins_to_need(autojump_cloc
         await fill(service)
         machine.now_ms += 100 * 3_600_000
         third = service.store.log.segments[2].base
-        service.cleaner.needed_by_new_slaves = lambda: third
-        assert await service.clean_expired(machine.now_ms, due=True) == 2
-        service.cleaner.needed_by_new_slaves = None
+        just_connected = SimpleNamespace(needed_from=lambda: service.store.max_phy, needed_by_new_slaves=lambda: third)
+        with service.cleaner.policy.keeping_for(just_connected):
+            assert await service.clean_expired(machine.now_ms, due=True) == 2
         assert await service.clean_expired(machine.now_ms, due=True) > 0
 
 

@@ -80,6 +80,7 @@ from .kernel_writer import KernelWriter
 from .lite.service import LiteTopics
 from .pop import modes
 from .pop.service import Pops
+from .retention.policy import BrokerRetention
 from .retention.service import TopicRetention
 from .stats import BrokerStats
 from .table_log.change_writer import ChangeWriter
@@ -251,14 +252,12 @@ class BrokerState:
     def _connect_retention(self, cleaner: Cleaner) -> None:
         features = self.features
         waiting = {one.waiting: one.needed_from for one in features if one.waiting}
-        cleaner.needs += waiting.values()
-        cleaner.kept_from, cleaner.on_pressure = features.kept_from, features.disk_is_filling
         self.group_file = GroupFile(self.store)
         parts = self.store, self.offsets, self.topics, self.group_file
         self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
-        cleaner.may_remove, cleaner.on_removed = self.log_start.may_remove, self.log_start.removed
         self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self.note_hidden, self._deletions_shared)
         self.log_start.holders_below = self.retention.holders_below
+        self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention)
 
     def note_hidden(self, name: str, end: int) -> None:
         """Enter a purge or an expiry into the table of deletions. An elected master does that when its group has committed it."""

@@ -188,16 +188,9 @@ class Master:
     async def run(self, address: Address, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Listen for slaves until cancelled. Raises `ConfigError` if the port is not available."""
         listeners = list(await self._host.listen(address, key="haListenPort"))
-        cleaner = self._service.cleaner
-        cleaner.needs.append(self.sessions.needed_from)
-        cleaner.needed_by_new_slaves = self.sessions.needed_by_new_slaves
-        try:
-            with self._service.written.watching(self._push):
-                task_status.started(self._host.bound(listeners[0]))
-                await trio.serve_listeners(self._serve, listeners)
-        finally:  # a new list, because the cleaner may be in the middle of the old one
-            cleaner.needs = [need for need in cleaner.needs if need != self.sessions.needed_from]
-            cleaner.needed_by_new_slaves = None
+        with self._service.cleaner.policy.keeping_for(self.sessions), self._service.written.watching(self._push):
+            task_status.started(self._host.bound(listeners[0]))
+            await trio.serve_listeners(self._serve, listeners)
 
     async def log_copied(self) -> None:
         """Return when as many slaves as are connected now hold the whole log, which may still grow."""

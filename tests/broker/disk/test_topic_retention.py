@@ -577,15 +577,15 @@ async def test_the_queues_are_read_once_in_a_round_that_deletes_and_rarely_other
 
 async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):
     async with running(**EXPIRING) as lab:
-        client, cleaner = await lab.client(), lab.broker.store_service.cleaner
+        client, policy = await lab.client(), lab.broker.retention_policy
         await add_files(client, 3, "T")
-        may_remove = cleaner.may_remove
+        may_remove = policy.may_remove
 
         async def slowly(end: int) -> bool:
             await define(client, "+reserve.time=1")
             return await may_remove(end)
 
-        cleaner.may_remove = slowly
+        policy.may_remove = slowly
         assert await expire(lab, client, 0) == 3
 
 

@@ -60,8 +60,7 @@ class DiskWatch:
         self._offered_at: float | None = None
         """Since when a deletion waits for an emptier slave."""
         failover.replica.disk_is_bad = self._disk_is_bad
-        self._service.cleaner.may_force = self._may_force
-        self._service.cleaner.before_round = self._before_round
+        broker.retention_policy.elected = self
 
     def _disk_is_bad(self) -> bool:
         if self._unreadable is not None or trio.current_time() < self._unfit_until:
@@ -71,7 +70,7 @@ class DiskWatch:
         must_force = self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
         return must_force or self._store.refuse_writes is not None
 
-    async def _may_force(self) -> bool:
+    async def may_force(self) -> bool:
         if (rule := self._failover.serving.rule) is None:
             return True  # `LogStart` asks the master
         if self._began[0] is not rule or rule.over or self._broker.rounds.closes_store:
@@ -101,7 +100,7 @@ class DiskWatch:
                 return True
         return False
 
-    async def _before_round(self) -> None:
+    async def before_round(self) -> None:
         if self._service.cleaner.level is not Pressure.FORCE:
             self._offered_at = None
         if self._unreadable is not None and not self._store.disk.exists(self._unreadable):

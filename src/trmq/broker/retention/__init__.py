@@ -2,6 +2,7 @@
 
     ages      which records are older than a topic's time
     holding   how far back the rule of a topic needs the log
+    policy    `BrokerRetention`: all that the broker answers to the cleaner, also for features and slaves
     service   `TopicRetention`: the cleaner calls it in each round
 
 All topics share one log, so a rule has two effects. It *hides* messages: the master notes a log offset in `DeletedTopics`, which brings it

@@ -64,7 +64,6 @@ class TopicRetention:
         self.held: dict[Holder, int] = {}
         """The bytes of expired files that each holder keeps, the most first. Several may keep the same file."""
         self._store.indexes.hidden_below = broker.deleted.hidden_below
-        self._cleaner.held_from, self._cleaner.after_round = self.held_from, self.after_round
 
     def _rules(self) -> Iterator[tuple[TopicConfig, RetentionRule]]:
         topics = self._broker.topics

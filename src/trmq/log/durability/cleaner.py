@@ -12,7 +12,7 @@ Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Uphold
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -31,6 +31,7 @@ from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deleta
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import segment_name
 from trmq.log.durability.durability import Durability
+from trmq.log.durability.retention_policy import RetentionPolicy
 from trmq.runtime.signals import paced
 
 PATH = "trmq/clock.json"
@@ -45,27 +46,11 @@ class Cleaner:
     """The retention of one open store."""
 
     def __init__(self, host: Host, durability: Durability) -> None:
-        self.needs: list[Callable[[], int]] = []
-        """Each returns the lowest log offset that is still needed, by a slave or by delayed messages."""
-        self.held_from: Callable[[], Awaitable[int]] | None = None
-        """Returns the lowest log offset that the retention of a single topic needs. From there on, no segment counts as expired."""
-        self.kept_from: Callable[[int], Awaitable[int]] | None = None
-        """Gets the log offset below which a round wants to remove segments. Returns the lowest one that must stay even on a full disk."""
-        self.may_remove: Callable[[int], Awaitable[bool]] | None = None
-        """Gets the end of the oldest segment before its removal. Returns False if it must stay even on a full disk."""
-        self.may_force: Callable[[], Awaitable[bool]] | None = None
-        """Asked first, if only the full disk allows the removal."""
-        self.before_round: Callable[[], Awaitable[None]] | None = None
-        self.after_round: Callable[[], Awaitable[None]] | None = None
+        self.policy = RetentionPolicy()
+        """A broker replaces it with its own before the first round."""
         self.rounds = 0
         self.level = Pressure.NONE
         """How full the disk was in the last round."""
-        self.on_removed: Callable[[int, int], Awaitable[None]] | None = None
-        """Gets the log's former start and the number of unexpired segments that a round removed, before the queues follow."""
-        self.on_pressure: Callable[[], None] = lambda: None
-        """Called in each round while the disk is so full that files go at any hour."""
-        self.needed_by_new_slaves: Callable[[], int] | None = None
-        """Returns that offset for slaves that connected during this round. It is called before each removal and must not wait."""
         self.unindexed: tuple[int, str] | None = None
         """Set while the indexes have no disk space: the log offset below which they are durable, and the error text."""
         self._host = host
@@ -89,13 +74,11 @@ class Cleaner:
         while True:
             with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
                 await self.clear_removed()
-            if self.before_round is not None:
-                await self.before_round()
+            await self.policy.before_round()
             with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
                 await self.expire()
-            if self.after_round is not None:
-                with suppress(DiskFull):
-                    await self.after_round()
+            with suppress(DiskFull):
+                await self.policy.after_round()
             if trio.current_time() >= self._noted_s + NOTE_S:
                 with suppress(DiskFull):
                     await self.note_clock()
@@ -152,17 +135,17 @@ class Cleaner:
         self.rounds += 1
         level = self._admit().level
         if level is not Pressure.NONE:
-            self.on_pressure()
+            self.policy.on_pressure()
         if not (at_once or due or level is not Pressure.NONE):
             return 0
         truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
         ages, planned_by = await self.segment_ages(now_ms), self._store.config
         expired = await self._not_held(deletable(planned_by, ages, Pressure.EXPIRED))
-        spare = 0 if forced and not (expired and self.may_force) else min(expired, await self._unneeded())
+        spare = 0 if forced and not (expired and self.policy.can_refuse_force) else min(expired, await self._unneeded())
         count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
-        if count and self.kept_from is not None:  # a full disk may need only one segment
+        if count:  # a full disk may need only one segment
             size, wanted = self._store.log.segment_size, count if at_once else min(count, max(expired, 1))
-            kept = await self.kept_from(self._store.min_phy + wanted * size)
+            kept = await self.policy.kept_from(self._store.min_phy + wanted * size)
             count = max(0, min(count, (kept - self._store.min_phy) // size))
         if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
             await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
@@ -170,7 +153,7 @@ class Cleaner:
         while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
             if gone >= spare and not at_once and not await self._still_forced():
                 break
-            if not (at_once or self.may_remove is None or await self.may_remove(self._store.log.segments[0].end)):
+            if not (at_once or await self.policy.may_remove(self._store.log.segments[0].end)):
                 break
             if gone < expired and not at_once and not await self._not_held(1):  # a rule has changed, or this slave became the master
                 break
@@ -181,20 +164,20 @@ class Cleaner:
             gone += 1
         if gone:
             self._admit()  # the next steps may take minutes
-            if not at_once and self.on_removed is not None:
-                await self.on_removed(start, max(0, gone - expired))
+            if not at_once:
+                await self.policy.on_removed(start, max(0, gone - expired))
             await self.follow_min()
         return gone
 
     async def _not_held(self, count: int) -> int:
         """How many of the oldest `count` segments no topic holds."""
-        if not count or self.held_from is None:
+        if not count:
             return count
-        held_from = await self.held_from()
+        held_from = await self.policy.held_from()
         return sum(segment.end <= held_from for segment in self._store.log.segments[:count])
 
     async def _still_forced(self) -> bool:
-        return self.may_force is None or (await self.may_force() and self._pressure().level is Pressure.FORCE)
+        return not self.policy.can_refuse_force or (await self.policy.may_force() and self._pressure().level is Pressure.FORCE)
 
     async def segment_ages(self, now_ms: int) -> list[int | None]:
         store = self._store
@@ -209,7 +192,7 @@ class Cleaner:
             await self._save_oldest_units()
         except DiskFull:  # without the segment, only the queue files know the next queue offsets
             return False
-        if not forced and self.needed_by_new_slaves is not None and self.needed_by_new_slaves() < log.segments[0].end:
+        if not forced and self.policy.needed_by_new_slaves() < log.segments[0].end:
             return False
         await disk.ready()
         if durability.truncating or durability.truncations != truncations:
@@ -261,7 +244,7 @@ class Cleaner:
     async def _unneeded(self) -> int:
         """How many of the oldest segments are no longer needed."""
         log = self._store.log
-        needed = min([log.max_phy, *[await loaded(self._host.disk, needed_from) for needed_from in self.needs]])
+        needed = min([log.max_phy, *[await loaded(self._host.disk, needed_from) for needed_from in self.policy.needs]])
         return sum(segment.end <= needed for segment in log.segments)
 
     async def follow_min(self) -> None:

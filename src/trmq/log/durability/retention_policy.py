@@ -1,0 +1,86 @@
+"""`RetentionPolicy`: all that the `Cleaner` asks of the layers above the store, and all that it tells them.
+
+A segment can be kept with three strengths:
+
+    needs, needed_by_new_slaves   it stays although it has expired; a full disk removes it
+    held_from                     it does not count as expired; a full disk removes it
+    kept_from, may_remove         it stays even on a full disk
+
+The base class keeps nothing, so a store without a broker follows only its configuration. A broker has `broker.retention.policy`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Protocol
+
+BEYOND_THE_LOG = 1 << 62
+"""A log offset that keeps nothing."""
+
+
+class Slaves(Protocol):
+    """The slaves of a master. Each method returns the lowest log offset that they still need."""
+
+    def needed_from(self) -> int: ...
+
+    def needed_by_new_slaves(self) -> int:
+        """Only for the slaves that have connected since `needed_from` was called."""
+
+
+class RetentionPolicy:
+    """It lives as long as the open store. The methods are in the order in which a round of the cleaner calls them."""
+
+    def __init__(self) -> None:
+        self.needs: list[Callable[[], int]] = []
+        """Each returns the lowest log offset that is still needed, by slaves or by waiting messages. It may raise `WouldBlock`."""
+        self._slaves: Slaves | None = None
+
+    @contextmanager
+    def keeping_for(self, slaves: Slaves) -> Iterator[None]:
+        """Keep what these slaves need, while a master serves them."""
+        self.needs.append(slaves.needed_from)
+        self._slaves = slaves
+        try:
+            yield
+        finally:
+            # A new list, because the cleaner may be in the middle of the old one.
+            self.needs = [need for need in self.needs if need != slaves.needed_from]
+            self._slaves = None
+
+    @property
+    def can_refuse_force(self) -> bool:
+        """Whether `may_force` is to be asked. Otherwise a full disk removes segments at once, and nobody's needs are read."""
+        return False
+
+    async def before_round(self) -> None:
+        """Called before each periodic round, and not before one that an operator starts."""
+
+    def on_pressure(self) -> None:
+        """The disk is so full that expired segments go at any hour."""
+
+    async def held_from(self) -> int:
+        """The lowest log offset that the retention of a single topic needs. From there on, no segment counts as expired."""
+        return BEYOND_THE_LOG
+
+    async def kept_from(self, wanted: int) -> int:
+        """The round wants to remove the log below `wanted`. Returns the lowest log offset that must stay even on a full disk."""
+        return BEYOND_THE_LOG
+
+    async def may_force(self) -> bool:
+        """Whether the oldest segment may go, if only the full disk allows its removal."""
+        return True
+
+    async def may_remove(self, end: int) -> bool:
+        """Whether the oldest segment, which ends at `end`, may go. False keeps it even on a full disk."""
+        return True
+
+    def needed_by_new_slaves(self) -> int:
+        """Asked before each removal, because a slave may have connected during the round. It must not wait."""
+        return BEYOND_THE_LOG if self._slaves is None else self._slaves.needed_by_new_slaves()
+
+    async def on_removed(self, start: int, unexpired: int) -> None:
+        """The log began at `start`, and the round has removed so many `unexpired` segments. The queues have not followed yet."""
+
+    async def after_round(self) -> None:
+        """Called after each periodic round. May raise `DiskFull`."""
