@@ -12,7 +12,7 @@ from broker.features.test_compaction import SEGMENT, SMALL, create, expire, fill
 from broker.harness import BrokerRig, Client, running
 from broker.pair import pair
 from broker.stopping import does_not_serve
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.roles.loading import COMPACTION_LOGS

@@ -94,7 +94,7 @@ async def test_keys_do_not_pile_up_before_the_index(how: str, autojump_clock: Mo
 
 
 async def test_delay_levels_that_are_due_together_take_turns(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.broker.delay.queue_worker.BATCH_MAX", 1)
+    monkeypatch.setattr("trmq.broker.delay.worker.BATCH_MAX", 1)
     async with running(message_delay_level="1s 1s 1s") as lab:
         put, ends = lab.broker.store.append, set()
 

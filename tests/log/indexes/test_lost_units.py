@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from log.store_world import SMALL, Machine, put, serving
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.common.message_filter import Filter
 from trmq.errors import Unreadable
 from trmq.log.base.index_files import CorruptIndex

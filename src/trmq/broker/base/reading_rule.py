@@ -22,7 +22,7 @@ from trmq.log.base.config_file import IF_UNREADABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.runtime.durable_file import Replacement, read_file
 
-from .queue_cursor import QueueUnit
+from .queue_unit import QueueUnit
 
 logger = logging.getLogger("trmq.broker")
 T = TypeVar("T")

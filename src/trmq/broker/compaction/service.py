@@ -15,7 +15,7 @@ from math import inf
 import msgspec
 import trio
 
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.tables.attributes import is_compacted

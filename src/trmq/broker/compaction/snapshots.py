@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.common.record import FIXED_SIZE, STORE_TIME_END, decode_record, store_time
 from trmq.errors import CorruptRecord

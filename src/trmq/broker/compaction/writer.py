@@ -17,7 +17,7 @@ import msgspec
 import trio
 
 from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.record import decode_record, properties_of, record_size
 from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange

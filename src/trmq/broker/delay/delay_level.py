@@ -1,29 +1,39 @@
-"""`Level`: the cursor of one delay level, and the times at which this process first saw its messages."""
+"""`Level`: the progress of one delay level, and the times at which this process first saw its messages."""
 
 from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from functools import partial
 
 import trio
 
-from trmq.broker.base.queue_cursor import Cursor, unit_at
+from trmq.broker.base.queue_unit import QueueUnit, unit_at
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import Store
+from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import SCHEDULE_TOPIC
 
 SEEN_STEPS = 64
 """A level records arrival times with a precision of its delay divided by this number."""
 
 
-class Level(Cursor):
+class Level:
     """Levels count from 1. A `retired` level is not in the configuration any more, so only its messages tell its delay."""
 
     def __init__(self, number: int, delay_ms: int, *, retired: bool = False) -> None:
-        super().__init__(SCHEDULE_TOPIC, number - 1)
         self.number = number
+        self.queue_id = number - 1
+        self.offset = 0
+        """The queue offset of the head: the next message to deliver."""
+        self.index: QueueIndex | None = None
+        self.lowered = False
+        """`fit` has lowered the offset. An elected master must write that into the log."""
+        self.usable = True
+        """False while the queue's index cannot be read."""
         self.delay_s = delay_ms / 1000
         self.retired = retired
         self.stored = 0
@@ -36,10 +46,24 @@ class Level(Cursor):
     def __str__(self) -> str:
         return f"delay level {self.number}"
 
+    @property
+    def end(self) -> int:
+        """The queue offset after the last message."""
+        return 0 if self.index is None else self.index.max_offset
+
     def fit(self, store: Store) -> None:
-        super().fit(store)
+        """Look the queue up again and bring `offset` into its range. Raises one of `UNUSABLE`."""
+        self.usable, self.index = False, None
+        queue = self.index = store.queue(SCHEDULE_TOPIC, self.queue_id)
+        self.lowered |= self.offset > self.end
+        self.offset = 0 if queue is None else min(max(self.offset, queue.min_offset), queue.max_offset)
+        self.usable = True
         if self.retired:
             self.delay_s = self._head_delay_s(store) or self.delay_s
+
+    def read(self, store: Store, unit: QueueUnit) -> memoryview | None:
+        """The unit's record, None if it is gone. Raises `WouldBlock` if it is not in memory."""
+        return read_nowait(store.disk, partial(store.record, unit.phy, unit.size))
 
     def _head_delay_s(self, store: Store) -> float:
         """The delay of the head, 0 if it is unknown."""

@@ -2,7 +2,7 @@
 
 A message with a DELAY property waits in the schedule topic, queue `level - 1`. Its consume-queue unit carries the time of
 delivery instead of a tags code. A level has one delay and store times hardly ever go back, so its queue is sorted by time: only the head
-matters. A `QueueWorker` delivers.
+matters. A `DelayWorker` delivers.
 
 delayOffset.json is durable only after the copies that it counts (`metadata`). After a power loss, a copy that was not durable is delivered
 again (P-DLY-3). The price is duplicates from at most one interval of the file.
@@ -25,7 +25,7 @@ import attrs
 import trio
 from msgspec import UNSET
 
-from trmq.broker.base.queue_cursor import QueueUnit
+from trmq.broker.base.queue_unit import QueueUnit
 from trmq.broker.base.version import next_version
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
@@ -42,7 +42,7 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 
 from .delay_level import Level
-from .queue_worker import QueueWork, QueueWorker
+from .worker import DelayWorker
 
 PATH = "config/delayOffset.json"
 LEVEL_BITS = 16
@@ -58,7 +58,7 @@ class DelayStatistics:
     lost: int
 
 
-class DelayService(Feature, QueueWork[Level]):
+class DelayService(Feature):
     """Delayed delivery of one broker. Call `load` before `start`."""
 
     topic, properties, waiting = SCHEDULE_TOPIC, frozenset({DELAY}), "delayed messages"
@@ -68,21 +68,20 @@ class DelayService(Feature, QueueWork[Level]):
         service = self._service = broker.store_service
         self._store, self._levels_ms = broker.store, broker.store.config.delay_levels_ms
         self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put_as_it_is)
-        self.worker: QueueWorker[Level] = QueueWorker(
-            self, service, broker.commit, lambda: broker.metadata.mark(PATH), lambda: broker.config.flush_delay_offset_interval / 1000
-        )
-        self.worker.cursors.update((queue_id, Level(queue_id + 1, delay)) for queue_id, delay in enumerate(self._levels_ms))
+        save, save_after_s = lambda: broker.metadata.mark(PATH), lambda: broker.config.flush_delay_offset_interval / 1000
+        self.worker = DelayWorker(self.handle, service, broker.commit, save, save_after_s)
+        self.worker.levels.update((queue_id, Level(queue_id + 1, delay)) for queue_id, delay in enumerate(self._levels_ms))
         self.version = DataVersion(counter=0, state_version=0, timestamp=service.host.wall_ms())
 
     @property
     def levels(self) -> list[Level]:
-        return list(self.worker.cursors.values())
+        return list(self.worker.levels.values())
 
     def level(self, number: int) -> Level:
         """The level of this number, also if it was removed from the configuration."""
-        if number - 1 not in self.worker.cursors:
-            self.worker.cursors[number - 1] = Level(number, max(self._levels_ms), retired=True)
-        return self.worker.cursors[number - 1]
+        if number - 1 not in self.worker.levels:
+            self.worker.levels[number - 1] = Level(number, max(self._levels_ms), retired=True)
+        return self.worker.levels[number - 1]
 
     # --- into the schedule topic
 
@@ -112,7 +111,7 @@ class DelayService(Feature, QueueWork[Level]):
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         """Messages have reached a queue of the schedule topic."""
-        if (level := self.worker.cursors.get(queue_id)) is not None:
+        if (level := self.worker.levels.get(queue_id)) is not None:
             level.note(max_offset, trio.current_time())
             self.worker.arrived(queue_id, max_offset)
 
@@ -127,29 +126,9 @@ class DelayService(Feature, QueueWork[Level]):
     def needed_from(self) -> int:
         return self.worker.needed_from()
 
-    def wait_until(self, cursor: Level, unit: QueueUnit) -> float | None:
-        wait_s, now = self._wait_s(cursor, unit.code), trio.current_time()
-        if wait_s <= 0:
-            return None
-        if unit.offset != cursor.offset:
-            return now  # commit first, then look at this new head alone
-        if now < (latest := cursor.latest()):
-            return min(now + wait_s, latest)
-        if cursor.longer[0] != unit.offset and (record := cursor.read(self._store, unit)) is not None:
-            cursor.longer = unit.offset, cursor.longer_s(record, unit.code)
-            return now
-        return None
-
-    def skipped_is_due(self, cursor: Level, unit: QueueUnit, record: memoryview, skipped_s: float) -> bool:
-        return self._wait_s(cursor, unit.code) <= 0 or skipped_s >= cursor.delay_s + cursor.longer_s(record, unit.code)
-
-    def _wait_s(self, level: Level, due_ms: int) -> float:
-        """How long the message has to wait by the wall clock."""
-        return (due_ms - self._service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
-
-    def handle(self, cursor: Level, unit: QueueUnit, message: StoredMessage) -> bool:
+    def handle(self, level: Level, unit: QueueUnit, message: StoredMessage) -> bool:
         """The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must pass no put hook."""
-        source = source_field(cursor.number, unit.offset)
+        source = source_field(level.number, unit.offset)
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
         return self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)
 

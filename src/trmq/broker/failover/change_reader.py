@@ -18,7 +18,7 @@ from functools import partial
 import msgspec
 import trio
 
-from trmq.broker.base.queue_cursor import QueueUnit, unit_at
+from trmq.broker.base.queue_unit import QueueUnit, unit_at
 from trmq.broker.base.reading_rule import member_record, must_read
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay

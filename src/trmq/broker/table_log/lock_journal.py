@@ -19,7 +19,7 @@ import msgspec
 import trio
 
 from trmq.broker.base.master_work import beyond_the_disk_limit
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import member_record, must_read
 from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.write.batcher import WriteBatcher

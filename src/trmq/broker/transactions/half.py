@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.write.put_hooks import Encoded, PutRequest
 from trmq.common.record import CRC_MASK, decode_record, encode_record
 from trmq.errors import CorruptRecord, MessageIllegal

@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from trmq.broker.base.queue_cursor import unit_at
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.common.record import decode_record
