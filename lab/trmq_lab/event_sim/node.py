@@ -126,8 +126,8 @@ class BrokerNode(Machine):
     def _flushed(self) -> None:
         self.role.flushed()
 
-    def note_role(self, *, stands_back: bool = False) -> None:
-        self.identity = self.identity.in_role(self.config, "", stands_back=stands_back)
+    def note_role(self, *, demoted: bool = False) -> None:
+        self.identity = self.identity.in_role(self.config, "", demoted=demoted)
 
     def _started(self, log_min: int, log_end: int) -> BrokerStarted:
         config = self.config

@@ -31,7 +31,7 @@ class SlaveRole(Role):
         self.node, self.world, self.store, self.log = node, node.world, node.store.store, node.store.log
         self.durability, self.follower = node.store.durability, Follower(self.store)
         self.rules = SlaveJoin(self.store, was_master=node.identity.was_master)
-        node.note_role(stands_back=self.rules.was_master)
+        node.note_role(demoted=self.rules.was_master)
         self.link: HaLink | None = None
         self.session: SlaveSession
         self.backoff = Backoff()
@@ -126,7 +126,7 @@ class SlaveRole(Role):
         self.session = SlaveSession(node.config, self.log, MasterAddress((name, 0), name, token), self.follower.end, world.clock)
         self.link = master.port.accept(node, self.receive, self.retry)
         self.rules.connected()
-        node.note_role(stands_back=self.rules.was_master)
+        node.note_role(demoted=self.rules.was_master)
         world.at(self.session.deadline, node, self.check_silence, self.link)
         world.at(self.session.heartbeat_at, node, self.heartbeat, self.link)
         hello = self.session.hello(self.store.flushed, self.durability.durable_flushed)

@@ -405,9 +405,9 @@ class BrokerState:
         """Write all appended records. Raises `DiskFull`: then none is stored."""
         await self.batcher.commit()
 
-    async def note_role(self, *, stands_back: bool = False, changed: bool = False) -> None:
+    async def note_role(self, *, demoted: bool = False, changed: bool = False) -> None:
         """Save the current role in the store; see `save_identity`."""
-        self.identity = await save_identity(self.host, self.identity, self.config, self.metadata, stands_back=stands_back, changed=changed)
+        self.identity = await save_identity(self.host, self.identity, self.config, self.metadata, demoted=demoted, changed=changed)
 
     # --- callbacks of the store, the tables and the services
 

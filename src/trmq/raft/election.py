@@ -94,7 +94,7 @@ class Fitness(NamedTuple):
     unfit_to_lead: bool = False
     """It would serve badly, as with a full disk. It can win an election. But it takes no transfer, and as the leader it hands over."""
     log_start: int = 0
-    """The offset of the oldest record. Of two logs with the same end, the one that begins earlier is preferred. Messages call it `begins`."""
+    """The offset of the oldest record (`begins` in messages). Of two logs with the same end, the one that begins earlier is better."""
     intact: bool = True
     """False while the log may lack records that this member has acknowledged, as after any crash."""
     rebooted: bool = False

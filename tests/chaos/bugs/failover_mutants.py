@@ -55,7 +55,7 @@ def slaves_vouch_for_everybody(patch: Patch) -> None:
 @mutant("P-ALO-3", scenarios=("read_on_then_emptied",))
 def empty_masters_are_taken_for_new(patch: Patch) -> None:
     """After a restart, a master forgets that it began with an empty store."""
-    patch.setattr(Identity, "may_lack", lambda self, host, how: self.takes_over)
+    patch.setattr(Identity, "may_lack_records", lambda self, host, how: self.succeeds_another_master)
 
 
 @mutant("P-ACK-11", scenarios=("reads_beside_a_slow_slave",))

@@ -38,7 +38,7 @@ def replaced(owner: Any, name: str, value: Any) -> Seed:
 
 
 def keeps_the_old_role(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, Identity, "in_role", lambda original, self, *args, stands_back: original(self, *args, stands_back=self.was_master))
+    wrap(patch, Identity, "in_role", lambda original, self, *args, demoted: original(self, *args, demoted=self.was_master))
 
 
 async def keep_follower(store: Any, follower: Any) -> None:

@@ -82,7 +82,7 @@ class ElectedRoles:
         catching_up = broker.replica.holds(Condition.CATCHING_UP)
         if broker.identity.catches_up or catching_up:
             broker.identity.catches_up = catching_up
-            await broker.note_role(stands_back=broker.is_slave and broker.identity.was_master, changed=True)
+            await broker.note_role(demoted=broker.is_slave and broker.identity.was_master, changed=True)
 
     def role(self) -> ElectedMaster | ElectedSlave:
         broker, failover, rule = self._broker, self._failover, self._failover.serving.rule

@@ -19,9 +19,12 @@ def doubt_as_master(broker: BrokerState) -> None:
         lacks = not failover.serving.intact or not failover.position()[0]  # before the first epoch, nothing was committed
         is_new = not end and broker.last_stop in CLEAN
     else:
-        lacks, is_new = identity.may_lack(broker.host, broker.last_stop), broker.last_stop == "new" and not identity.takes_over
+        lacks, is_new = (
+            identity.may_lack_records(broker.host, broker.last_stop),
+            broker.last_stop == "new" and not identity.succeeds_another_master,
+        )
     broker.holders.log_may_lack_acks = lacks
-    parted = identity.part(broker.now_ms(), end, lacks=lacks, is_new=is_new, stored_ms=broker.store.last_store_ms)
+    parted = identity.record_divergence(broker.now_ms(), end, lacks=lacks, is_new=is_new, stored_ms=broker.store.last_store_ms)
     guard.may_have_diverged, guard.parted_at = parted or not keeps_committed, end
     if parted and not identity.began_empty:
         guard.parted_at, guard.own_from = identity.parted_at, end

@@ -129,7 +129,7 @@ async def prepare_master_tables(broker: BrokerState) -> None:
     if broker.failover is not None:
         broker.topics.take_over(broker.failover.serving.epoch)
         broker.metadata.mark(topics.PATH)
-    elif identity.takes_over:
+    elif identity.succeeds_another_master:
         broker.topics.take_over()
         broker.metadata.mark(topics.PATH)
         logger.info("this broker takes over as the master of %s: its log ends at %d", broker.config.broker_name, end)

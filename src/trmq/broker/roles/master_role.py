@@ -194,7 +194,7 @@ class MasterRole:
                     broker.config.broker_name,
                     self._replication.newer,
                 )
-                await broker.note_role(stands_back=True)
+                await broker.note_role(demoted=True)
                 broker.rounds.restart_role()
                 return
             await trio.sleep(LOOK_S)

@@ -96,7 +96,7 @@ class SlaveRole:
         return RoleHandlers(handlers(as_slave), accepts_sends=False)
 
     async def prepare(self) -> None:
-        await self._broker.note_role(stands_back=self._joining.rules.was_master)
+        await self._broker.note_role(demoted=self._joining.rules.was_master)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """A slave has no port of its own."""
@@ -205,11 +205,11 @@ class SlaveRole:
 
     async def _note_role(self) -> None:
         async with self._noting:
-            news = self._broker.identity.follow(self._joining.parted_at, self._broker.now_ms())
+            news = self._broker.identity.copy_divergence(self._joining.parted_at, self._broker.now_ms())
             doubt_as_slave(self._broker)
             if self._broker.identity.log_id != self._joining.log_id:
                 self._broker.identity.log_id, news = self._joining.log_id, True
-            await self._broker.note_role(stands_back=self._joining.rules.was_master, changed=news)
+            await self._broker.note_role(demoted=self._joining.rules.was_master, changed=news)
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:
         """The master says that a table changed."""

@@ -1,21 +1,19 @@
-"""`trmq/role.json`: the broker that owns a store, and its last role. Apache ignores this file.
+"""`trmq/role.json`: the broker that owns a store, its last role, and whether its log may have lost records. Apache ignores this file.
 
-The store id distinguishes two stores with the same broker id. The role matters when a slave's log is longer than its master's. A former
-master may save the extra tail to a file and truncate. A former slave may not, because its master has lost data.
+The configuration says what a broker is now. Two decisions need to know what the store was before:
+
+**May a slave truncate a tail that its master lacks?** A former master may: it wrote that tail itself, and was replaced. It saves the tail
+to a file first. A former slave may not: it copied the tail, so its master has lost data, and this may be the last copy. So a *demoted*
+master keeps its old role in the file, until a new master has accepted its log.
+
+**May a master trust the offsets of consumers?** A failover, a power cut or a lost disk can take the end of the log after consumers have
+read it. New messages then get the same queue offsets, and a consumer that goes on at its old offset skips them. The *divergence point* is
+the log offset up to which both histories are equal. For a while, the *doubt period*, the broker checks consumers that are beyond it.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
      "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
 
-* `offsetsFollowLog`: the consumer offsets never became durable before their messages.
-* `notesRemovals`: removed queues are in `trmq/deleted-topics.json`. Earlier versions did not note them.
-* `bootId` shows whether the machine has rebooted. Only then can a crash have lost the end of the log.
-* `partedAt`: the log offset beyond which consumers may have read another log. `partedMs` is the time at which it was noted. For a while,
-  neither a restart nor another failover raises this offset.
-* `beganEmpty`: `partedAt` was noted when the store was created. An earlier log was lost with its disk, and consumers that started later
-  have read only this log.
-* `stoodBack`: this was a master's store, then another broker was the master, and this store has not followed it yet.
-* `logId`: the store in which this log began, if that is another one.
-* `catchesUp`: under elections, the broker may not have copied again yet what an unclean stop has lost.
+The names of the fields are stored, so they stay: "parted" means diverged, and "stood back" means demoted.
 """
 
 from __future__ import annotations
@@ -36,36 +34,49 @@ PATH = "trmq/role.json"
 CLEAN = ("clean", "new", "apache-clean")
 """The results of recovery that mean that the log lost nothing."""
 DOUBT_MS = 600_000
-"""How long `partedAt` applies. Clients look for a new master every 30 s, but some are offline for longer."""
+"""The doubt period. Clients look for a new master every 30 s, but some are offline for longer."""
 EMPTY_DOUBT_MS = 60_000
-"""How long `partedAt` applies to a new store. Most new stores replace no older one, so a restart should not affect consumers."""
+"""The doubt period of a new store. Most new stores replace no older one, so a restart should not affect their consumers for long."""
 
 
 class Identity(Body):
-    """The content of the file. `role` is the value of brokerRole, or "" if no role was saved yet."""
+    """The content of the file."""
 
     role: str = ""
+    """The value of brokerRole, or "" if no role was saved yet."""
     cluster_name: str = ""
     broker_name: str = ""
     broker_id: int = 0
     store_id: str = ""
+    """Random. It distinguishes two stores with the same broker id."""
     offsets_follow_log: bool = False
+    """The consumer offsets never became durable before their messages. Earlier versions did not ensure that."""
     notes_removals: bool = False
+    """Removed queues are in `trmq/deleted-topics.json`. Earlier versions did not note them."""
     boot_id: str = ""
+    """The machine's boot id when the role was saved. If it has changed, the page cache is lost, and with it the unflushed end of the log."""
     parted_at: int = 0
+    """The divergence point. Within the doubt period, neither a restart nor another failover raises it."""
     parted_ms: int = 0
+    """The wall time at which the doubt period began; 0 if there is no divergence point."""
     began_empty: bool = False
+    """The divergence point was noted when the store was created. An earlier log may have been lost with its disk, but consumers that
+    started later have read only this log."""
     stood_back: bool = False
+    """Demoted: this was a master's store, then another broker was the master, and this store has not followed it yet."""
     catches_up: bool = False
+    """Under elections: the broker may not have copied again yet what an unclean stop has lost. A clean stop does not hide that."""
     log_id: str = ""
+    """The id of the store in which this log began, if that is another one."""
 
     @property
     def was_master(self) -> bool:
+        """Whether the end of the log is this broker's own writing. That includes a demoted master."""
         return self.role.endswith("_MASTER")
 
     @property
-    def takes_over(self) -> bool:
-        """Whether another broker was the master before this one."""
+    def succeeds_another_master(self) -> bool:
+        """For a new master: whether another broker was the master before it."""
         return self.role == "SLAVE" or self.stood_back
 
     def renamed(self, config: BrokerConfig) -> str | None:
@@ -78,13 +89,19 @@ class Identity(Body):
             f"to undo this, set brokerName={self.broker_name} (the default is the host's name, which changes with a container)"
         )
 
-    def in_role(self, config: BrokerConfig, boot_id: str, *, stands_back: bool) -> Identity:
-        """The identity of this store in the configured role. A former master that `stands_back` keeps its old role."""
-        if stands_back:
+    def in_role(self, config: BrokerConfig, boot_id: str, *, demoted: bool) -> Identity:
+        """The identity of this store in the configured role."""
+        # A former master starts as a slave, and may crash before it has truncated its tail. If the file said SLAVE by then, the next start
+        # would take that tail for a copy that its master has lost, and wait for the operator. `stood_back` matters if it becomes the master
+        # again instead: it must then count as newer than the master in between, and doubt what consumers have read there.
+        if demoted:
             return replace(self, stood_back=True, notes_removals=True)
-        place = config.broker_role, config.broker_cluster_name, config.broker_name, config.broker_id, self.store_id
         return Identity(
-            *place,
+            role=config.broker_role,
+            cluster_name=config.broker_cluster_name,
+            broker_name=config.broker_name,
+            broker_id=config.broker_id,
+            store_id=self.store_id,
             offsets_follow_log=True,
             notes_removals=True,
             boot_id=boot_id,
@@ -95,30 +112,45 @@ class Identity(Body):
             log_id=self.log_id,
         )
 
-    def may_lack(self, host: Host, how: str) -> bool:
-        """Whether consumers may have read more than this new master's log holds. `how` is the last stop, as recovery reports it."""
-        return self.takes_over or how == "new" or (how not in CLEAN and (not host.boot_id or self.boot_id != host.boot_id))
+    def may_lack_records(self, host: Host, last_stop: str) -> bool:
+        """Whether consumers may have read more than this new master's log holds. `last_stop` is recovery's word for the last stop."""
+        # An empty store may replace a lost disk, whose consumers still run.
+        is_new_store = last_stop == "new"
+        # A kill loses nothing that a consumer has read, because the page cache survives. Without boot ids, each crash may be a power cut.
+        may_have_rebooted = not host.boot_id or self.boot_id != host.boot_id
+        may_have_lost_power = last_stop not in CLEAN and may_have_rebooted
+        return self.succeeds_another_master or is_new_store or may_have_lost_power
 
-    def follow(self, parted_at: int | None, now_ms: int) -> bool:
-        """Copy `partedAt` from the master, and return whether it changed. This slave may be promoted before the consumers of an older log
-        have reconnected. The period starts again, because a second loss keeps the offset of the first."""
+    def copy_divergence(self, parted_at: int | None, now_ms: int) -> bool:
+        """For a slave: take the master's divergence point, or None if it has none. Returns whether the file must be written.
+
+        The master may die before the consumers of the lost log have reconnected. This slave then succeeds it, and must still check them."""
         if parted_at is None and not self.parted_ms:
             return False
-        self.parted_at, self.parted_ms, self.began_empty = (0, 0, False) if parted_at is None else (parted_at, now_ms, False)
+        # The period starts again even at the same offset: the master may have had a second loss, which keeps the point of the first.
+        self.parted_at = parted_at or 0
+        self.parted_ms = 0 if parted_at is None else now_ms
+        self.began_empty = False
         return True
 
-    def part(self, now: int, end: int, *, lacks: bool, is_new: bool, stored_ms: int) -> bool:
-        """Set `partedAt` if this log, which ends at `end`, `lacks` messages that consumers may have read. Returns whether it applies.
-
-        `stored_ms` is the time of the last record. The time since then does not count between two losses: the group may have been down."""
-        self.parted_ms = min(self.parted_ms, now)  # if the clock was set back, the period starts again
-        recently = now - self.parted_ms < (EMPTY_DOUBT_MS if self.began_empty else DOUBT_MS)
-        if lacks:
-            recently |= bool(self.parted_ms) and not self.began_empty and stored_ms - self.parted_ms < DOUBT_MS
-            self.parted_at, self.parted_ms = min(self.parted_at, end) if recently else end, now
-            self.began_empty = is_new
-            return True
-        return recently
+    def record_divergence(self, now: int, end: int, *, lacks: bool, is_new: bool, stored_ms: int) -> bool:
+        """For a new master whose log ends at `end`: note a divergence point if the log `lacks` messages that consumers may have read.
+        Returns whether a doubt period runs now. `is_new` says that the store is new, and `stored_ms` is the time of its last record."""
+        # The clock was set back. The period starts again, and does not last until the clock has caught up.
+        self.parted_ms = min(self.parted_ms, now)
+        in_doubt_period = now - self.parted_ms < (EMPTY_DOUBT_MS if self.began_empty else DOUBT_MS)
+        # Nothing was lost this time. But a clean restart within the period of an earlier loss must not end that period.
+        if not lacks:
+            return in_doubt_period
+        # The log ends within the period of an earlier loss. The group may have been down since, however long ago that is. Then the
+        # consumers of the first lost log have had no chance to return.
+        ended_in_doubt_period = bool(self.parted_ms) and not self.began_empty and stored_ms - self.parted_ms < DOUBT_MS
+        # A second loss soon after the first. With the later point, a consumer of the first lost log would skip the messages between the two.
+        keeps_earlier_point = in_doubt_period or ended_in_doubt_period
+        self.parted_at = min(self.parted_at, end) if keeps_earlier_point else end
+        self.parted_ms = now
+        self.began_empty = is_new
+        return True
 
 
 def load_identity(host: Host) -> Identity:
@@ -134,23 +166,28 @@ def load_identity(host: Host) -> Identity:
 
 
 async def save_identity(
-    host: Host, identity: Identity, config: BrokerConfig, metadata: Metadata, *, stands_back: bool = False, changed: bool = False
+    host: Host, identity: Identity, config: BrokerConfig, metadata: Metadata, *, demoted: bool = False, changed: bool = False
 ) -> Identity:
-    """Save the configured role durably, unless the file has it already. On a full disk the file is written later, after the role's tables,
-    because only a running broker can free space. `stands_back` sets `stoodBack` and keeps the old role. `changed` means that `identity` is
-    newer than the file."""
-    wanted = identity.in_role(config, host.boot_id, stands_back=stands_back)
+    """Save the configured role durably, unless the file has it already. A `demoted` master keeps its old role. `changed` means that
+    `identity` is newer than the file. `metadata` is the writer of the broker's tables."""
+    wanted = identity.in_role(config, host.boot_id, demoted=demoted)
     if changed or identity != wanted or not host.disk.exists(PATH):
         await _write(host, metadata, encode_body(wanted))
     return wanted
 
 
 async def _write(host: Host, metadata: Metadata, text: bytes) -> None:
-    await metadata.write_or_wait()  # tables first: otherwise a crash could leave two masters with the same state version
-    if not metadata.full and PATH not in metadata.paths:  # once registered, the file is always written with the tables
+    # The tables go first. A promoted slave has raised the state version in them, by which name servers know the newer master. If a crash
+    # kept only the role, the next start would see no promotion, and two masters would have the same state version.
+    await metadata.write_or_wait()
+    # Once `metadata` has the file, only it may write it. Otherwise its older text could replace this one later.
+    written_with_tables = PATH in metadata.paths
+    if not metadata.full and not written_with_tables:
         with suppress(DiskFull):
             await persist(host.disk, PATH, text)
             return
+    # The disk is full, or was. The broker must start all the same, because only a running broker can free space. So `metadata` writes the
+    # file when there is room, and after all tables.
     metadata.register(PATH, lambda: [text], after_all=True)
     metadata.mark(PATH)
     if not metadata.full:
