@@ -54,7 +54,7 @@ class Identity(Body):
     notes_removals: bool = False
     """Removed queues are in `trmq/deleted-topics.json`. Earlier versions did not note them."""
     boot_id: str = ""
-    """The machine's boot id when the role was saved. If it has changed, the page cache is lost, and with it the unflushed end of the log."""
+    """The machine's boot id when the role was saved. With another one, the page cache is lost, and the unflushed end of the log."""
     parted_at: int = 0
     """The divergence point. Within the doubt period, neither a restart nor another failover raises it."""
     parted_ms: int = 0
@@ -145,7 +145,7 @@ class Identity(Body):
         # The log ends within the period of an earlier loss. The group may have been down since, however long ago that is. Then the
         # consumers of the first lost log have had no chance to return.
         ended_in_doubt_period = bool(self.parted_ms) and not self.began_empty and stored_ms - self.parted_ms < DOUBT_MS
-        # A second loss soon after the first. With the later point, a consumer of the first lost log would skip the messages between the two.
+        # A second loss soon after the first. With the later point, a consumer of the first lost log would skip the messages in between.
         keeps_earlier_point = in_doubt_period or ended_in_doubt_period
         self.parted_at = min(self.parted_at, end) if keeps_earlier_point else end
         self.parted_ms = now
