@@ -205,14 +205,20 @@ async def test_moved_timers_use_up_no_send_limit(autojump_clock):
         assert lab.brokers["b"].send_limits.refused("topic", "orders") == 0
 
 
-async def test_a_dead_letter_that_returns_to_its_first_group_is_not_copied_again(autojump_clock):
-    async with two_groups() as (_, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
-        await producer.send("orders", b"x", queue=OLD)
-        await (await anext(consumer)).nack(delay_level=-1)
-        for name in "aba":
-            assert (await drain(mq, name))[1]
-            await undo_drain(Session(mq, Lines()), [name])
-        assert await mq.admin.dead_letters("billing") == 2
+async def test_a_dead_letter_that_returns_to_its_first_group_is_there_once_and_moves_on(autojump_clock):
+    async with two_groups() as (lab, mq, producer):
+        async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+            await producer.send("orders", b"x", queue=OLD)
+            await (await anext(consumer)).nack(delay_level=-1)
+        assert (await drain(mq, "a"))[1]
+        await undo_drain(Session(mq, Lines()), ["a"])
+        assert (await drain(mq, "b"))[1]
+        lab.crash("b")
+        await lab.start_broker("c")
+        await add_group(Session(mq, Lines()), "c")
+        assert (await drain(mq, "a"))[1]
+        letters = await mq.admin.topic_stats("%DLQ%billing")
+        assert [(stats.queue.broker_name, stats.max_offset) for stats in letters] == [("a", 1), ("c", 1)]
 
 
 async def test_a_running_broadcasting_group_is_named(autojump_clock):

@@ -243,3 +243,17 @@ async def test_a_send_in_one_batch_with_enqueued_messages_fails_alone_at_its_tim
             await producer.send("T", "fails")
         await producer.flush()
         assert await stored(rig) == 101
+
+
+async def test_a_buffer_that_a_limit_has_filled_holds_up_no_send_without_an_order_to_keep(autojump_clock, seed):
+    async with running(seed) as rig, rig.mq.producer(buffer_messages=200, drain_timeout=60) as producer:
+        await rig.admin.create_topic("Free")
+        await rig.admin.limit_topic("T", 10)
+        await producer.send_batch("T", [producer.prepare("T", "debt") for _ in range(20)])
+        for number in range(200):
+            await producer.enqueue("T", b"%d" % number)
+        await trio.sleep(0.5)
+        with trio.fail_after(0.3):
+            await producer.send("Free", "x", sharding_key="k")
+        with trio.fail_after(4), suppress(SendFailed):
+            await producer.send("T", "x")

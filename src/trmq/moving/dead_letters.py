@@ -29,6 +29,13 @@ async def unmoved(source: BrokerGroup, spans: Spans) -> Spans:
     return {place: span for place, span in left.items() if span}
 
 
+async def forget_progress(broker: BrokerGroup) -> None:
+    """For a group that takes sends again. The groups that have its copies may be drained and stopped before its own next drain."""
+    for (topic, group), offsets in (await broker.tables.offsets()).items():
+        for queue_id in offsets if group == PROGRESS_GROUP and topic in broker.topics else ():
+            await broker.tables.commit(group, topic, queue_id, 0)
+
+
 async def move_dead_letters(source: BrokerGroup, target: BrokerGroup, letters: Spans, on_moved: Callable[[int], None]) -> None:
     if letters and PROGRESS_GROUP not in (await source.tables.groups()).subscription_group_table:
         await source.tables.write_group(SubscriptionGroupConfig(PROGRESS_GROUP), None)

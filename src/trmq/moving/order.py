@@ -14,12 +14,15 @@ from enum import StrEnum
 import msgspec
 import trio
 
+from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError, RemoteRefused, RequestTimeout
 from trmq.message import PAUSED, WRITE
+from trmq.route.kv import ORDER_TOPICS
 from trmq.wire import fastjson
-from trmq.wire.bodies.route import TopicConfig
-from trmq.wire.codes import RequestCode
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import KVTable, TopicConfig
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import GroupLimit
 
 from .broker_group import BrokerGroup, Spans
@@ -40,14 +43,14 @@ async def ordered_topics(groups: Groups, topics: Collection[str]) -> set[str]:
     found: set[str] = set()
     for broker in groups.values():
         own = broker.topics.keys() & topics
-        found |= {topic for topic in own if _keeps_keys_together(broker.topics[topic])}
+        found |= {topic for topic in own if keeps_keys_together(broker.topics[topic])}
         readers = await readers_of([broker])
         orderly = await _orderly_groups(broker, {group for topic in own - found for group in readers.get(topic, ())})
         found |= {topic for topic in own if orderly & readers.get(topic, set())}
     return found
 
 
-def _keeps_keys_together(config: TopicConfig) -> bool:
+def keeps_keys_together(config: TopicConfig) -> bool:
     """A key of a compaction topic, and a lite topic, must also stay in one queue."""
     attributes = config.attributes
     return config.order or attributes.get("message.type") in ("FIFO", "LITE") or attributes.get("cleanup.policy") == "COMPACTION"
@@ -84,6 +87,21 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
                         f"nothing was changed: the pause of {topic} would last until the {state} group {group} has read it; "
                         "let that group run, or delete it"
                     )
+
+
+async def check_order_flags(instance: Instance, topics: Collection[str]) -> None:
+    """Raises `ConfigError` for topics in the name servers' list of ordered ones. A broker gives these order=true at each registration."""
+    try:
+        answer = await instance.name_servers.ask(RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ORDER_TOPICS})
+    except RemoteRefused as error:
+        if error.code != ResponseCode.QUERY_NOT_FOUND:
+            raise
+        return
+    if fixed := decode_body(answer.body, KVTable).table.keys() & topics:
+        raise ConfigError(
+            f"nothing was changed: the name servers have an orderTopicConf for {listed(fixed)}, so Apache's brokers would refuse their "
+            "sends during the drain; remove each with `mqadmin updateOrderConf -m delete -t TOPIC`"
+        )
 
 
 async def _why_it_reads_nothing(broker: BrokerGroup, group: str, topic: str) -> str:

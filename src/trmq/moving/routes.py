@@ -13,6 +13,7 @@ from trmq.message import WRITE
 
 from . import order
 from .broker_group import BrokerGroup
+from .dead_letters import forget_progress
 from .marks import remove_mark
 from .order import Ordered
 from .readers import give_offsets, readers_of
@@ -66,6 +67,8 @@ async def _check_order(session: Session, names: Collection[str], plan: Plan, cho
         )
     if ordered and choice is Ordered.pause:
         await order.check_pause(groups, ordered, [taker for topic in ordered for taker in change.takers(groups, topic)])
+    if ordered and choice is Ordered.ignore and not all(groups[name].separates_routes for name in change.closed):
+        await order.check_order_flags(session.instance, ordered)
     return ordered
 
 
@@ -91,6 +94,9 @@ async def change_routes(session: Session, names: Collection[str], plan: Plan, or
 async def _apply(session: Session, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:
     """The routes pass through states that nobody has asked for. So with a pause, each group refuses the `ordered` topics before it can
     appear in such a state."""
+    for name in change.opened:  # before any pause, because this fails while a name server is down
+        await remove_mark(session.instance, name)
+        await forget_progress(groups[name])
     paused = sorted(ordered) if pauses else []
     leaving = [groups[name] for name in change.closed if groups[name].is_open]
     for topic in paused:
@@ -104,7 +110,6 @@ async def _apply(session: Session, groups: Groups, change: RouteChange, ordered:
         for topic in sorted(topics):
             await groups[name].permit(topic, WRITE)
     for name in change.opened:
-        await remove_mark(session.instance, name)
         await groups[name].open()
     await ask_together([groups[name] for name in change.closed], BrokerGroup.withdraw_routes)
     for name, topics in change.new_homes.items():  # only now: Apache's brokers took sends until their routes were withdrawn

@@ -21,6 +21,7 @@ from trmq.client.admin.tables import attribute_changes
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError
 from trmq.message import SENDS_STATE, WRITE
+from trmq.moving.order import keeps_keys_together
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.bodies.route import TopicConfig
@@ -235,7 +236,7 @@ def _replaces_limit(present: Config | None, wanted: Config) -> bool:
 
 
 def _is_ordered(topic: Config) -> bool:
-    return isinstance(topic, TopicConfig) and (topic.order or topic.attributes.get("message.type") == "FIFO")
+    return isinstance(topic, TopicConfig) and keeps_keys_together(topic)
 
 
 def _opens_too_soon(present: TopicConfig, wanted: TopicConfig) -> bool:

@@ -4,7 +4,8 @@ One task keeps the time, and each request has a task. They belong to the client,
 
 A broker refuses a whole batch for one bad message. Then each message is sent again alone, and only the bad one fails.
 
-A rate limit fails no enqueued message: nothing was stored, so it returns to the buffer. A caller of `send` waits only for its `timeout`.
+A rate limit fails no enqueued message: nothing was stored, so it returns to the buffer. Meanwhile a `send` passes the buffer, unless it
+has to stay behind buffered messages of its topic.
 
 **No failure passes unnoticed.** After an enqueued message has failed, every `flush` raises. The closing producer raises the failures that
 no caller has got (`receipts`). Rejected: a `flush` that raises a failure only once. Its caller may not be the one who enqueued the
@@ -151,8 +152,10 @@ class Outbox:
         self, message: Message, queue: MessageQueue | None, selector: Selector | None, timeout: float | None, *, hurry: bool
     ) -> SendResult:
         alone = selector is not None or timeout is not None or not self._limits.can_batch(message)
-        if alone and queue is None and message.sharding_key is None:
-            return await self._sender.send(message, timeout=timeout, selector=selector)
+        has_no_order = queue is None and message.sharding_key is None
+        passes_a_limit = self.buffer.is_slowed and (has_no_order or not self.buffer.has_topic(message.topic))
+        if (alone and has_no_order) or passes_a_limit:
+            return await self._sender.send(message, timeout=timeout, queue=queue, selector=selector)
         entry = _Buffered(message, queue, alone=alone, watched=True)
         entry.selector, entry.timeout = selector, timeout
         self._add(entry, trio.current_time(), hurry=hurry)

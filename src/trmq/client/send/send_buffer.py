@@ -169,6 +169,14 @@ class SendBuffer(Generic[E]):
         oldest = next(iter(self.inside or self.outside), None)
         return oldest is not None and oldest.number <= number
 
+    @property
+    def is_slowed(self) -> bool:
+        """Whether a rate limit has refused a request lately. The buffer may then stay full for minutes."""
+        return bool(self._slowed)
+
+    def has_topic(self, name: str) -> bool:
+        return name in self._topics or any(entry.message.topic == name for entry in self.outside)
+
     def withdraw(self, entry: E) -> bool:
         """Remove an entry that is in no request yet, and say whether that was so."""
         if entry in self.outside:
@@ -218,8 +226,12 @@ class SendBuffer(Generic[E]):
         """In place of `ended`, if a rate limit has refused the request. Those of its messages that are not `staying` are finished."""
         topic = self._close(request)
         self._slowed[request.entries[0].message.topic, request.place] = _Slowed(resume_at)
-        for entry in reversed(staying):
-            _join_lane(topic, entry).entries.move_to_end(entry, last=False)
+        first = next(iter(topic.lanes[request.place].entries), None)
+        if staying and first is not None and first.number < staying[0].number:  # an earlier request of the lane has returned already
+            self._sort_again(topic, topic.queues, staying)
+        else:
+            for entry in reversed(staying):
+                _join_lane(topic, entry).entries.move_to_end(entry, last=False)
         for entry in request.entries:
             if entry.lane is None:
                 self._release(entry)
