@@ -226,7 +226,7 @@ class Links:
         for conn in self.connections():
             conn.request_then(RequestCode.HEART_BEAT, None, body, lambda answer: None, language)
             if is_probe:
-                state.heard_at_probe = conn.heard
+                conn.states[LinkState].heard_at_probe = conn.heard
 
     def connections(self) -> list[Connection]:
         return [conn for conn in self._open.values() if not conn.reason]
