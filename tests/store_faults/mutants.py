@@ -423,7 +423,7 @@ def dispatch_stops(patch: Patch) -> None:
 def dispatch_ignores_confirm(patch: Patch) -> None:
     def commit(original: Any, self: Store) -> int:
         end: int = original(self)
-        waiting, self._waiting = self._waiting, []
+        waiting, self._undispatched = self._undispatched, []
         self._dispatch(waiting)
         return end
 

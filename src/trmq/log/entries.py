@@ -36,22 +36,22 @@ DISPATCHED_AT_ONCE = 1_000
 """`QueueUnits` per dispatch step. They take a few milliseconds."""
 QueueUnits: TypeAlias = tuple[Queue, int, int, int, bytes]
 """Consecutive units of a queue: queue, first queue offset, start and end of their records in the log, units."""
-Entry: TypeAlias = tuple[int, int, Sequence[QueueUnits], Sequence[Indexed], Sequence[int]]
+DispatchEntry: TypeAlias = tuple[int, int, Sequence[QueueUnits], Sequence[Indexed], Sequence[int]]
 """A record, a batch or a run of sends, for dispatch: start, end (exclusive), units, keys, and for a run the end of each send."""
 
 
-def weight(entries: Iterable[Entry]) -> int:
+def weight(entries: Iterable[DispatchEntry]) -> int:
     return sum([len(entry[2]) or 1 for entry in entries])
 
 
-def without(queues: set[Queue], entries: Iterable[Entry]) -> list[Entry]:
+def without(queues: set[Queue], entries: Iterable[DispatchEntry]) -> list[DispatchEntry]:
     """Copy the entries without the units of these deleted queues."""
     return [(start, end, [one for one in units if one[0] not in queues], keys, ends) for start, end, units, keys, ends in entries]
 
 
-def take_ready(waiting: deque[Entry], offset: int, weight_max: int) -> tuple[list[Entry], int]:
+def take_ready(waiting: deque[DispatchEntry], offset: int, weight_max: int) -> tuple[list[DispatchEntry], int]:
     """Take about `weight_max` of what ends at or below `offset`. Also returns the offset below which nothing is left."""
-    ready: list[Entry] = []
+    ready: list[DispatchEntry] = []
     while waiting:
         _, end, units, _, ends = waiting[0]
         if end > offset and not (ends and ends[0] <= offset):
@@ -67,7 +67,7 @@ def take_ready(waiting: deque[Entry], offset: int, weight_max: int) -> tuple[lis
     return ready, offset
 
 
-def _split(run: Entry, count: int) -> tuple[Entry, Entry]:
+def _split(run: DispatchEntry, count: int) -> tuple[DispatchEntry, DispatchEntry]:
     """The first `count` sends of a run, and the others. A slave may have reported only some."""
     start, end, all_units, packed, ends = run
     border, early, late = ends[count - 1], list[QueueUnits](), list[QueueUnits]()

@@ -1,11 +1,29 @@
 """`Store`: one broker's messages on disk, as plain synchronous calls. The Trio half is `service.py`.
 
-**A put exists once `commit` has returned.** `append` encodes the record, assigns both offsets from memory and keeps the index entries.
-`commit` writes, dispatches up to `confirm` and calls `on_arrival` once per changed queue. If it raises `DiskFull`, no record appended since
-the last commit exists, and no queue offset was used up (P-LOG-5). `DiskFailed` is fatal.
+The messages of all topics are *records* of one commit log. A *log offset* (`phy`) is a byte position in it. Two indexes are derived from the
+log. A *consume queue* has one *unit* of 20 bytes for each message of a queue, and the unit's number is the message's *queue offset*. The
+*key index* finds records by key. Consumers see a message only when it is in its consume queue.
 
-**Three marks.** `max_phy`: written, so it survives a kill of the process. `flushed`: durable. `confirm`: dispatched and visible to
-consumers. `confirm` follows `max_phy` under ASYNC_FLUSH and `flushed` under SYNC_FLUSH. Replication may hold it back further.
+A message passes three stages:
+
+    append     encodes the record, and assigns its log offset and its queue offset, all in memory
+    commit     writes all records that were appended since the last commit, the *group*, with one call (group commit)
+    dispatch   enters written records into the indexes, up to `confirm`, and calls `on_arrival` once per changed queue
+
+"Commit" means that write, and not the agreement of a quorum. **A message exists once `commit` has returned.** If `commit` raises
+`DiskFull`, no record of the group exists, and no queue offset was used up (P-LOG-5). `DiskFailed` is fatal.
+
+**Three log offsets mark the progress.** `flushed` and `confirm` never exceed `max_phy`.
+
+    max_phy    written, so it survives a kill of the process
+    flushed    synced, so it survives a power cut
+    confirm    visible to consumers (Kafka's high watermark). It follows `max_phy` under ASYNC_FLUSH and `flushed` under SYNC_FLUSH.
+               Replication may hold it back further, with `confirm_limit`.
+
+**No call waits for a slow disk**, because one event loop serves all clients. It raises `WouldBlock`, and the caller waits and calls again.
+If the operating system blocks the write of a group, a thread finishes it. The next group is gathered meanwhile, at the offsets that follow.
+
+**A slave uses the same class, but does not append.** Its `Follower` writes the master's bytes into the log, and dispatches by reading them.
 
 **A queue is opened on first use**, so a store with thousands of queues starts as fast as one with a single queue. A queue's next offset is
 the max offset of its index plus the number of its messages that wait for dispatch.
@@ -21,6 +39,7 @@ import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from trmq.common.inner_batch import inner_count
 from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
@@ -39,7 +58,7 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.consumequeue.unpacking import Unpacker
-from trmq.log.entries import DISPATCHED_AT_ONCE, Entry, LogDispatcher, Queue, QueueUnits, take_ready, weight, without
+from trmq.log.entries import DISPATCHED_AT_ONCE, DispatchEntry, LogDispatcher, Queue, QueueUnits, take_ready, weight, without
 from trmq.log.index.key_index import WAITING_MAX, Indexed, KeyIndex
 from trmq.log.reader import StoreReader
 from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, RETRY_TOPIC_BYTES_MAX, TRANSACTION_MASK, decode_properties
@@ -48,6 +67,14 @@ QUEUE_FOLDER = "consumequeue"
 _crc32 = zlib.crc32
 _pack_head = HEAD_V4.pack
 _pack_unit = UNIT.pack
+
+
+class BlockedGroup(NamedTuple):
+    """A group whose write is still running. The disk may yet refuse it."""
+
+    entries: list[DispatchEntry]
+    offsets_before: list[tuple[Queue, int]]
+    """Each of its queues, with the next queue offset that it had before the group."""
 
 
 class Store(StoreReader):
@@ -67,9 +94,11 @@ class Store(StoreReader):
         self.indexes = indexes
         self.index = index
         self.on_arrival: Callable[[str, int, int], None] | None = None
+        """Called with the topic, the id and the new max offset of a queue that has got units."""
         self.on_commit: Callable[[int], None] | None = None
-        """Called with the new max_phy after each commit that wrote something (the flusher waits for it)."""
-        self.on_backlog: Callable[[], None] = lambda: None  # dispatch needs another step: call `set_confirm` again soon
+        """Called with the new max_phy after each commit that wrote something. The flusher and the replication wait for it."""
+        self.on_backlog: Callable[[], None] = lambda: None
+        """Called when dispatch needs another step. The owner must call `set_confirm` again soon."""
         self.flushed = log.max_phy
         self.confirm = log.max_phy
         self.confirm_limit: int | None = None
@@ -79,7 +108,7 @@ class Store(StoreReader):
         self.follower: LogDispatcher | None = None
         self.last_store_ms = 0
         self.refuse_writes: str | None = None
-        """Why puts are refused (disk too full), None if they are not."""
+        """Why appends are refused (disk too full), None if they are not."""
         self.paused: Callable[[], Awaitable[None]] | None = None
         """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `WouldBlock`."""
         self.closed = False
@@ -88,16 +117,22 @@ class Store(StoreReader):
         self.opened_queue = self._queues.get
         """Finds a queue by (topic, queue id) if it is open."""
         self._opened = 0
+        """How many queues were ever opened. It gives each `Queue` its number."""
         self.queues_dropped = 0
-        """Grows when a `Queue` may have become invalid."""
-        self._batch: list[Entry] = []
+        """Grows when a `Queue` may have become invalid, so that callers drop those that they have cached."""
+        self._group: list[DispatchEntry] = []
+        """Appended and not yet committed, in the order of the log."""
+        self._group_ms = 0
+        """The store time of the group's records. The clock is read once per group."""
         self._touched: dict[Queue, None] = {}
-        self._held: tuple[list[Entry], list[tuple[Queue, int]]] = [], []
-        """The entries of a blocked write, and the next offsets that their queues had before it."""
-        self._waiting: deque[Entry] = deque()  # committed, above confirm
-        self._gone: set[Queue] = set()  # deleted, while entries below `_gone_end` may still name them
-        self._gone_end = 0
-        self._group_ms = 0  # store time of the records in `_batch`
+        """The queues of `_group`, as an ordered set. For all other queues, `committed_next` equals `next_offset`."""
+        self._blocked = BlockedGroup([], [])
+        """The group before `_group`, while its write is blocked. Otherwise it must be empty."""
+        self._undispatched: deque[DispatchEntry] = deque()
+        """Committed, but not wholly below `confirm`. In the order of the log."""
+        self._deleted: set[Queue] = set()
+        """Deleted queues that entries may still name. All such entries end at or below `_deleted_end`."""
+        self._deleted_end = 0
         self._store_v6 = len(config.store_host) == HOST_V6_SIZE
 
     # --- marks
@@ -113,7 +148,7 @@ class Store(StoreReader):
     @property
     def dispatched(self) -> int:
         """The start of the first record that waits for dispatch. `confirm` may lie inside a batch, which is dispatched whole."""
-        return self._waiting[0][0] if self._waiting else self.confirm
+        return self._undispatched[0][0] if self._undispatched else self.confirm
 
     @property
     def writable(self) -> bool:
@@ -138,20 +173,21 @@ class Store(StoreReader):
         again: bool = False,
         decoded: Mapping[str, str] | None = None,
     ) -> Put:
-        """Gather one record. Raises `MessageIllegal`, `DiskFull`, `LogError` when closed, or `WouldBlock`; nothing has changed then.
-        `again` means that the body was accepted before, so it may exceed the present size limit. In a timed topic, `decoded` may hold the
-        properties that decide the time.
+        """Add one record to the group. Raises `MessageIllegal`, `DiskFull`, `WouldBlock`, or `LogError`; nothing has changed then.
 
-        Records of prepared and rolled-back transactions get no queue unit and queue offset 0 (ref:store#2).
+        `again` means that the message was accepted before, as a retry or a delayed message was. So it may exceed the present size limit.
+        In a *timed* topic, where messages wait for their delivery, a unit holds the time of delivery in place of `tags_code`. `decoded` may
+        hold the properties that decide that time.
         """
         queue = self._queues.get((topic, queue_id)) or self._open_for_append(topic, queue_id)
         log = self.log
-        store_ms = self._group_ms if self._batch else self._begin_group()
+        store_ms = self._group_ms if self._group else self._begin_group()
         topic_bytes = queue.topic_bytes
         body_size = len(body)
         size = FIXED_SIZE + body_size + len(topic_bytes) + len(properties)
         if body_size > self.config.max_message_size or len(properties) > SHORT_BYTES:
             check_message(body_size, self.config.max_message_size, properties, again=again)
+        # The usual record is encoded here, without a further call: a short topic, IPv4 hosts, no transaction flag and no inner batch.
         if len(topic_bytes) <= V1_TOPIC_BYTES_MAX and len(born_host) == HOST_V4_SIZE and not self._store_v6 and not sys_flag & UNCOMMON:
             phy = log.place(size)
             queue_offset = queue.next_offset
@@ -181,7 +217,9 @@ class Store(StoreReader):
             queue.next_offset = queue_offset + 1
             self._touched[queue] = None
             indexed = ((topic, keys, phy, store_ms),) if keys else ()
-            self._batch.append((phy, end, ((queue, queue_offset, phy, end, _pack_unit(phy, size, tags_code)),), indexed, ()))
+            # A `QueueUnits` and an `DispatchEntry`. They are plain tuples, because a named one would cost each message a call.
+            queue_units = queue, queue_offset, phy, end, _pack_unit(phy, size, tags_code)
+            self._group.append((phy, end, (queue_units,), indexed, ()))
             return Put(phy, queue_offset, size)
         return self._append_any(
             queue, body, properties, flag, sys_flag, born_ms, born_host, reconsume_times, tags_code, keys, prepared_offset, store_ms
@@ -202,7 +240,11 @@ class Store(StoreReader):
         prepared_offset: int,
         store_ms: int,
     ) -> Put:
-        """The general path of `append`, for long topics, IPv6 hosts, inner batches and records without a queue."""
+        """The general path of `append`, for long topics, IPv6 hosts, inner batches and records without a queue.
+
+        An inner batch is one record with several messages. It takes a queue offset for each, and all its units point at that record.
+        A prepared or rolled-back transaction must reach no consumer, so its record gets no unit, and queue offset 0 (ref:store#2).
+        """
         transaction = sys_flag & TRANSACTION_MASK
         queued = transaction not in UNQUEUED
         store_host = self.config.store_host
@@ -236,17 +278,19 @@ class Store(StoreReader):
                 tags_code = unit_tags(queue.topic, decode_properties(properties), store_ms, self.config.delay_levels_ms)
         indexed = ((queue.topic, keys, phy, store_ms),) if keys and transaction not in UNINDEXED else ()
         units = _pack_unit(phy, size, INNER_TAGS if inner else tags_code) * (inner or 1)
-        self._batch.append((phy, phy + size, ((queue, queue_offset, phy, phy + size, units),) if queued else (), indexed, ()))
+        queue_units = queue, queue_offset, phy, phy + size, units
+        self._group.append((phy, phy + size, (queue_units,) if queued else (), indexed, ()))
         return Put(phy, queue_offset, size)
 
     def append_prepared(self, batch: Batch) -> Put:
-        """Gather a batch: all or nothing, in one segment, consecutive (P-LOG-6). Returns the offsets of its first record and the total
-        size. Raises the errors of `append`."""
+        """Add a producer's batch to the group: all or nothing, in one segment, consecutive (P-LOG-6). Returns the offsets of its first
+        record and the total size. Raises the errors of `append`."""
         queue = self._queues.get((batch.topic, batch.queue_id)) or self._open_for_append(batch.topic, batch.queue_id)
         queue_offset = queue.next_offset if batch.queued else 0
         units, indexed = batch.place(self.log, queue_offset, self.group_ms())
         start, end = batch.offsets[0], self.log.next_phy
-        self._batch.append((start, end, ((queue, queue_offset, start, end, units),) if batch.queued else (), indexed, ()))
+        queue_units = queue, queue_offset, start, end, units
+        self._group.append((start, end, (queue_units,) if batch.queued else (), indexed, ()))
         if batch.queued:
             queue.next_offset += len(batch)
         self._touched[queue] = None
@@ -254,44 +298,55 @@ class Store(StoreReader):
 
     def group_ms(self) -> int:
         """The store time of the next record. Raises the errors of `append`."""
-        return self._group_ms if self._batch else self._begin_group()
+        return self._group_ms if self._group else self._begin_group()
 
     def append_run(self, records: bytes, checks: list[int], units: list[QueueUnits], keys: bytes, ends: list[int]) -> None:
-        """Gather records that the kernel has encoded for `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues."""
+        """Add records that the Rust kernel has encoded. `checks` has their checksums, and `ends` the log offset after each send.
+
+        The kernel has used `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues. No append may come in between.
+        """
         log, touched = self.log, self._touched
-        self._batch.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
+        self._group.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
         log.parts.append(records)
         log.checks += checks
         log.next_phy = ends[-1]
-        for queue, first, _, _, some in units:
-            queue.next_offset = first + len(some) // UNIT_SIZE
+        for queue, first_offset, _, _, packed_units in units:
+            queue.next_offset = first_offset + len(packed_units) // UNIT_SIZE
             touched[queue] = None
 
     def _begin_group(self) -> int:
+        """Check that the store takes records, and return their store time. The other records of a group skip these checks."""
         if self.closed:
             raise LogError("the store is closed")
         if self.follows:
             raise LogError("the store copies another broker's log and accepts no messages")
         if self.refuse_writes is not None:
             raise DiskFull(self.refuse_writes)
-        if self.paused is not None and not self._batch:
+        # An elected master hands over, and its successor must catch up with the whole log. Or it commits a topic's deletion, and all
+        # replicas must delete the same messages. A group that has begun may be finished: only `look_at_clock` comes here with one.
+        if self.paused is not None and not self._group:
             raise WouldBlock(self.paused)
         self.last_store_ms = self._group_ms = stamp_ms(self._now_ms(), self.last_store_ms)
         return self._group_ms
 
     def look_at_clock(self) -> None:
-        """Give later appends the present store time, not that of the group's first record. Raises the errors of `append`."""
-        if self._batch:
+        """Give later appends the present store time, not that of the group's first record. Raises the errors of `append`.
+
+        A group can stay open for seconds behind a blocked write. A delay counts from the store time, so an old one would shorten it.
+        """
+        if self._group:
             self._begin_group()
 
     def commit(self) -> int:
-        """Write the gathered records, dispatch up to `confirm` and return `max_phy`. Raises `DiskFull` (none of them exists), `DiskFailed`
-        or `WouldBlock`. After `WouldBlock`, wait and call again to get the result of the same group. If that group is refused, records
-        appended meanwhile are dropped too. Otherwise the following call commits them."""
+        """Write the group, dispatch up to `confirm` and return `max_phy`. Raises `DiskFull` (no record of it exists) or `DiskFailed`.
+
+        After `WouldBlock`, wait and call again to get the result of the same group. If that group is refused, records appended meanwhile
+        are dropped too. Otherwise the following call commits them.
+        """
         if self.log.blocked is not None:
-            return self._settle()
-        batch = self._batch
-        if not batch:
+            return self._finish_blocked_group()
+        group = self._group
+        if not group:
             return self.log.max_phy
         try:
             end = self.log.commit()
@@ -299,62 +354,76 @@ class Store(StoreReader):
             self.rollback()
             raise
         except WouldBlock:
-            self._held = batch, [(queue, queue.committed_next) for queue in self._touched]
-            self._take_as_committed()
+            # The write goes on in a thread. The next group builds on this one's queue offsets, and a rollback of that next group must not
+            # free them. So they count as committed now, and the former ones are kept in case the disk refuses the write.
+            self._blocked = BlockedGroup(group, [(queue, queue.committed_next) for queue in self._touched])
+            self._close_group()
             raise
-        self._take_as_committed()
-        self._publish(batch, end)
+        self._close_group()
+        self._announce_written(group, end)
         return end
 
-    def _settle(self) -> int:
-        """Finish the blocked group. Raises `WouldBlock` while its write is running."""
-        batch, before = self._held
+    def _finish_blocked_group(self) -> int:
+        """Take the result of the blocked write. Raises `WouldBlock` while it is running."""
+        blocked = self._blocked
         try:
             end = self.log.commit()
         except DiskFull:
-            self._held = [], []  # a follower's blocked write ends here too, and must find no entries
-            for queue, committed_next in before:
+            # This master may become a slave, whose blocked writes end here too. Left-over entries would then be dispatched in place of
+            # the copied records: an acknowledged message would be in no queue, and a refused one would have a unit.
+            self._blocked = BlockedGroup([], [])
+            # The records appended meanwhile have the offsets that follow the refused ones. Both groups are undone, or queues had gaps.
+            for queue, committed_next in blocked.offsets_before:
                 queue.committed_next = committed_next
                 self._touched[queue] = None
             self.rollback()
             raise
-        self._held = [], []
-        self._publish(batch, end)
+        self._blocked = BlockedGroup([], [])
+        self._announce_written(blocked.entries, end)
         return end
 
-    def _take_as_committed(self) -> None:
+    def _close_group(self) -> None:
+        """Begin an empty group. `rollback` no longer undoes the former one."""
         for queue in self._touched:
             queue.committed_next = queue.next_offset
         self._touched.clear()
-        self._batch = []
+        self._group = []
 
-    def _publish(self, batch: list[Entry], end: int) -> None:
+    def _announce_written(self, group: list[DispatchEntry], end: int) -> None:
+        """The log is written up to `end`. Tell the flusher and the replication, and dispatch what consumers may see."""
         try:
-            if self.on_commit is not None:  # before dispatch, so that slaves write the records meanwhile
+            # Before dispatch, so that the slaves write the records meanwhile.
+            if self.on_commit is not None:
                 self.on_commit(end)
-        finally:  # the records are committed: even if the callback fails, their queue offsets must not be assigned again
+        finally:
+            # Also if the callback has failed. The records are in the log and own their queue offsets, so their units must follow.
             sync_flush = self.config.sync_flush
-            if not batch:
-                pass  # a follower has no entries: it dispatches from the log
-            elif not self._waiting and not sync_flush and (self.confirm_limit is None or self.confirm_limit >= end):
+            if not group:
+                # The blocked write of a slave has ended. It has no entries, because its `Follower` dispatches from the log.
+                pass
+            elif not self._undispatched and not sync_flush and (self.confirm_limit is None or self.confirm_limit >= end):
+                # The records wait for no earlier record, no flush and no slave.
                 self.confirm = end
-                self._dispatch(batch)
-            else:  # dispatch as many entries as arrive, so that the backlog never grows
-                self._waiting += batch
-                self.set_confirm(self.flushed if sync_flush else end, weight(batch))
+                self._dispatch(group)
+            else:
+                # A consumer must not see what a power cut or a failover can still take away. If there is a backlog, this step dispatches
+                # as many entries as have arrived, so that busy producers cannot make it grow.
+                self._undispatched += group
+                self.set_confirm(self.flushed if sync_flush else end, weight(group))
 
     def rollback(self) -> None:
-        """Forget everything appended since the last commit."""
+        """Forget the group, and free its log offsets and queue offsets. A blocked group before it stays."""
         for queue in self._touched:
             queue.next_offset = queue.committed_next
         self._touched.clear()
-        self._batch = []
+        self._group = []
         self.log.rollback()
 
     # --- dispatch
 
     def set_confirm(self, offset: int, at_once: int = DISPATCHED_AT_ONCE) -> None:
         """Dispatch the written records below `offset`, or their first part if they are many. `confirm` never moves back."""
+        # On a slave, the `Follower` moves `confirm` as it dispatches. Moving it here would pass records that have no units yet.
         if self.follows:
             return
         if offset > self.log.max_phy:
@@ -363,7 +432,8 @@ class Store(StoreReader):
             offset = self.confirm_limit
         if offset <= self.confirm:
             return
-        ready, self.confirm = take_ready(self._waiting, offset, at_once)
+        ready, self.confirm = take_ready(self._undispatched, offset, at_once)
+        # A slave's ack or a flush has released more than one step can dispatch. Doing all at once would stall the event loop.
         if self.confirm < offset:
             self.on_backlog()
         if ready:
@@ -374,15 +444,17 @@ class Store(StoreReader):
         self.confirm_limit = None
         self.set_confirm(self.log.max_phy, 1 << 62)
 
-    def _dispatch(self, entries: list[Entry]) -> None:
-        if self._gone:
-            entries = without(self._gone, entries)
-            if self.confirm >= self._gone_end:
-                self._gone.clear()
+    def _dispatch(self, entries: list[DispatchEntry]) -> None:
+        # A topic was deleted while some of its messages were appended but not dispatched. Their units would bring the queue's files
+        # back. They are left out only here, because a deletion that searched the whole backlog would stall the event loop.
+        if self._deleted:
+            entries = without(self._deleted, entries)
+            if self.confirm >= self._deleted_end:
+                self._deleted.clear()
         index = self.index
         touched: dict[Queue, None] = {}
         keyed: list[Indexed] = []
-        for _, _, all_units, indexed, _ in entries:
+        for _start, _end, all_units, indexed, _send_ends in entries:
             for queue, queue_offset, phy, end, units in all_units:
                 queue.index.extend(queue_offset, phy, end, units)
                 touched[queue] = None
@@ -412,7 +484,7 @@ class Store(StoreReader):
     @property
     def behind(self) -> bool:
         """Whether records are written but not dispatched, or not durable."""
-        return bool(self._waiting) or self.flushed < self.log.max_phy or self.confirm < self.log.max_phy
+        return bool(self._undispatched) or self.flushed < self.log.max_phy or self.confirm < self.log.max_phy
 
     def segment_ages(self, now_ms: int) -> list[int | None]:
         """The age (ms) of each full segment, oldest first, or None if unknown. It is the age of the next segment's first record. Segments
@@ -424,6 +496,7 @@ class Store(StoreReader):
     # --- queues
 
     def _open_for_append(self, topic: str, queue_id: int) -> Queue:
+        """Topic and queue id become names of folders, so they are checked here, once per queue."""
         size = len(topic.encode())
         if not 0 < size <= RETRY_TOPIC_BYTES_MAX or "/" in topic or topic in (".", ".."):
             raise MessageIllegal(f"topic {topic[:80]!r} cannot be stored: 1 to {RETRY_TOPIC_BYTES_MAX} bytes without '/' are allowed")
@@ -475,9 +548,10 @@ class Store(StoreReader):
         self.queues_dropped += 1
         for key in keys:
             queue = self._queues.pop(key, None)
+            # Some of its messages are appended but not dispatched: see `_dispatch`.
             if queue is not None and queue.next_offset > queue.index.max_offset:
-                self._gone.add(queue)
-                self._gone_end = self.log.next_phy
+                self._deleted.add(queue)
+                self._deleted_end = self.log.next_phy
 
     def close_files(self) -> None:
         """Close all handles without writing."""
@@ -487,4 +561,4 @@ class Store(StoreReader):
         self.log.close()
 
 
-__all__ = ["QUEUE_FOLDER", "Entry", "Queue", "Store"]
+__all__ = ["QUEUE_FOLDER", "DispatchEntry", "Queue", "Store"]
