@@ -61,7 +61,7 @@ def test_a_fast_path_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str)
     async def takes_a_fast_path() -> bool:
         async with running() as lab:
             text = "".join(f"{key}\x01{value}\x02" for key, value in properties.items())
-            return send._read(text, lab.broker.put_hooks).fast_path is not None
+            return send._summarise(text, lab.broker.put_hooks).fast_path is not None
 
     assert trio.run(takes_a_fast_path, clock=MockClock(autojump_threshold=0)) == is_short
     short = trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))

@@ -1,12 +1,27 @@
-"""Sending: one message (10, 310) or a batch (320, or any of them with `batch`), stored and answered.
+"""The handlers of a producer's sends: one message (request codes 10, 310), or a batch (320, or any of them with `batch`).
 
-This is the meaning of a send, and the hot path of a broker without the kernel (`send_runs`). Each message costs one typed header, one topic
-lookup, one pass over the properties, one append and one formatted answer. Nothing waits here. `MainPort.finish` commits once per read
-batch, and the answers are sent after that.
+This is the reference implementation of a send, and the hot path of a broker without the Rust kernel. The kernel's path (`send_runs`) must
+give the same bytes, and leaves all unusual sends to this file.
 
-A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY; POP_CK is removed. A
-DELAY level sends it through the schedule topic, a retry message beyond its limit into the dead-letter topic. With
-duplicateWindowKeys, a send that repeats a stored message stores nothing (`repeats`).
+**A handler only appends to memory, and never waits.** It returns a `SendAnswer`. The port writes the records of one socket read together,
+and sends the answers after that. If the message's WAIT property is not "false", its answer also waits for the flush and the slaves that
+the configuration asks for. A handler that cannot go on raises `WouldBlock` before it has stored anything, and is run again later. A large
+batch is a generator: other connections run at each `yield`, so the broker's tables may change there.
+
+A send takes one of four paths:
+
+    _send            an ordinary message: its properties stay encoded. Usual timers and half messages too, with a `FastPath`
+    _send_general    a message whose properties are decoded and changed: delay levels, retries, priorities, lite topics
+    _batch_in_steps  a batch, as one record for each message
+    _inner_in_steps  a batch for a batch topic, as one record for all its messages (an *inner batch*)
+
+A *put hook* moves a message that must wait into a system topic: a delayed message, a timer, or the *half message* that begins a
+transaction. A consumer group's failed messages come back through its retry topic, and end in its dead-letter topic.
+
+A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if it has none, a UNIQ_KEY (its id); POP_CK is removed.
+
+With duplicateWindowKeys, sends are idempotent. The *window* maps the hash of each recent topic and UNIQ_KEY to the log offset (`phy`) of
+its record. A producer that has missed an answer sends again; it gets the place of the first copy, and nothing is stored (`repeats`).
 
 Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#msgCheck`,
 `SendMessageProcessor#sendMessage`.
@@ -100,7 +115,8 @@ def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> 
     except RemoteProtocolError:
         if "b" in command.ext or "topic" not in command.ext:
             raise
-        header = command.header(SendMessage)  # some clients send the long names under the new codes
+        # This header has one-letter names ("b" is the topic), but some clients send the long names of code 10 under the new codes.
+        header = command.header(SendMessage)
     return _send(broker, conn, command, header)
 
 
@@ -109,18 +125,20 @@ def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
 
 
 def check_replicas(broker: BrokerState) -> None:
-    """Raises like `Replication.check`, and `NeedsMaster` if the cause is that an elected master gives up its role."""
+    """Refuse a send before it is stored, if too few replicas are in sync or an elected master gives up its role."""
     try:
         broker.replication.check()
     except RemoteProtocolError as error:
         rule = None if broker.failover is None else broker.failover.serving.rule
-        if rule is not None and (rule.over or rule.transferring):
+        # A plain refusal would fail the send. `NeedsMaster` tells the client to wait for the successor and to send there.
+        gives_up_role = rule is not None and (rule.over or rule.transferring)
+        if gives_up_role:
             raise NeedsMaster(str(error), error.response_code) from None
         raise
 
 
 def wait_for_index(broker: BrokerState) -> None:
-    """Hold the connection while the key index is too far behind. Call this before a message with many keys is stored."""
+    """Raises `WouldBlock` while the key index lags, or a sender of many keys could fill the memory. Call it before the append."""
     if broker.store.keys_behind:
         raise WouldBlock(broker.store_service.keys_indexed)
 
@@ -128,15 +146,21 @@ def wait_for_index(broker: BrokerState) -> None:
 class PropertySummary(msgspec.Struct, frozen=True, gc=False):
     """The facts about a message's properties that a send needs."""
 
-    rare: bool  # needs the slow path, which parses and encodes the properties again
-    fast_path: FastPath | None  # stores a half message or a timer that is not rare
-    alone: bool  # not allowed in a batch
+    needs_general_path: bool
+    """It has a property that the broker must check, change or remove, and there is no `fast_path` for it."""
+    fast_path: FastPath | None
+    """Stores a usual half message or timer in its system topic, without decoding the properties."""
+    forbidden_in_batch: bool
     unique: str
+    """Its UNIQ_KEY, or ""."""
     tags_code: int
-    keys: tuple[str, ...]  # the index keys, without the unique key
-    keyless: bool  # KEYS is missing or blank
-    slow: bool  # slow to index
-    waits: bool  # the answer waits for flush and slaves
+    keys: tuple[str, ...]
+    """The keys for the key index, without `unique`."""
+    keyless: bool
+    """KEYS is missing or blank."""
+    slow_to_index: bool
+    waits: bool
+    """The answer waits for flush and slaves."""
 
 
 def _pairs(text: str) -> dict[str, str]:
@@ -149,30 +173,33 @@ def _pairs(text: str) -> dict[str, str]:
     return found
 
 
-def _read(text: str, hooks: PutHooks) -> PropertySummary:
+def _summarise(text: str, hooks: PutHooks) -> PropertySummary:
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     pairs = _pairs(text)
-    unique, tags = pairs.pop(UNIQ_KEY, ""), pairs.get(TAGS)
+    unique = pairs.pop(UNIQ_KEY, "")
+    tags = pairs.get(TAGS)
     if pairs.get(KEYS, "").count(KEY_SEPARATOR) >= KEYS_MAX:
         raise RemoteProtocolError(f"a message may have {KEYS_MAX} keys at most", ResponseCode.MESSAGE_ILLEGAL)
     keys = tuple(index_keys(pairs))
+    # Only the general path removes a property with an empty name.
     rare = not hooks.rare.isdisjoint(pairs) or "" in pairs
     fast_path = fast_path_for(pairs, hooks.rare.intersection(pairs)) if rare and "" not in pairs else None
     return PropertySummary(
-        rare=rare and fast_path is None,
+        needs_general_path=rare and fast_path is None,
         fast_path=fast_path,
-        alone=not hooks.alone.isdisjoint(pairs),
+        forbidden_in_batch=not hooks.alone.isdisjoint(pairs),
         unique=unique,
         tags_code=tags_code(tags) if tags else 0,
         keys=keys,
         keyless=not pairs.get(KEYS, "").strip(),
-        slow=slow_to_index(keys, unique),
+        slow_to_index=slow_to_index(keys, unique),
         waits=pairs.get(WAIT) != "false",
     )
 
 
 def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
+    """The queue id of a static topic is logical. `send_logical` maps it, and calls this again with `physical`."""
     topic = header.topic
     if topic in broker.topics.mappings and not physical:
         return send_logical(broker, header, partial(_send, broker, conn, command, physical=True))
@@ -181,10 +208,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         config = admit(broker, header)
     queue_id = header.queue_id
     if queue_id >= config.write_queue_nums and queue_id >= config.read_queue_nums:
-        raise RemoteProtocolError(
-            f"request queueId[{queue_id}] is illegal, topic {topic} has {max(config.write_queue_nums, config.read_queue_nums)} queues",
-            ResponseCode.INVALID_PARAMETER,
-        )
+        raise _no_such_queue(topic, config, queue_id)
     if queue_id < 0:
         queue_id = broker.host.random.randrange(max(1, config.write_queue_nums))
     if SEND_RATE in config.attributes or broker.users.send_rates:
@@ -194,54 +218,63 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     body = command.body
     if not body:
         raise RemoteProtocolError("the message has no body: send at least one byte", ResponseCode.MESSAGE_ILLEGAL)
-
     text = header.properties or ""
-    own = _read(text, broker.put_hooks)
-    unique = own.unique
-    if config.attributes and own.keyless:
+    summary = _summarise(text, broker.put_hooks)
+    if config.attributes and summary.keyless:
         _check_keyless(config)
-    if own.slow:
+    if summary.slow_to_index:
         wait_for_index(broker)
-    if topic[0] == "%" or own.rare or header.sys_flag & INNER_BATCH or (own.fast_path and header.reconsume_times):
-        return _send_rare(broker, conn, command, header, config, queue_id, _pairs(text))
-    if broker.replication.policy.gated and own.waits:
+    # Retry and dead-letter topics begin with "%". A retried message keeps TRAN_MSG, and the fast path would make it a half message again.
+    if topic[0] == "%" or summary.needs_general_path or header.sys_flag & INNER_BATCH or (summary.fast_path and header.reconsume_times):
+        return _send_general(broker, conn, command, header, config, queue_id, _pairs(text))
+    if broker.replication.policy.gated and summary.waits:
         check_replicas(broker)
     if text and text[-1] != "\x02":
         text += "\x02"
-    if not unique:
+    if not (unique := summary.unique):
         unique = broker.unique_key()
         text += f"{UNIQ_KEY}\x01{unique}\x02"
     stored = text.encode() + broker.properties_suffix
     if len(stored) > PROPERTIES_BYTES_MAX:
         raise too_long(stored)
-    sys_flag = header.sys_flag
-    if config.topic_filter_type == "MULTI_TAG":
-        sys_flag |= MULTI_TAGS
+    sys_flag = header.sys_flag | MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else header.sys_flag
     store, duplicates = broker.store, broker.duplicates
+    # One call looks the key up and enters it, with the log offset that the record will most likely get.
     if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
         request = PutRequest(topic, queue_id, body, decode_properties(stored), header.flag, sys_flag)
-        if (again := repeated(broker, duplicates, command, request, hashed)) is not None:
-            return again
+        if (first_copy := repeated(broker, duplicates, command, request, hashed)) is not None:
+            return first_copy
+        # No retry: another message has the same hash, or the first copy is gone. Dropping this one would lose it.
         duplicates.window.add(hashed, phy)
-    born_ms, host, times, keys = header.born_timestamp, conn.born_host, header.reconsume_times or 0, (unique, *own.keys)
+    born_ms, born_host = header.born_timestamp, conn.born_host
+    retries = header.reconsume_times or 0
+    keys = unique, *summary.keys
     try:
-        if own.fast_path is None:
-            put, more = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys), None
+        if summary.fast_path is None:
+            put = store.append(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, born_host, retries, summary.tags_code, keys)
+            more = None
             broker.stats.put(topic, 1, put.size)
         else:
-            message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, host, times, own.tags_code, keys)
-            put, more = own.fast_path(broker, message)
+            message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, born_host, retries, summary.tags_code, keys)
+            put, more = summary.fast_path(broker, message)
     except Exception:
+        # Nothing was stored, so the window's entry would point at the record of the next sender.
         if duplicates is not None:
             duplicates.misplaced(hashed, phy, None)
         raise
+    # The record did not fit the segment, and begins the next one. With the wrong offset, a retry would not find it and be stored again.
     if duplicates is not None and put.phy_offset != phy:
         duplicates.misplaced(hashed, phy, put.phy_offset)
-    message_id, queue_offset = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper(), put.queue_offset
+    message_id = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper()
+    queue_offset, end = put.queue_offset, put.phy_offset + put.size
     answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique, more=more)
-    return SendAnswer(
-        command, answer, put.phy_offset + put.size, own.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more
-    )
+    return SendAnswer(command, answer, end, summary.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more)
+
+
+def _no_such_queue(topic: str, config: TopicConfig, queue_id: int) -> RemoteProtocolError:
+    """As in Apache, a queue that is only read still takes sends: a producer's route may be older than a change of the topic."""
+    count = max(config.write_queue_nums, config.read_queue_nums)
+    return RemoteProtocolError(f"request queueId[{queue_id}] is illegal, topic {topic} has {count} queues", ResponseCode.INVALID_PARAMETER)
 
 
 def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
@@ -270,6 +303,7 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
 
 
 def _check_keyless(config: TopicConfig) -> None:
+    """A compacted topic keeps the newest message of each key, so its messages need one."""
     if is_compacted(config):
         complaint = f"Required message key is missing: topic {config.topic_name} has cleanup.policy=COMPACTION, so set KEYS"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
@@ -282,7 +316,7 @@ def too_long(stored: bytes) -> RemoteProtocolError:
     )
 
 
-def _send_rare(
+def _send_general(
     broker: BrokerState,
     conn: Connection,
     command: Command,
@@ -291,10 +325,11 @@ def _send_rare(
     queue_id: int,
     properties: dict[str, str],
 ) -> Answer:
-    """The slow path, for delayed, retried and forwarded messages, and others without a fast path. It encodes the properties again."""
+    """The slow path, for any single message. It changes the decoded properties, passes the put hooks, and encodes them again."""
     topic = header.topic
     if header.sys_flag & INNER_BATCH or INNER_NUM in properties:
-        raise _not_inner()
+        raise _forged_inner_batch()
+    # A consumer may send on a message as it has received it. Its pop receipt and its place in a lite topic belong to the former copy.
     properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
     if properties.get(WAIT) != "false":
         check_replicas(broker)
@@ -312,17 +347,20 @@ def _send_rare(
 
 
 def _store_request(broker: BrokerState, command: Command, request: PutRequest) -> SendAnswer:
+    """Append a message with decoded properties, unless it is a producer's retry."""
     topic, queue_id, properties = request.topic, request.queue_id, request.properties
-    duplicates, hashed = broker.duplicates if has_window(topic) else None, key_hash((topic, properties[UNIQ_KEY]))
-    if duplicates is not None and (again := repeated(broker, duplicates, command, request, hashed)) is not None:
-        return again
+    duplicates = broker.duplicates if has_window(topic) else None
+    hashed = key_hash((topic, properties[UNIQ_KEY]))
+    if duplicates is not None and (first_copy := repeated(broker, duplicates, command, request, hashed)) is not None:
+        return first_copy
     lite = _is_lite(broker, topic, properties)
     moved = request if lite else broker.put_hooks.apply(request)
     put = broker.lite.append(request) if lite else broker.put_as_it_is(moved)
     if duplicates is not None:
         duplicates.window.add(hashed, put.phy_offset)
     message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
-    unique, waits = properties[UNIQ_KEY], properties.get(WAIT) != "false"
+    unique = properties[UNIQ_KEY]
+    waits = properties.get(WAIT) != "false"
     more = answer_fields(broker, moved.topic, moved.properties)
     answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
     return SendAnswer(
@@ -330,7 +368,8 @@ def _store_request(broker: BrokerState, command: Command, request: PutRequest) -
     )
 
 
-def _not_inner() -> RemoteProtocolError:
+def _forged_inner_batch() -> RemoteProtocolError:
+    """These marks say how many queue offsets a record takes. The broker sets them only on a body that it has checked and counted."""
     complaint = f"only the broker sets {INNER_NUM} and the sysFlag 0x80: leave them out, and send a batch to a batch topic"
     return RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
 
@@ -346,9 +385,10 @@ def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> 
 def _send_batch(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
     """Several messages for one queue: consecutive records, all or nothing. Very many are prepared in steps."""
     if header.sys_flag & INNER_BATCH:
-        raise _not_inner()
+        raise _forged_inner_batch()
     inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker, header)
     steps = (_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id)
+    # Most batches need only the first step. They are answered like a single send, without a turn of the event loop.
     try:
         next(steps)
     except StopIteration as end:
@@ -359,11 +399,18 @@ def _send_batch(broker: BrokerState, conn: Connection, command: Command, header:
 
 def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
     complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
-    return _not_inner() if INNER_NUM in decode_properties(properties) else RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+    return (
+        _forged_inner_batch()
+        if INNER_NUM in decode_properties(properties)
+        else RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
+    )
 
 
 def _check_part(properties: bytes) -> None:
-    """A message of a batch must fit a record of its own, as a retry or a dead letter. There a byte that is not UTF-8 takes three."""
+    """A message of a batch must fit a record of its own, as a retry or a dead letter. There a byte that is not UTF-8 takes three.
+
+    Otherwise it could never become a dead letter, and would hold back its consumer group's offset for ever.
+    """
     check_message(0, 0, encode_properties(decode_properties(properties)))
 
 
@@ -372,7 +419,7 @@ def _can_be_inner(broker: BrokerState, header: SendMessage) -> bool:
     return (
         header.topic[0] != "%"
         and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK)
-        and bool(_read(header.properties or "", broker.put_hooks).unique)
+        and bool(_summarise(header.properties or "", broker.put_hooks).unique)
     )
 
 
@@ -380,21 +427,24 @@ def _inner_in_steps(
     broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
 ) -> HandlerSteps:
     """Store a batch as one record (`trmq.common.inner_batch`). Only the batch's own keys are indexed."""
-    topic, text, count, read = header.topic, header.properties or "", 0, 0
-    for count, (_, _, own) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
-        if _read(own.decode("utf-8", "replace"), broker.put_hooks).alone:
-            raise _not_in_a_batch(own)
-        if len(own) > SHORT_BYTES:
-            _check_part(own)
-        read += len(own)
-        if not count % PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
-            read = 0
+    topic = header.topic
+    text = header.properties or ""
+    count = step_bytes = 0
+    for count, (_, _, encoded) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
+        if _summarise(encoded.decode("utf-8", "replace"), broker.put_hooks).forbidden_in_batch:
+            raise _not_in_a_batch(encoded)
+        if len(encoded) > SHORT_BYTES:
+            _check_part(encoded)
+        step_bytes += len(encoded)
+        if not count % PARTS_A_STEP or step_bytes > PROPERTY_BYTES_A_STEP:
+            step_bytes = 0
             yield
-    summary = _read(text, broker.put_hooks)
-    if summary.slow:
+    summary = _summarise(text, broker.put_hooks)
+    if summary.slow_to_index:
         wait_for_index(broker)
     if summary.waits:
         check_replicas(broker)
+    # An operator has deleted the topic between two steps. The batch would create its queue again, and outlive the deletion.
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     properties = {name: value for name, value in decode_properties(text).items() if name not in broker.put_hooks.rare}
@@ -411,6 +461,7 @@ def _inner_in_steps(
 def _batch_in_steps(
     broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
 ) -> HandlerSteps:
+    """Check and encode the messages of a batch, a part in each step. Nothing is appended before all have passed."""
     topic = header.topic
     if topic.startswith(RETRY_PREFIX):
         raise RemoteProtocolError("a batch cannot be sent to a retry topic", ResponseCode.MESSAGE_ILLEGAL)
@@ -422,49 +473,57 @@ def _batch_in_steps(
     batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
     parts: list[BatchPart] = []
     parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
-    keys = read = 0
+    key_count = step_bytes = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
-        own = _read(properties.decode("utf-8", "replace"), broker.put_hooks)
-        if config.attributes and own.keyless:
+        summary = _summarise(properties.decode("utf-8", "replace"), broker.put_hooks)
+        if config.attributes and summary.keyless:
             _check_keyless(config)
-        if own.alone:
+        if summary.forbidden_in_batch:
             raise _not_in_a_batch(properties)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
+        # Shorter properties fit a copy even if each byte grows to three.
         if len(stored) > PROPERTIES_BYTES_MAX // 3:
             if len(stored) > PROPERTIES_BYTES_MAX:
                 raise too_long(stored)
             _check_part(stored)
-        parts.append((flag, body, stored, own.tags_code, (own.unique, *own.keys) if own.unique else own.keys))
-        keys += len(own.keys)
-        if keys > BATCH_KEYS_MAX:
+        parts.append((flag, body, stored, summary.tags_code, (summary.unique, *summary.keys) if summary.unique else summary.keys))
+        key_count += len(summary.keys)
+        if key_count > BATCH_KEYS_MAX:
             raise RemoteProtocolError(
                 f"the messages of a batch may have {BATCH_KEYS_MAX} keys together; send it in parts", ResponseCode.MESSAGE_ILLEGAL
             )
-        read += len(properties)
-        if len(parts) == PARTS_A_STEP or read > PROPERTY_BYTES_A_STEP:
+        step_bytes += len(properties)
+        if len(parts) == PARTS_A_STEP or step_bytes > PROPERTY_BYTES_A_STEP:
             batch.add(parts)
             parts.clear()
-            read = 0
+            step_bytes = 0
             yield
-    large = len(batch) > 0 or keys + len(parts) >= PARTS_A_STEP  # too costly to repeat after `WouldBlock`
+    # The key index must keep up, or its backlog grows without limit. A small batch waits for it with `WouldBlock`, and is prepared again.
+    # A large one is too costly to repeat, so it indexes the keys of earlier batches itself.
+    is_large = len(batch) > 0 or key_count + len(parts) >= PARTS_A_STEP
     batch.add(parts)
-    if not large and (keys > FEW_KEYS or read > len(parts) * FEW_KEY_CHARS):
+    if not is_large and (key_count > FEW_KEYS or step_bytes > len(parts) * FEW_KEY_CHARS):
         wait_for_index(broker)
-    while large and broker.store.put_keys():
-        yield  # index the keys of earlier batches first, or the backlog could grow without limit
+    while is_large and broker.store.put_keys():
+        yield
     return (yield from _store_batch(broker, command, header, batch, common, waits))
 
 
 def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> HandlerSteps:
-    topic, hashed, begun = batch.topic, None, None
+    """Append a prepared batch, unless it is a producer's retry. The window has a batch under the UNIQ_KEY of its first message."""
+    topic = batch.topic
+    hashed = begun = None
     if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := first_key(command)):
         hashed = key_hash((topic, unique))
         found = yield from repeated_batch(broker, duplicates, command, header, common, hashed)
         if isinstance(found, SendAnswer):
             return found
+        # The former master died when this broker had copied only the first messages of the batch, and the producer tries again.
+        # Storing all would repeat those, and storing none would lose the rest. So the rest follows them, in their queue.
         if (begun := found) is not None:
             batch.continue_in(begun.first.queue_id, len(begun.ids))
             hashed = begun.hashed
+    # An operator has deleted the topic between two steps. The batch would create its queue again, and outlive the deletion.
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     put = broker.store.append_prepared(batch)
@@ -473,9 +532,11 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     broker.stats.put(topic, len(batch), put.size)
     broker.send_limits.count_batch(command, topic, len(batch))
     prefix = broker.message_id_prefix
+    # The ids of all messages, with commas between. Each is the prefix and the log offset in hex.
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
     queue_id, queue_offset = batch.queue_id, put.queue_offset
+    # The producer gets the answer for its whole batch, with the messages that were there already.
     if begun is not None:
         message_id, queue_offset = ",".join([*begun.ids, message_id]), begun.first.queue_offset
     answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, queue_offset)
@@ -490,7 +551,8 @@ def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes,
     pairs = [pair.partition("\x01") for pair in text.split("\x02")]
     rare = broker.put_hooks.rare
     kept = {name: value for name, mark, value in pairs if mark and name and value and name not in NOT_COMMON and name not in rare}
-    if PRODUCER_GROUP in kept:  # Apache's proxy gives a batch the properties of its first message
+    # Apache's proxy adds PRODUCER_GROUP, and gives a batch the properties of its first message. The other messages must not get those.
+    if PRODUCER_GROUP in kept:
         kept = {}
     return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"
 
@@ -521,9 +583,11 @@ def dead_letter(
     times_max = config.retry_max_times
     if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
         times_max = header.max_reconsume_times
-    if (header.reconsume_times or 0) <= times_max and not broker.locks.any_held(group, broker.clock_ms()):
+    has_retries_left = (header.reconsume_times or 0) <= times_max
+    if has_retries_left and not broker.locks.any_held(group, broker.clock_ms()):
         return topic, queue_id
     dead = DLQ_PREFIX + group
     broker.topics.create(dead, 1)
+    # The consumer has asked for the delay of another retry. A dead letter is stored at once.
     properties.pop(DELAY, None)
     return dead, 0
