@@ -493,8 +493,8 @@ class Election:
             self.term = term
             self._voted_for = self.me
             self._wait_for_votes(now)
-        request = self._token, term, position, pre, transfer, fitness.log_start
-        self._outbox += [VoteRequest(*self._to(member), *request) for member in self._others]
+        for member in self._others:
+            self._outbox.append(VoteRequest(*self._to(member), self._token, term, position, pre, transfer, fitness.log_start))
         self.won_intact = True
         # Only the start at this moment counts: a leader's retention deletes before its followers' does, and that is no reason to hand over.
         # The target of a transfer keeps the role whatever its start, because an operator may have chosen it.
