@@ -246,7 +246,7 @@ async def test_a_send_in_one_batch_with_enqueued_messages_fails_alone_at_its_tim
 
 
 async def test_a_buffer_that_a_limit_has_filled_holds_up_no_send_without_an_order_to_keep(autojump_clock, seed):
-    async with running(seed) as rig, rig.mq.producer(buffer_messages=200, drain_timeout=60) as producer:
+    async with running(seed) as rig, rig.mq.producer(buffer_messages=200) as producer:
         await rig.admin.create_topic("Free")
         await rig.admin.limit_topic("T", 10)
         await producer.send_batch("T", [producer.prepare("T", "debt") for _ in range(20)])
@@ -257,3 +257,4 @@ async def test_a_buffer_that_a_limit_has_filled_holds_up_no_send_without_an_orde
             await producer.send("Free", "x", sharding_key="k")
         with trio.fail_after(4), suppress(SendFailed):
             await producer.send("T", "x")
+        await producer.flush()

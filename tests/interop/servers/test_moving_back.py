@@ -4,7 +4,8 @@ import trio
 
 import trmq
 from interop.moving import WITH_TIMERS, site
-from trmq.moving import DrainOptions, Session, add_group, drain_groups
+from trmq.message import MessageQueue
+from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups
 from trmq.survey.waiting import pending_timers
 from trmq_lab.moving_shop import Lines
 
@@ -21,11 +22,12 @@ async def story(namesrv, start_trmq):
         return [(row["broker"], *row["keys"]) for row in (await pending_timers(mq, "orders"))["rows"]]
 
     async def drain(name):
-        await drain_groups(Session(mq, lines, ROUTES_S), [name], DrainOptions())
+        await drain_groups(Session(mq, lines, ROUTES_S), [name], DrainOptions(Ordered.ignore))
 
     lines = Lines()
     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
         await mq.admin.create_topic("orders", queues=1)
+        await mq.admin.create_topic("steps", queues=1, order=True)
         await producer.send("orders", b"far", keys="far", delay=86_400)
         for body in b"first", b"second":
             await producer.send("orders", body)
@@ -33,19 +35,20 @@ async def story(namesrv, start_trmq):
         async with mq.simple_consumer("orders", group="workers", from_where="first", invisible=20) as consumer:
             first, forgotten = [(await consumer.receive())[0] for _ in range(2)]
             await first.ack()
-            await add_group(Session(mq, lines, ROUTES_S), "trmq-a")
+            await add_group(Session(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(drain, "broker-a")
                 await shows(lines, "popped")
                 (again,) = await consumer.receive()
                 assert (again.body, any("is drained" in line for line in lines.said)) == (forgotten.body, False)
                 await again.ack()
+        await producer.send("steps", b"Apache would refuse this with order=true", queue=MessageQueue("steps", "broker-a", 0))
         assert await timers() == [("trmq-a", "far")]
 
-        await add_group(Session(mq, lines, ROUTES_S), "broker-a")
+        await add_group(Session(mq, lines, ROUTES_S), "broker-a", ordered=Ordered.ignore)
         await drain("trmq-a")
         assert await timers() == []
-        await add_group(Session(mq, lines, ROUTES_S), "trmq-a")
+        await add_group(Session(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
         await drain("broker-a")
         assert await timers() == [("trmq-a", "far")]
 
