@@ -1,12 +1,20 @@
-"""Decides whether a consumer's offset belongs to this queue. Pulls, held pulls and commits ask only here.
+"""Checks the offsets of pulls, held pulls and commits against this broker's log.
 
-The fact is a `Change`: the queue's history changed at a log offset. A promotion, a power cut, a lost store and a topic's second life all
-give one (`change_of`). `valid_offset` weighs it against what the consumer shows. `offset_guard` explains the rules, and has their state.
+A queue offset is valid only in the log that assigned it. After a promotion, a power cut, a lost store or the deletion of a topic, other
+messages get the same offsets, and a consumer with an older offset would skip them. `offset_rule` has the rule, as a pure function.
+This module gathers its facts (`check_offset`), and applies its verdict to each kind of request. `offset_guard` has the state.
+
+* A *change* is the log offset from which a topic's history may differ from what consumers have read. Such a topic is *in doubt*.
+* A *trail* (`last_read`) is a sample of the messages that a consumer has read. Only trmq's clients send one.
+* A queue is *served* on a connection once a pull of it was answered there. The consumer's next offsets then come from this log.
+* An offset is *chosen* if the application or an operator set it. With `own_place`, a reader does not use its group's offset.
+* A slave *hands back* the commits that it got to its master.
+
+Offsets named `phy` are byte positions in the commit log. All others count the messages of one queue.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -14,7 +22,7 @@ import trio
 
 from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.offset_guard import Compared, compare
+from trmq.broker.tables.offset_guard import Compared, ConnectionHistory, compare
 from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
@@ -28,9 +36,10 @@ from trmq.wire.trail import Mark, read_trail
 from .offset_rule import ACCEPT, NOTHING_READ, AskMaster, Facts, Lookup, Rewind, Verdict, judge_offset
 
 NO_END = 1 << 63
+"""Beyond all queue offsets."""
 
 
-# --- the fact
+# --- the change
 
 
 class Change(NamedTuple):
@@ -49,23 +58,29 @@ def in_doubt(broker: BrokerState, topic: str) -> bool:
 
 
 def doubts_log(broker: BrokerState) -> bool:
-    """Whether consumers may hold offsets of another log. A slave takes its master's word for a while."""
+    """Whether consumers may hold offsets of another log. A slave learns that from its master, and for a limited time."""
     guard = broker.offsets.guard
     return guard.may_have_diverged or (guard.doubtful_until > 0 and trio.current_time() < guard.doubtful_until)
 
 
 def change_of(broker: BrokerState, topic: str, since_ms: int = 0, *, is_new: bool = False) -> Change:
     """The change of a topic `in_doubt`, for a consumer that subscribed at `since_ms`. `is_new`: its group commits, but has no progress in
-    the queue. After a deletion such a group may still be in the former topic, however often the master has changed since."""
-    guard, deleted_ms, of_log = broker.offsets.guard, broker.deleted.seen.get(topic, 0), doubts_log(broker)
-    deleted = bool(deleted_ms) or topic in broker.deleted.table
-    if deleted and is_new:
+    the queue."""
+    guard = broker.offsets.guard
+    log_in_doubt = doubts_log(broker)
+    deleted_ms = broker.deleted.seen.get(topic, 0)
+    was_deleted = bool(deleted_ms) or topic in broker.deleted.table
+    if was_deleted and is_new:
+        # The deletion removed the group's offsets, and it has committed nothing since. Its consumers may still have offsets of the former
+        # topic, however often the master has changed since. They would skip the new topic's first messages.
         phy = 0
-    elif broker.is_slave and not of_log and not deleted_ms:
+    elif broker.is_slave and not log_in_doubt and not deleted_ms:
+        # This slave knows of no divergence, and the deletion is older than its process. So it doubts only what it has not copied.
         phy = broker.store.max_phy
     else:
         phy = guard.parted_for(since_ms)
-    return Change(phy, deleted or (of_log and not guard.began_ms), max(guard.began_ms, deleted_ms))
+    certain = was_deleted or (log_in_doubt and not guard.began_ms)
+    return Change(phy, certain, max(guard.began_ms, deleted_ms))
 
 
 def _queue_offset(broker: BrokerState, topic: str, queue_id: int, queue: Queue, phy: int) -> int:
@@ -94,8 +109,13 @@ def check_offset(
 
     Raises `NotInMemory` if a read must wait for the disk. Nothing has changed then, and the request runs again."""
     queue = broker.store.find_queue(topic, queue_id)
-    served = queue is not None and (group, queue.number) in conn.state["history"].served
+    served = queue is not None and (group, queue.number) in conn.states[ConnectionHistory].served
+    # Nearly every pull ends at one of these two shortcuts. A contract proves that the rule would accept it too.
+    if served and not trail:
+        return ACCEPT
     same, differs = compared(broker, queue, trail) if trail and queue is not None else Compared(0, None)
+    if offset <= same:
+        return ACCEPT
 
     guard = broker.offsets.guard
     known = broker.clients.consumers.get(group)
@@ -114,7 +134,7 @@ def check_offset(
         subscribed_ms=subscribed_ms,
         may_precede_heartbeat=may_precede_heartbeat,
         served=served,
-        given_out=queue is not None and guard.gave_out(conn.state["history"], _names(conn, member)[0], group, queue, offset),
+        given_out=queue is not None and guard.gave_out(conn.states[ConnectionHistory], _names(conn, member)[0], group, queue, offset),
         same=same,
         differs=differs,
         queue_exists=queue is not None,
@@ -127,127 +147,19 @@ def check_offset(
         deleted_here=topic in broker.deleted.seen,
     )
 
-    reads = _Reads(broker, topic, queue_id, queue)
-    old = _old_offset(broker, conn, group, topic, queue_id, offset, may_precede_heartbeat, trail, own_place, served, same, differs, reads)
-    lookups = []
     index = NOTHING_READ
     while isinstance(verdict := judge_offset(facts, index), Lookup):
         assert queue is not None
-        lookups.append(verdict.name)
         match verdict:
             case Lookup.TRAIL_PREDATES_TAKEOVER:
-                index = index._replace(trail_predates_takeover=bool(reads.replay("below", same, guard.own_from)))
+                index = index._replace(trail_predates_takeover=queue.index.holds_below(same, guard.own_from))
             case Lookup.OFFSET_AT_DIVERGENCE:
-                index = index._replace(offset_at_divergence=reads.replay("first", guard.parted_at))
+                index = index._replace(offset_at_divergence=_queue_offset(broker, topic, queue_id, queue, guard.parted_at))
             case Lookup.OFFSET_PREDATES_CHANGE:
-                index = index._replace(offset_predates_change=bool(reads.replay("below", offset, change.phy)))
+                index = index._replace(offset_predates_change=queue.index.holds_below(offset, change.phy))
             case Lookup.OFFSET_AT_CHANGE:
-                index = index._replace(offset_at_change=reads.replay("first", change.phy))
-    accepted = old == offset or (not broker.is_slave and pull is not None and _is_chosen(broker, pull))
-    expected = ACCEPT if accepted else AskMaster(old) if broker.is_slave else Rewind(old)
-    agree = verdict == expected and not reads.made
-    case = "served" if served and not trail else "proved" if offset <= same else "mismatch" if differs is not None else "other"
-    COMPARISONS[type(verdict).__name__ if agree else "DISAGREE", case, *lookups] += 1
-    assert agree, (verdict, expected, reads.made, facts)
+                index = index._replace(offset_at_change=_queue_offset(broker, topic, queue_id, queue, change.phy))
     return verdict
-
-
-COMPARISONS: Counter[tuple[str, ...]] = Counter()
-
-
-class _Reads:
-    """The old decision reads the disk. The new one must ask for the same reads in the same order, and gets their results."""
-
-    def __init__(self, broker: BrokerState, topic: str, queue_id: int, queue: Queue | None) -> None:
-        self._place, self._queue = (broker, topic, queue_id), queue
-        self.made: list[tuple[tuple[object, ...], int]] = []
-
-    def below(self, offset: int, phy: int) -> bool:
-        assert self._queue is not None
-        self.made.append((("below", offset, phy), found := self._queue.index.holds_below(offset, phy)))
-        return found
-
-    def first(self, phy: int) -> int:
-        assert self._queue is not None
-        self.made.append((("first", phy), found := _queue_offset(*self._place, self._queue, phy)))
-        return found
-
-    def replay(self, *read: object) -> int:
-        if not self.made or self.made[0][0] != read:
-            COMPARISONS["DISAGREE", "read"] += 1
-            raise AssertionError((read, self.made))
-        return self.made.pop(0)[1]
-
-
-def _old_offset(
-    broker: BrokerState,
-    conn: Connection,
-    group: str,
-    topic: str,
-    queue_id: int,
-    offset: int,
-    early: bool,
-    trail: str | None,
-    own_place: bool | None,
-    served: bool,
-    same: int,
-    differs: int | None,
-    reads: _Reads,
-) -> int:
-    queue = broker.store.find_queue(topic, queue_id)
-    if served and not trail:
-        return offset
-    if offset <= same:
-        return offset
-    guard = broker.offsets.guard
-    if queue is not None and differs is None and same and guard.own_from:
-        known = broker.clients.consumers.get(group)
-        on_its_own = own_place or (known is not None and known.broadcasting and not served)
-        if on_its_own and reads.below(same, guard.own_from):  # its filter may have skipped ahead in the other log
-            return min(offset, max(same, reads.first(guard.parted_at)))
-    if queue is None or differs is None:
-        if served or not in_doubt(broker, topic):
-            return offset
-        return max(same, _guess_offset(broker, conn, group, topic, queue_id, offset, reads, early=early, own_place=own_place))
-    committed = committed_here(broker, group, topic, queue_id, queue.index.max_offset)
-    parting = reads.first(guard.parted_at) if doubts_log(broker) and not guard.began_ms else 0
-    shared = parting if same <= parting <= differs else same
-    return max(min(offset, shared), 0 if own_place else committed)  # it may have fetched further than it has consumed
-
-
-def _guess_offset(
-    broker: BrokerState,
-    conn: Connection,
-    group: str,
-    topic: str,
-    queue_id: int,
-    offset: int,
-    reads: _Reads,
-    *,
-    early: bool,
-    own_place: bool | None,
-) -> int:
-    """Guess the valid offset for a consumer that sends no trail."""
-    guard, queue, known = broker.offsets.guard, broker.store.find_queue(topic, queue_id), broker.clients.consumers.get(group)
-    if known is not None and known.broadcasting and topic not in broker.deleted.seen:
-        return offset  # each member keeps its own offsets, which the broker cannot check
-    member = None if known is None else known.members.get(conn)
-    committed = 0 if own_place or queue is None else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
-    commits = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
-    change = change_of(broker, topic, 0 if member is None else member.since_ms, is_new=commits and not committed)
-    if known is None or member is None:
-        believed = not early and (guard.began_ms > 0 or not doubts_log(broker))
-    else:
-        believed = 0 < change.ms <= member.since_ms and not known.broadcasting
-    if believed:
-        return offset
-    if queue is None:
-        return 0
-    if offset <= committed or guard.gave_out(conn.state["history"], _names(conn, member)[0], group, queue, offset):
-        return offset
-    if offset > queue.index.min_offset and reads.below(offset, change.phy):  # usually cheaper than a search
-        return offset
-    return min(offset, max(committed, reads.first(change.phy)))
 
 
 def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
@@ -258,31 +170,35 @@ def compared(broker: BrokerState, queue: Queue, trail: str | None) -> Compared:
         with suppress(*UNUSABLE):
             unit = index.unit(mark.offset)
             return unit is not None and unit[0] == mark.phy and store.time_at(mark.phy) == mark.store_ms
-        return True  # an unreadable record counts as a match
+        # A damaged record is no evidence of another log, so it counts as a match.
+        return True
 
     end = index.max_offset
+    # A master whose queue has all its appended messages cannot lag. A mark beyond its end names a message that it has lost.
     if not broker.is_slave and queue.next_offset == end:
         end = NO_END
+    # Retention has removed the records of older marks, so they cannot be compared.
     marks = [mark for mark in read_trail(trail or "") if mark.phy >= store.min_phy]
     if any(mark.offset >= end and mark.phy < index.end_phy for mark in marks):
-        end = NO_END  # the queue has passed that log offset, so this is not lag
+        # The queue has passed the mark's log offset, and yet lacks its queue offset. That is another history, and no lag.
+        end = NO_END
     return compare(marks, index.min_offset, end, is_here)
 
 
 def was_served(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> bool:
     """Whether a pull of this queue was answered on this connection since the topic was last created."""
     queue = broker.store.find_queue(topic, queue_id)
-    return queue is None or (group, queue.number) in conn.state["history"].served
+    return queue is None or (group, queue.number) in conn.states[ConnectionHistory].served
 
 
 def mark_served(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> None:
     """Trust this consumer's next offsets. Call this only when a pull is answered: a commit may lag far behind the offset read in another
     log, and the queue may be created while the pull is held."""
     queue = broker.store.find_queue(topic, queue_id)
-    if queue is not None and (group, queue.number) not in conn.state["history"].served:
+    if queue is not None and (group, queue.number) not in conn.states[ConnectionHistory].served:
         known = broker.clients.consumers.get(group)
         member = None if known is None else known.members.get(conn)
-        broker.offsets.guard.serve(conn.state["history"], _names(conn, member), group, queue)
+        broker.offsets.guard.serve(conn.states[ConnectionHistory], _names(conn, member), group, queue)
 
 
 def _names(conn: Connection, member: ClientMembership[Connection] | None) -> tuple[str, ...]:
@@ -298,8 +214,9 @@ def committed_here(broker: BrokerState, group: str, topic: str, queue_id: int, e
 
 def _is_chosen(broker: BrokerState, command: Command) -> bool:
     """Whether the request's offset counts as the program's choice, which no history can make wrong."""
-    said = command.ext.get(OFFSET_CHOSEN)
-    return said is not None and not (said == UNPROVEN and broker.offsets.guard.parted)
+    claim = command.ext.get(OFFSET_CHOSEN)
+    # UNPROVEN comes from another broker, which forwards a request for a static topic. It holds unless this master knows of a loss.
+    return claim is not None and not (claim == UNPROVEN and broker.offsets.guard.parted)
 
 
 # --- pulls
@@ -311,6 +228,7 @@ def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, he
         # A reader chose an offset. Before its first pull, the topic was deleted and created again. It has read none of the new messages.
         return AskMaster(0) if broker.is_slave else Rewind(0)
     if not header.last_read and not _may_resume(broker, header):
+        # A tool or a plain pull consumer may read at any offset, unless this master's store may have been wiped.
         if broker.offsets.guard.awaits_slave and not _is_chosen(broker, command):
             _check_offset_of_new_store(broker, conn, header)
         return None
@@ -343,16 +261,19 @@ def _check_offset_of_new_store(broker: BrokerState, conn: Connection, header: Pu
 
 
 def changed_beyond_the_end(broker: BrokerState, header: PullMessage, end: int) -> int | None:
-    """The same for a pull beyond the queue's `end`. None if its offset is likely a mistake."""
+    """For a pull beyond the queue's `end`: the offset from which it may have read other messages. None if it is likely a mistake."""
     known = broker.clients.consumers.get(header.consumer_group)
+    # A reader or a broadcasting member has saved its offset itself. A commit beyond the end shows that such messages were handled.
     outlives_the_log = header.own_place or header.commit_offset > end or (known is not None and known.broadcasting)
     if in_doubt(broker, header.topic) and (outlives_the_log or change_of(broker, header.topic).certain):
+        # The consumer has read a longer queue, which is lost. A move to `end` would skip all that was stored here since the change.
         return changed_at(broker, header)
-    return end if header.commit_offset > 0 else None  # a slave may have served it records that are not flushed here yet
+    # A slave may have served it records that are not flushed here yet. With `end`, the move stops at what the consumer has handled.
+    return end if header.commit_offset > 0 else None
 
 
 def changed_at(broker: BrokerState, header: PullMessage) -> int:
-    """The same for a consumer that is known to have read another history."""
+    """The offset from which a consumer may have read other messages, if it is known to have read another history."""
     topic, queue_id = header.topic, header.queue_id
     if (queue := broker.store.find_queue(topic, queue_id)) is None:
         return 0
@@ -381,6 +302,7 @@ def _was_chosen_in_a_deleted_topic(broker: BrokerState, command: Command, header
 
 
 def commits_a_choice(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
+    """Whether a seek or an operator sets this offset. A master stores it without a check."""
     return _is_chosen(broker, command) or (header.last_read is None and _is_a_tool(broker, conn, command, header))
 
 
@@ -394,18 +316,23 @@ def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: 
 def offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
     """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
     offset, group, topic, queue_id = header.commit_offset, header.consumer_group, header.topic, header.queue_id
-    if broker.is_slave and in_doubt(broker, topic):  # else the commit would vouch for the next pull, here and after a promotion
+    # A consumer of the dead master commits at this slave. Unchecked, the offset would become the group's, and so make the consumer's
+    # next pull valid: here, and after this slave's promotion.
+    if broker.is_slave and in_doubt(broker, topic):
         verdict = check_offset(broker, conn, group, topic, queue_id, offset, may_precede_heartbeat=True, trail=header.last_read)
         if verdict is not ACCEPT:
             offset = verdict.offset
     if broker.is_slave or handed_back:
         queue = broker.store.find_queue(topic, queue_id)
+        # The commit was made at a slave, whose log may be shorter or longer than the master's. It counts only up to this queue's end,
+        # which is 0 if all its messages are from before the topic's deletion, and only up to the last match of a trail that differs.
         end = 0 if queue is None or broker.deleted.covers(topic, queue.index.end_phy - 1) else queue.index.max_offset
         if queue is not None and header.last_read:
             same, differs = compared(broker, queue, header.last_read)
             end = end if differs is None else min(end, same)
         if offset > end and topic in broker.deleted.table:
-            end = 0  # the offset may be from before the deletion, so it proves nothing about this queue
+            # The offset may be from before the deletion. Lowered only to `end`, it would skip all messages of the new topic.
+            end = 0
         return offset if offset <= end else max(end, committed_here(broker, group, topic, queue_id, offset))
     return checked_commit(broker, conn, group, topic, queue_id, offset, header.last_read)
 
@@ -422,15 +349,20 @@ def checked_commit(
     if topic not in broker.deleted.table:
         return offset
     queue = broker.store.find_queue(topic, queue_id)
-    end = 0 if queue is None else queue.next_offset  # a slave may have served records that are not flushed here yet
+    # An offset beyond the end is from the former topic. `next_offset` also counts records that are not flushed here yet, because a
+    # slave may have served them.
+    end = 0 if queue is None else queue.next_offset
     return offset if offset <= end else committed_here(broker, group, topic, queue_id, end)
 
 
 def _of_this_log(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
     """Whether a slave may forward a commit to its master. A consumer without a trail may have its offset from the previous master."""
-    group, guard = header.consumer_group, broker.offsets.guard
-    if header.last_read is not None or group in conn.state["history"].shows or trio.current_time() >= guard.doubtful_until:
+    guard = broker.offsets.guard
+    sends_trails = header.last_read is not None or header.consumer_group in conn.states[ConnectionHistory].shows
+    if sends_trails or trio.current_time() >= guard.doubtful_until:
         return True
+    # The old master is back as this slave, and a consumer with an old route reads on here. Handed back, its commit would make the group
+    # skip the new master's first messages. So the slave keeps a commit beyond the divergence to itself, and some messages come twice.
     queue = broker.store.find_queue(header.topic, header.queue_id)
     return queue is None or queue.index.holds_below(offset, guard.parted_at)
 

@@ -1,7 +1,11 @@
-"""Where the group's log parts from one that consumers may have read: who notes that offset, and how it reaches every broker.
+"""The divergence point: the log offset from which the group's log may differ from one that consumers have read.
 
-It is kept in `trmq/role.json`. A master saves it before it serves. It names it in each answer
-to a JOIN, and the slave saves it before it copies. So each broker that has a record of the new history also has the offset.
+A new master may lack the last messages of the former one. It gives their queue offsets to new messages, and a consumer that had read the
+lost ones would skip those. So the master notes where its log ended, and `OffsetGuard` doubts the consumer offsets beyond that point.
+
+The point must outlive this master, because such a consumer may return only after the next failover. It is kept in `trmq/role.json`
+(`Identity.parted_at`), and applies for `DOUBT_MS`. A master saves it before it serves. It names it in each answer to a JOIN, the request
+with which a slave connects, and the slave saves it before it copies. So each broker that has a record of the new history has the point.
 """
 
 from __future__ import annotations
@@ -13,39 +17,65 @@ from trmq.broker.tables.identity import CLEAN, DOUBT_MS
 
 
 def doubt_as_master(broker: BrokerState) -> None:
-    identity, guard, failover, end = broker.identity, broker.offsets.guard, broker.failover, broker.store.max_phy
+    """Set up the guard of a broker that becomes the master: at its start, at a promotion, or after an election."""
+    identity = broker.identity
+    guard = broker.offsets.guard
+    failover = broker.failover
+    end = broker.store.max_phy
     keeps_committed = broker.config.keeps_committed
     if failover is not None and keeps_committed:
-        lacks = not failover.serving.intact or not failover.position()[0]  # before the first epoch, nothing was committed
-        is_new = not end and broker.last_stop in CLEAN
+        # Consumers read only committed records, and the winner has them all. There are two exceptions. A power cut took records from
+        # the brokers that elected it, so the log is not `intact`. Or this is the first epoch, before which nothing was committed.
+        may_lack_messages = not failover.serving.intact or not failover.position()[0]
+        is_new_store = not end and broker.last_stop in CLEAN
     else:
-        lacks, is_new = (
-            identity.may_lack_records(broker.host, broker.last_stop),
-            broker.last_stop == "new" and not identity.succeeds_another_master,
-        )
-    broker.holders.log_may_lack_acks = lacks
-    parted = identity.record_divergence(broker.now_ms(), end, lacks=lacks, is_new=is_new, stored_ms=broker.store.last_store_ms)
-    guard.may_have_diverged, guard.parted_at = parted or not keeps_committed, end
-    if parted and not identity.began_empty:
-        guard.parted_at, guard.own_from = identity.parted_at, end
-    elif guard.may_have_diverged:  # another broker may have been the master meanwhile, and this store would not show it
-        guard.began_ms, guard.empty_ms = broker.now_ms(), identity.parted_ms if parted else 0
+        # Nothing guarantees a complete log. This broker may be a promoted slave, have a new disk, or have lost its tail with the power.
+        may_lack_messages = identity.may_lack_records(broker.host, broker.last_stop)
+        is_new_store = broker.last_stop == "new" and not identity.succeeds_another_master
+    broker.holders.log_may_lack_acks = may_lack_messages
+
+    # Also true after a clean restart soon after a loss: the consumers of the lost log may not have returned yet.
+    recent_loss = identity.record_divergence(
+        broker.now_ms(), end, lacks=may_lack_messages, is_new=is_new_store, stored_ms=broker.store.last_store_ms
+    )
+    guard.may_have_diverged = recent_loss or not keeps_committed
+    guard.parted_at = end
+    if recent_loss and not identity.began_empty:
+        # The saved point is below `end` after a restart or a second loss. Consumers of the first lost log must go back that far.
+        guard.parted_at = identity.parted_at
+        guard.own_from = end
+    elif guard.may_have_diverged:
+        # No loss is known. But while this broker was down, its slave may have been the master, served consumers, and died too. Or this
+        # empty store replaces a lost disk. The store shows neither, so the broker doubts the consumers that are older than its start.
+        guard.began_ms = broker.now_ms()
+        guard.empty_ms = identity.parted_ms if recent_loss else 0
 
 
 def doubt_as_slave(broker: BrokerState) -> None:
-    """Call this at the start of a round, and after each JOIN."""
+    """Let a slave's guard use the saved point for the rest of its period. Call this when the role begins, and after each JOIN.
+
+    Otherwise a consumer of the lost log could read on at this slave, and skip messages without ever asking the master."""
     identity = broker.identity
-    if not identity.began_empty and (left_ms := min(DOUBT_MS, identity.parted_ms + DOUBT_MS - broker.now_ms())) > 0:
+    if identity.began_empty:
+        # The point only says that this store began empty as a master's. That shows no loss in the log that it follows now.
+        return
+    # If the clock was set back, `parted_ms` lies in the future. The doubt still lasts only for one period.
+    left_ms = min(DOUBT_MS, identity.parted_ms + DOUBT_MS - broker.now_ms())
+    if left_ms > 0:
         broker.offsets.guard.follow(identity.parted_at, trio.current_time() + left_ms / 1000)
 
 
 def told_to_slaves(broker: BrokerState) -> int | None:
+    """The point for the answer to a JOIN. None if this master only suspects a loss, or if the period is over."""
     guard = broker.offsets.guard
     return guard.parted_at if guard.parted and broker.now_ms() - broker.identity.parted_ms < DOUBT_MS else None
 
 
 def slave_has_another_log(broker: BrokerState) -> None:
-    """For a master that began with an empty store, this proves that the group had a log before. The slave asks again after a restart."""
+    """Call this when a JOIN shows that the slave's log is longer than this master's, or differs from it."""
     if broker.identity.began_empty and broker.failover is None:
+        # This master began empty, and the slave proves that the group had a log before: the master's disk was lost. So the suspicion
+        # becomes a known loss of the whole log. That is not saved, because the slave asks again after a restart.
         guard = broker.offsets.guard
-        guard.parted_at = guard.began_ms = 0
+        guard.parted_at = 0
+        guard.began_ms = 0

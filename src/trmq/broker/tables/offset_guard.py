@@ -1,4 +1,4 @@
-"""Detects consumer offsets that come from another log.
+"""What a broker remembers to detect consumer offsets that come from another log. `operations.offset_rule` decides with it.
 
 A queue offset is valid only in the log that assigned it. After a failover, a power loss or a lost disk, the offsets of lost messages are
 assigned again to new messages. A consumer that had read up to 30, in a queue that now ends at 20, would skip the new messages 20 to 29.
@@ -12,7 +12,7 @@ PULL_OFFSET_MOVED (`resume_at`), and a slave sends the consumer to the master. C
 before it pulls.
 
 trmq's consumers also send the log offsets of some messages that they have read (`trmq.wire.trail`). Masters and slaves compare these with
-their log (`compare`), and need not guess.
+their log (`compare`), and need not guess. Such a sample is a *trail*, and each of its messages is a `Mark`.
 
 A restarted or empty master cannot know whether the group had another master before. Usually it had none, and consumers return with offsets
 that the log has. The broker trusts a consumer that subscribed after the broker started; the heartbeat has that time. It also trusts commits
@@ -31,8 +31,9 @@ from typing import NamedTuple, Protocol
 from trmq.wire.trail import Mark
 
 TOLD_MAX = 8
+"""The most offsets of one queue in `ConnectionHistory.told`. A client that measures its lag asks for the end again and again."""
 HISTORY_MAX = 10_000
-"""The most entries in each table of a `ConnectionHistory`."""
+"""The most entries in each table of a `ConnectionHistory`, because a client can name any number of groups and queues."""
 CLIENTS_MAX = 100_000
 """The most (client, group, queue) entries. A forgotten client that reconnects may get some messages twice."""
 _numbers = count(1)
@@ -54,8 +55,10 @@ class Compared(NamedTuple):
 def compare(marks: Sequence[Mark], low: int, end: int, is_here: Callable[[Mark], bool]) -> Compared:
     """Compare sorted marks with a queue that spans `low` to `end`. A match implies all earlier matches, so a binary search is enough."""
     known = [mark for mark in marks if low <= mark.offset < end]
-    same = bisect_left(known, True, key=lambda mark: not is_here(mark))
-    return Compared(known[same - 1].offset + 1 if same else 0, known[same].offset if same < len(known) else None)
+    matches = bisect_left(known, True, key=lambda mark: not is_here(mark))
+    same = known[matches - 1].offset + 1 if matches else 0
+    differs = known[matches].offset if matches < len(known) else None
+    return Compared(same, differs)
 
 
 def resume_at(offset: int, first: int, end: int, changed_at: int | None, finished: int | None) -> int:
@@ -71,6 +74,7 @@ def resume_at(offset: int, first: int, end: int, changed_at: int | None, finishe
     post: __return__ >= min(offset, end) or __return__ in (first, changed_at, finished)
     """
     if changed_at is not None and offset > changed_at:
+        # Say the consumer has fetched up to 8 and handled 3, and the logs diverge at 5. A move to 5 would drop 3 and 4 unhandled.
         offset = changed_at if finished is None else min(changed_at, finished)
     return max(first, min(offset, end))
 
@@ -82,7 +86,7 @@ class ConnectionHistory:
 
     def __init__(self) -> None:
         self.number = next(_numbers)
-        """No other history has it."""
+        """Unique among all histories. The kernel, which answers repeated pulls without Python, files its decisions under it."""
         self.shows: set[str] = set()
         """The groups whose consumers send trails on this connection."""
         self.served: dict[tuple[str, int], None] = {}
@@ -102,10 +106,11 @@ class ConnectionHistory:
             self.renumber()
 
     def renumber(self) -> None:
-        """The kernel then shows Python the next pull of each of the connection's queues."""
+        """Void the kernel's decisions for this connection, so that Python checks the next pull of each queue."""
         self.number = next(_numbers)
 
     def tell(self, queue: OpenedQueue, offset: int) -> None:
+        """Note an offset that this broker has returned as the queue's end, or for a time. At a limit, the oldest entry goes."""
         known = self.told.get(queue.number, ())
         if offset not in known:
             self.told[queue.number] = (*known[-(TOLD_MAX - 1) :], offset)
@@ -114,24 +119,35 @@ class ConnectionHistory:
 
 
 class OffsetGuard:
-    """If `may_have_diverged` is set, consumers may have read another log. Both logs are equal below `parted_at`."""
+    """What this broker knows about a divergence of its log. Each role begins with a new guard, which `operations.parting` sets up.
+
+    | State                               | `may_have_diverged` | `began_ms` | Whose offsets beyond `parted_at` are doubted |
+    | elected with all committed records  | False               | 0          | nobody's                                     |
+    | restarted or empty: suspects a loss | True                | its start  | those of consumers older than its start      |
+    | promoted, or lost its log's tail    | True                | 0          | those of all consumers                       |
+    | a slave                             | False               | 0          | the same, until `doubtful_until`             |
+    """
 
     def __init__(self) -> None:
         self.may_have_diverged = False
+        """This is a master, and consumers may have read another log."""
         self.parted_at = 0
+        """The divergence point: both logs are equal below this log offset."""
         self.own_from = 0
         """A master that may have lost messages wrote the records from this log offset on itself. 0 on other brokers."""
         self.began_ms = 0
-        """When this broker started. 0 if its log is known to lack messages that consumers may have read."""
+        """When this master started, if it only suspects a loss. Else 0: a known loss makes no exception for newer consumers."""
         self.empty_ms = 0
-        """When the store was created, if that was recently. The offsets of older consumers come from another log."""
+        """When the store was created, if that was recently, or else 0. The offsets of older consumers come from another log."""
         self.doubtful_until = 0.0
         """A slave expects consumers of the previous master until this time of the monotonic clock."""
         self.awaits_slave = False
         """This master began with an empty store, and a registered slave has not shown yet whether the group had a log before."""
         self.unconfirmed: dict[tuple[str, int], int] = {}
-        """(`topic@group`, queue id) -> the offset of a move back that is not safe yet. A client's next try must wait too."""
+        """(`topic@group`, queue id) -> the offset of a seek back that too few brokers have saved yet. A client that repeats the commit
+        must wait too, although the table has the offset. Otherwise it would hear of a success that a promotion can undo."""
         self._clients: dict[tuple[str, str, int], None] = {}
+        """Each (client, group, queue) that was served, oldest first. It spares a consumer a rewind when it only reconnects."""
 
     @property
     def parted(self) -> bool:
@@ -139,8 +155,11 @@ class OffsetGuard:
         return self.may_have_diverged and not self.began_ms
 
     def follow(self, parted_at: int, until: float) -> None:
-        """Tell a slave where the group's log diverges from an earlier one. Clients that it has served may have read on elsewhere."""
-        self.parted_at, self.doubtful_until, self._clients = parted_at, until, {}
+        """Tell a slave where the group's log diverges from an earlier one. It doubts offsets beyond that until the time `until`."""
+        self.parted_at = parted_at
+        self.doubtful_until = until
+        # A client that this slave once served may have read on at the master that died, so it must be checked again when it returns.
+        self._clients = {}
 
     def gave_out(self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int) -> bool:
         """Whether a consumer has its offset from this broker. `client` is its id, or its IP address before its first heartbeat."""
@@ -149,6 +168,8 @@ class OffsetGuard:
 
     def parted_for(self, since_ms: int) -> int:
         """The log offset from which a consumer that subscribed at this time may have read another log."""
+        # A consumer that is older than this store has read the log of a lost disk, and so none of this log. That holds also after a
+        # restart, when the log is no longer empty and `parted_at` is not 0.
         return 0 if since_ms < self.empty_ms else self.parted_at
 
     def serve(self, history: ConnectionHistory, names: Iterable[str], group: str, queue: OpenedQueue) -> None:
@@ -157,6 +178,7 @@ class OffsetGuard:
         if key in history.served:
             return
         history.served[key] = None
+        # The consumer of a forgotten queue is checked again. That may repeat messages, but skips none.
         if len(history.served) > HISTORY_MAX:
             del history.served[next(iter(history.served))]
         for client in names:

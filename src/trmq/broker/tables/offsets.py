@@ -11,6 +11,12 @@ After an operator's reset, commits to the queue are ignored until a consumer pul
 answer may be lost. Pending resets are saved, or a running consumer would undo them after a broker restart. Only the master announces a
 reset; a slave sends the consumer to the master. The *pulled* offsets are in memory only, for statistics.
 
+A slave copies this table from its master, and takes commits too. It *owes* them to the master until it has *handed* them *back*. A *rewind*
+is a deliberate move of a group: a reset, a clone, or a seek back. It cancels the owed commits, which would otherwise undo it.
+
+Under elections, `on_change` also writes each change into the commit log, as an `OffsetEntry` or a `BeganEntry`. A method that returns
+`Steps` is a generator, which yields to let other clients run. The table may change at each yield.
+
 Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
 """
 
@@ -48,7 +54,7 @@ MAX_PHY = "maxPhyOffset"
 QUEUES_MAX = 1_000_000
 """The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
 COUNTED_EVERY = 1_000
-"""Requests that are refused before the offsets are counted again."""
+"""Requests that are refused before the offsets are counted again. A count visits all keys, which is too slow for each request."""
 BEGAN_MAX = 200_000
 """The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
 TOLD_MAX = 10
@@ -74,6 +80,7 @@ class OffsetEntry(Entry, tag="offset", frozen=True):
         _put(table.table, self.name, self.queue_id, self.offset)
         _put(table.resets, self.name, self.queue_id, self.offset if self.reset else None)
         _put(table.provisional, self.name, self.queue_id, self.provisional_ms)
+        # The master's record is newer than a commit that this slave still owes. Handed back, that commit could undo a reset.
         _put(table.owed, self.name, self.queue_id, None)
         table.dirty = True
 
@@ -118,6 +125,7 @@ class OffsetTable(Table):
         self._make_room = make_room
         """Called when the table reaches `QUEUES_MAX`; see `spare_offsets`."""
         self.may_make_room = True
+        """False from a call of `make_room` until its work and a pause are over."""
         self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
         """Called when a commit or a clone has lowered an offset."""
         self.lowered: dict[str, set[int]] | None = None
@@ -128,17 +136,25 @@ class OffsetTable(Table):
         """Called when something changed that should not wait for the next regular write."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, dict[int, int]] = {}
+        """The committed offsets."""
         self.pulled: dict[str, dict[int, int]] = {}
+        """The next offset of the last answer to a pull. For statistics only."""
         self.guard = OffsetGuard()
         self.resets: dict[str, dict[int, int]] = {}
         """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
         self._resets_told: dict[str, dict[int, int]] = {}
         """How often each reset was announced."""
-        self._room = self._refusals = self._at_start = 0
+        self._room = 0
+        """How many offsets may be added before the table must be counted again."""
+        self._refusals = 0
+        """How often in a row `_room` was too small. Setting it to 0 makes the next such request count the table."""
+        self._at_start = 0
+        """How many offsets the file had. They do not count against `QUEUES_MAX`, so a restart always makes room."""
         self.dirty = False
         self.unwritten: set[str] = set()
         """Topics and groups (`@` plus the name) that are being deleted. Their offsets are left out of the file."""
         self.slave_commits: SlaveCommits | None = None
+        """None on a master."""
         self.owed: dict[str, dict[int, int]] = {}
         """On a slave: the commits that its master may not know. They are in the file too."""
         self.heard: dict[str, dict[int, int]] = {}
@@ -158,6 +174,7 @@ class OffsetTable(Table):
         """Record that `group` consumed up to `offset` (exclusive). Returns False, and changes nothing, if a reset is pending or the table
         is full. With `hand_back`, a slave forwards the commit to its master. `key` saves building `topic@group`."""
         key = key or f"{topic}@{group}"
+        # A running consumer does not know of the operator's reset yet. Its commit of the old position would undo the reset.
         if self.resets and queue_id in self.resets.get(key, ()):
             return False
         queues = self.table.get(key)
@@ -165,8 +182,10 @@ class OffsetTable(Table):
             if not self._has_room():
                 return False
             if queues is None:
-                self.begin(group, topic)  # a deleted group may commit before its next heartbeat
+                # A deleted group may commit before its next heartbeat. Its start time is now, and not unknown.
+                self.begin(group, topic)
                 queues = self.table[key] = {}
+            # If a crash lost this first offset, the group would start at the queue's end, and skip what arrived meanwhile.
             self._soon()
         if (before := queues.get(queue_id)) != offset:
             queues[queue_id] = offset
@@ -179,13 +198,19 @@ class OffsetTable(Table):
         return True
 
     def note_rewind(self, key: str) -> None:
+        """Record a rewind on the master. Its time always grows: after the clock is set back, slaves must still see it as new."""
         self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
 
     def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
+        """Copy the times of the master's rewinds to this slave."""
         pace = Pace()
         for key, ms in master.items():
             if ms > self.rewound.get(key, 0):
-                self.rewound[key], self.dirty, self.unsaved_rewind = ms, True, True
+                self.rewound[key] = ms
+                self.dirty = True
+                self.unsaved_rewind = True
+                # A consumer committed 100 here, and then an operator moved its group back to 10 at the master. Handed back, the 100
+                # would undo that, and the group would skip the messages that it should get again.
                 self.owed.pop(key, None)
             if pace.due():
                 yield
@@ -198,14 +223,19 @@ class OffsetTable(Table):
     def begin(self, group: str, topic: str, ms: int | None = None) -> None:
         """Record that the group consumes the topic since `ms`, or since now. The earliest time wins. Otherwise the group would skip new
         messages after the clock is set back."""
-        ms, known = self._now_ms() if ms is None else ms, self.since_ms(group, topic)
-        if len(self.began) < BEGAN_MAX if known is None else ms < known:
+        if ms is None:
+            ms = self._now_ms()
+        known_ms = self.since_ms(group, topic)
+        is_first = known_ms is None and len(self.began) < BEGAN_MAX
+        is_earlier = known_ms is not None and ms < known_ms
+        if is_first or is_earlier:
             self.began[key := f"{topic}@{group}"] = ms
             self.dirty = True
             self._soon()
             self.on_change(BeganEntry, key)
 
     def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
+        """Start a group at the offset for `since_ms`. It may go back later, when a broker that was down knows an earlier time."""
         if self.commit(group, topic, queue_id, offset):
             self.provisional.setdefault(key := f"{topic}@{group}", {})[queue_id] = since_ms
             self._moved(key, (queue_id,))
@@ -251,7 +281,9 @@ class OffsetTable(Table):
             if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
                 if spare := list(queues)[1:]:
                     self.provisional.pop(key, None)
-                    self.began.pop(key, None)  # the group continues with all remaining messages, even those older than itself
+                    # The one offset that stays shows that the group is not new. Without a start time, it then begins the other queues
+                    # at their first message. With it, the group would skip the remaining messages that are older than itself.
+                    self.began.pop(key, None)
                 for queue_id in spare:
                     del queues[queue_id]
                 forgotten += len(spare)
@@ -265,19 +297,24 @@ class OffsetTable(Table):
     def become_slave(self) -> SlaveCommits:
         if self.slave_commits is None:
             self.slave_commits = SlaveCommits(self.owed, self._changed)
-            self.guard, self._resets_told = OffsetGuard(), {}
+            self.guard = OffsetGuard()
+            self._resets_told = {}
             self.lose_master()
         return self.slave_commits
 
     def lose_master(self) -> None:
-        """Only a master tells consumers of resets, so a slave's would hold them up."""
+        """Drop a slave's pending resets. It would send their consumers to a master that is gone, and they could read nothing."""
         if not self.keeps_resets:
             self.resets = {}
 
     def become_master(self) -> None:
-        self.slave_commits, self.heard, self.guard = None, {}, OffsetGuard()
+        self.slave_commits = None
+        self.heard = {}
+        self.guard = OffsetGuard()
         if self.owed:
-            self.owed, self.dirty = {}, True
+            # The table has these commits. Left in the file, they would be handed back when this broker is a slave again, however old.
+            self.owed = {}
+            self.dirty = True
 
     def _changed(self) -> None:
         self.dirty = True
@@ -288,7 +325,9 @@ class OffsetTable(Table):
 
     def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
-        many offsets were lowered."""
+        many offsets were lowered.
+
+        A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there."""
         lowered, pace = 0, Pace()
         for table in (self.table, self.resets, self.owed):
             for key, queues in list(table.items()):
@@ -358,6 +397,8 @@ class OffsetTable(Table):
         """Copy the master's start times to this slave, also for groups whose offsets are not copied yet."""
         pace = Pace()
         for key in [*self.began, *master.began, *master.offset_table]:
+            # The master has offsets but no time, and this slave has not copied those offsets yet. The time 0 says that the group is not
+            # new. Otherwise it would start at this slave's end if the master died now, and skip its backlog.
             ms = master.began.get(key, 0 if key in master.offset_table and key not in self.table else None)
             if ms != self.began.get(key):
                 if ms is None:
@@ -380,8 +421,11 @@ class OffsetTable(Table):
         """The reset offset for a consumer that pulls from `at`, or None if the reset is now complete. `at` is None for a pull that is older
         than the reset."""
         key = f"{topic}@{group}"
-        offset, told = self.resets[key][queue_id], self._resets_told.setdefault(key, {})
+        offset = self.resets[key][queue_id]
+        told = self._resets_told.setdefault(key, {})
         count = told.get(queue_id, 0)
+        # The reset is complete when a consumer pulls from its offset after it was announced. A pull that is there by chance does not
+        # count, because that consumer may still commit its old position. A consumer that never follows must not block commits for ever.
         if at is not None and count and (at == offset or count >= TOLD_MAX):
             self.take_reset(group, topic, queue_id)
             return None
@@ -449,7 +493,8 @@ class OffsetTable(Table):
         """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
         queues = self.table.get(f"{topic}@{source}")
         if queues and self.takes(target, topic, queues):
-            key, former = f"{topic}@{target}", self.queues_of(target, topic)
+            key = f"{topic}@{target}"
+            former = self.queues_of(target, topic)
             self.table[key] = dict(queues)
             self.settle(key, former)
             self._moved(key, former | queues)
@@ -485,8 +530,12 @@ class OffsetTable(Table):
     def load(self, text: bytes | None) -> None:
         if text is not None:
             found = decode_offsets(text)
-            self.table, self.resets, self.began, self.log_end = found.offset_table, found.resets, found.began, found.log_end
-            self.rewound, self.provisional = found.rewound, found.provisional
+            self.table = found.offset_table
+            self.resets = found.resets
+            self.began = found.began
+            self.log_end = found.log_end
+            self.rewound = found.rewound
+            self.provisional = found.provisional
             self.owed.clear()  # `slave_commits` shares it
             self.owed.update(found.owed)
             self.version = found.data_version or self.version
@@ -508,6 +557,7 @@ class OffsetTable(Table):
         yield b"}}" if log_end is None else b'},"logEnd":%d}' % log_end()
 
     def _parts(self, table: dict[str, T]) -> Iterator[dict[str, T]]:
+        """The table in parts of `KEYS_MAX` keys, without the topics and groups that are being deleted."""
         keys = list(table)
         for first in range(0, len(keys), KEYS_MAX):
             part = {key: table[key] for key in keys[first : first + KEYS_MAX] if key in table}
@@ -524,6 +574,7 @@ class OffsetTable(Table):
         return self.pieces(complete=True, log_end=log_end)
 
     def _tables(self) -> tuple[dict[str, Any], ...]:
+        """All dictionaries with keys `topic@group`. A deletion must clear each, or a new topic of that name would inherit the entry."""
         merged = self.slave_commits.last_merged if self.slave_commits else {}
         times = self.began, self.rewound, self.provisional
         return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, *times

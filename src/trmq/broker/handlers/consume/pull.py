@@ -7,6 +7,13 @@ A pull that finds nothing and may wait is held (`holds`): it is run again when a
 at its deadline, and ends with its connection. While held, messages its filter rejects only move its offset on.
 A pull of a limited or paused group is also held when it finds messages, until its turn comes (`throttles`).
 
+A queue offset is valid only in the log that assigned it. After a failover or a topic's deletion, other messages get the same offsets. Such
+a topic is *in doubt*, and `offset_check` judges a pull's offset first. trmq's consumers prove theirs with a *trail* (`last_read`), a sample
+of the messages that they have read. Only a master moves a consumer, with the code MOVED. A slave may only lag, so it answers RETRY with the
+same offset, and suggests the master. A *reset* is an operator's move of a group; the consumer learns of it from MOVED too.
+
+A read of data that is not in memory raises `NotInMemory`. A thread then loads the data, and the handler runs again from its beginning.
+
 Source: ref:client#4, ref:store#14; `PullMessageProcessor`, `DefaultPullMessageResultHandler`.
 """
 
@@ -40,7 +47,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.deletion import without_deleted
 from trmq.broker.tables.mappings import led_parts, place_of, readable_parts
-from trmq.broker.tables.offset_guard import resume_at
+from trmq.broker.tables.offset_guard import ConnectionHistory, resume_at
 from trmq.common.message_filter import ALL_TAGS, TAG
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
@@ -105,6 +112,7 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
     try:
         return _pull(broker, conn, command, header)
     except NotInMemory:
+        # The pull runs again after the disk has answered. Meanwhile a newer commit may arrive, which the pull's own must not replace.
         if header.sys_flag & PULL_COMMIT_OFFSET and STORED not in command.ext:
             command.fields = command.ext | {STORED: _stored(broker, header)}
         raise
@@ -147,24 +155,20 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     offset = header.queue_offset
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
         return reset
-    trail, shows = header.last_read, conn.state["history"].shows
+    trail = header.last_read
+    trail_groups = conn.states[ConnectionHistory].shows
     if trail is None:
-        if header.consumer_group in shows and not was_served(broker, conn, header.consumer_group, header.topic, header.queue_id):
+        if header.consumer_group in trail_groups and not was_served(broker, conn, header.consumer_group, header.topic, header.queue_id):
+            # The consumer leaves its trail out because this connection has served it. But the topic was deleted and created again since,
+            # and its offset would skip the new topic's first messages.
             return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
-        conn.state["history"].shown(header.consumer_group)
+        conn.states[ConnectionHistory].shown(header.consumer_group)
     if (trail or in_doubt(broker, header.topic)) and (verdict := changed_for_pull(broker, conn, command, header)) is not None:
-        if isinstance(verdict, AskMaster):
-            if trail or broker.replication.link_is_up:  # only the master corrects the offset
-                elsewhere = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
-                return elsewhere if trail or not header.sys_flag & PULL_SUSPEND else Job(partial(_after_a_pause, elsewhere))
-            if broker.failover is not None:  # a new master comes soon; in a manual group, reading from the slave must go on
-                raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
-        else:
-            found = _resume_at(broker, header, offset, verdict.offset)
-            if header.sys_flag & PULL_COMMIT_OFFSET:
-                broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, found)
-            return _moved_answer(broker, command, header, found, OTHER_HISTORY)
+        if not isinstance(verdict, AskMaster):
+            return _rewind(broker, command, header, verdict.offset)
+        if (redirect := _send_to_master(broker, command, header)) is not None:
+            return redirect
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     try:
         if throttle is None:
@@ -172,16 +176,43 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
         else:
             pull, code = _look_in_turn(broker, conn, header, subscription, throttle)
     except NotInMemory:
-        _commit(broker, conn, command, header)  # its consumer may be gone when the disk has answered
+        # Commit now. If the consumer disconnects while the disk reads, the pull never runs again, and its progress would be lost.
+        _commit(broker, conn, command, header)
         raise
     if header.sys_flag & PULL_COMMIT_OFFSET:
         _commit(broker, conn, command, header)
     if throttle is not None and code == WITHHELD:
         return None if _line_up(broker, conn, command, header, throttle) else answer(broker, conn, command, header, pull, EMPTY)
+    # RETRY with NOT_HERE comes from a slave that lacks the offset. It holds the pull, because the messages may be on their way.
     waits = code == EMPTY or (code == RETRY and pull.status in NOT_HERE)
     if waits and header.sys_flag & PULL_SUSPEND and _hold(broker, conn, command, header, pull):
         return None
     return answer(broker, conn, command, header, pull, code)
+
+
+def _rewind(broker: BrokerState, command: Command, header: PullMessage, diverges_at: int) -> bytes:
+    """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
+    offset = _resume_at(broker, header, header.queue_offset, diverges_at)
+    if header.sys_flag & PULL_COMMIT_OFFSET:
+        # The pull's own commit may be from the lost log too. If the consumer dies now, the next member must begin at the corrected offset.
+        broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset)
+    return _moved_answer(broker, command, header, offset, OTHER_HISTORY)
+
+
+def _send_to_master(broker: BrokerState, command: Command, header: PullMessage) -> bytes | Job | None:
+    """A slave's answer to such a consumer. None if the slave serves the pull all the same."""
+    offset = header.queue_offset
+    if header.last_read or broker.replication.link_is_up:
+        redirect = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
+        if header.last_read or not header.sys_flag & PULL_SUSPEND:
+            return redirect
+        # An Apache client whose route lacks the master repeats the pull here at once. The pause prevents a busy loop.
+        return Job(partial(_after_a_pause, redirect))
+    if broker.failover is not None:
+        # The master is dead, and an election brings the next one soon. To serve the offset meanwhile could skip messages.
+        raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
+    # A manual group has no master until an operator acts. Without a trail the doubt is only a guess, so reading goes on.
+    return None
 
 
 async def _after_a_pause(frame: bytes) -> bytes:
@@ -262,7 +293,7 @@ def note_puller(broker: BrokerState, conn: Connection, header: PullMessage) -> N
     if (online := broker.clients.consumers.get(group)) is None or online.broadcasting or header.own_place:
         return
     if (former := broker.clients.pullers.note(group, header.topic, header.queue_id, conn)) is not None:
-        former.state["history"].renumber()
+        former.states[ConnectionHistory].renumber()
 
 
 def _filters_by_itself(header: PullMessage, language: str) -> bool:
@@ -322,10 +353,15 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     if pull.count:
         return pull, FOUND
     if broker.is_slave and pull.status in NOT_HERE and (offset or pull.status is PullStatus.OFFSET_TOO_SMALL):
+        # This slave lags, or has removed older files than its master. A move to its own end or start would repeat or skip messages.
+        # With a master, the consumer asks there. Without one, it waits here.
         return replace(pull, next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
-        return pull, EMPTY  # retries of deleted topics: the consumer does not let a slave skip them, so it waits for the next message
+        # Without a filter, only retries of deleted topics are left out. The consumer does not let a slave skip them, so RETRY would
+        # bring the same pull at once. It waits for the next message instead.
+        return pull, EMPTY
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
+        # The offset is beyond the queue's end. If the consumer has read a log that is lost, a move to the end would skip the new messages.
         pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_beyond_the_end(broker, header, pull.max_offset)))
     return pull, code_of(pull, offset)
 
@@ -379,7 +415,7 @@ def code_of(pull: Pull, offset: int) -> int:
 
 
 def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
-    if header.consumer_group in conn.state["history"].shows or in_doubt(broker, header.topic):
+    if header.consumer_group in conn.states[ConnectionHistory].shows or in_doubt(broker, header.topic):
         mark_served(broker, conn, header.consumer_group, header.topic, header.queue_id)
     key = f"{header.topic}@{header.consumer_group}"
     broker.offsets.commit_pull(key, header.queue_id, pull.next_offset)
@@ -408,10 +444,12 @@ def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, o
         return None
     known = broker.clients.consumers.get(group)
     if header.own_place and known is not None and known.members and topic in known.subscriptions:
-        return None  # a reset is used once, so keep it for a member of the group
+        # A reader with its own position uses the group's name. It would use up the reset, and the group's member would never move.
+        return None
     if broker.is_slave:
         return _moved_answer(broker, command, header, offset, OFFSET_RESET, RETRY)
-    broker.store.queue(topic, queue_id)  # open the queue before the reset is used: a cold read runs this handler again
+    # Open the queue before the reset is counted as announced. That may raise `NotInMemory`, and then this handler runs again.
+    broker.store.queue(topic, queue_id)
     reset = broker.offsets.tell_reset(group, topic, queue_id, None if held else offset)
     return None if reset is None else _moved_answer(broker, command, header, reset, OFFSET_RESET)
 
@@ -441,6 +479,7 @@ def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullM
     if wait_ms <= 0:
         return False
     if broker.is_slave and broker.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
+        # The master may have these messages. A full long poll at this slave would keep the consumer from asking there.
         wait_ms = min(wait_ms, ELSEWHERE_MS)
     return broker.holds.hold(_new_hold(broker, conn, command, header, wait_ms))
 
@@ -498,21 +537,27 @@ def _refusal(command: Command, error: Exception) -> bytes:
 
 
 def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes | None:
+    """The answer to a held pull, or None if it waits on. With `final` its time is over, and it gets an answer in any case."""
     broker, command, header = held.broker, held.command, held.header
-    last_ms = broker.deleted.seen.get(header.topic, 0)
-    if last_ms > held.deleted_ms:  # the offset is from before the topic's deletion
-        parting = changed_at(broker, header)
-        if hold.offset > parting and broker.is_slave:
+    deleted_ms = broker.deleted.seen.get(header.topic, 0)
+    if deleted_ms > held.deleted_ms:
+        # The topic was deleted while the pull waited. In a new topic of that name, its offset would skip the first messages.
+        diverges_at = changed_at(broker, header)
+        if hold.offset > diverges_at and broker.is_slave:
             return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
-        if hold.offset > parting:
-            return _moved_answer(broker, command, header, _resume_at(broker, header, hold.offset, parting), OTHER_HISTORY)
+        if hold.offset > diverges_at:
+            return _moved_answer(broker, command, header, _resume_at(broker, header, hold.offset, diverges_at), OTHER_HISTORY)
         if header.topic not in broker.topics and not final:
-            return None  # the topic may be created again
-        held.deleted_ms = last_ms
+            # The offset would skip nothing, so the pull waits on: the topic may be created again.
+            return None
+        held.deleted_ms = deleted_ms
     if broker.is_slave and doubts_log(broker) and not was_served(broker, hold.conn, header.consumer_group, header.topic, header.queue_id):
-        return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)  # the doubt may be newer than the pull
+        # While the pull waited, this slave may have joined a new master and learned of a loss. Nobody has checked the offset against
+        # that, so the consumer must ask again.
+        return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
     if type(header) is PartPull and header.topic in broker.topics.mappings:
-        led_parts(broker.topics.mappings[header.topic], header.logical_id)  # the queue may have moved
+        # Raises if this queue of a static topic has moved to another broker group while the pull waited.
+        led_parts(broker.topics.mappings[header.topic], header.logical_id)
     subscription = check(broker, header, hold.conn.language)
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
         return reset
@@ -526,11 +571,14 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
                 throttle.hold_back(hold, final=final)
                 code = EMPTY
         if code == RETRY and hold.offset < pull.next_offset:
+            # The filter has rejected all that was read. The pull moves on, so that the next arrival does not read it again.
             hold.offset = pull.next_offset
             if pull.next_offset < pull.max_offset and not final:
-                if subscription.kind != TAG or pull.effort:  # the read has done the work of one step; the consumer asks again at once
+                # One read scans a limited number of units, and more are left. After a costly read, another would delay all other
+                # clients. So the pull is answered, and the consumer asks again at once.
+                if subscription.kind != TAG or pull.effort:
                     return answer(broker, hold.conn, command, header, pull, code)
-                continue  # one read scans a limited number of units
+                continue
         if code in (EMPTY, RETRY) and not final:
             return None
         return answer(broker, hold.conn, command, header, pull, code)
