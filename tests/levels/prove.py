@@ -21,6 +21,7 @@ from typing import NamedTuple
 SHIPPED, HERE = "trmq.replica.quorum", "levels.contracts"
 RETRY, SENDBACK = "trmq.client.values.retry", "trmq.broker.handlers.produce.sendback"
 GUARD = "trmq.broker.tables.offset_guard"
+RULE, OFFSETS = "trmq.broker.operations.offset_rule", "levels.offset_contracts"
 
 
 class Proof(NamedTuple):
@@ -71,6 +72,12 @@ PROOFS = (
     Proof("may_vote", HERE, "trmq.raft.election", "return request.for_term > self.term", "return request.for_term >= self.term"),
     Proof("committed_by_majority", HERE, "trmq.replica.commit", "end > self.start and", "end >= self.start and"),
     Proof("resume_at", GUARD, GUARD, "else min(changed_at, finished)", "else max(changed_at, finished)"),
+    Proof("mismatch_skips_nothing", OFFSETS, RULE, "<= index.offset_at_divergence <= differs:", "<= index.offset_at_divergence:"),
+    Proof("old_member_skips_nothing", OFFSETS, RULE, "0 < facts.change_ms <=", "0 <= facts.change_ms <="),
+    Proof("filtered_reader_skips_nothing", OFFSETS, RULE, "facts.own_place or (facts.broadcasting", "(facts.broadcasting"),
+    Proof("rewind_is_bounded", OFFSETS, RULE, "max(facts.committed, index.offset_at_change)", "index.offset_at_change"),
+    Proof("only_a_master_rewinds", OFFSETS, RULE, "if facts.is_slave:", "if facts.is_slave and not facts.chosen:"),
+    Proof("common_pull_reads_nothing", OFFSETS, RULE, "if facts.served or not facts.in_doubt", "if not facts.in_doubt"),
     Proof("epoch_at", HERE, "trmq.replica.epochs", "entries[-1].start <= offset else", "entries[-1].start <= offset + 1 else"),
 )
 BY_NAME = {proof.function: proof for proof in PROOFS}
