@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registration_bodies import encode_registration
 from trmq.common.record import decode_record, encode_record
 from trmq.message import decode_message_id, decode_properties, encode_host, encode_properties, java_hash, message_id
 from trmq.wire import headers
@@ -36,7 +37,7 @@ from trmq.wire.command import Command, encode_request, encode_response, fields_o
 from trmq.wire.fastjson import loads
 from trmq.wire.frame import FrameDecoder
 from trmq.wire.headers.send import SendMessage, SendMessageV2
-from trmq.wire.registration import decode_registration, encode_registration
+from trmq.wire.registration import decode_registration
 from trmq.wire.unique_key import UniqueKeys, month_start_ms, time_of
 
 HERE = Path(__file__).parent
@@ -76,7 +77,6 @@ OTHER_NAMES = {
     "ConsumeMessageDirectlyResult": "ConsumeMessageDirectly",
     "ResetOffset": "ResetConsumerClientOffset",
     "GetConsumeStatsInBroker": "GetBrokerConsumeStats",
-    "ExchangeHAInfoResponse": "ExchangeHAInfo",
     "QueryConsumerOffsetResponse": "OffsetResponse",
     "GetMaxOffsetResponse": "OffsetResponse",
     "GetMinOffsetResponse": "OffsetResponse",
@@ -86,6 +86,8 @@ OUR_HEADERS = {
     name: kind for module in iter_modules(headers.__path__, "trmq.wire.headers.") for name, kind in vars(import_module(module.name)).items()
 }
 NO_FIELDS = {"Heartbeat", "GetAllProducerInfo", "LockBatchMq", "UnlockBatchMq", "CreateTopicList"}
+NOT_READ = ("AddBroker", "RemoveBroker", "ExchangeHAInfo", "ResetMasterFlushOffset")
+"""trmq refuses or ignores these requests, so it has no class for their headers."""
 BASE_FIELDS = {"ns", "nsd", "bname", "oway", "lo"}
 
 
@@ -94,7 +96,7 @@ def our_type(java: str) -> type[headers.Header]:
     return OUR_HEADERS[OTHER_NAMES.get(name, name)]
 
 
-@pytest.mark.parametrize("key", [key for key in HEADERS if key.split("Request")[0] not in NO_FIELDS])
+@pytest.mark.parametrize("key", [key for key in HEADERS if key.split("Request")[0] not in NO_FIELDS and not key.startswith(NOT_READ)])
 def test_every_header_reads_and_writes_the_fields_of_its_java_class(key: str) -> None:
     """Java gave each field a distinct value. We must read all of these fields, and write no others."""
     command = decode(HEADERS[key])

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from registration_bodies import encode_registration
 from trmq.errors import RemoteProtocolError
 from trmq.route import NameServer
 from trmq.route.parts import registration_parts
@@ -23,7 +24,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command, encode_request
 from trmq.wire.fastjson import dumps, run
 from trmq.wire.frame import FrameDecoder
-from trmq.wire.registration import TOPICS_MAX, decode_registration, encode_registration, registration_in_steps
+from trmq.wire.registration import TOPICS_MAX, decode_registration, registration_in_steps
 
 MEMBER = BrokerMember("C", "b", 0, "b:1")
 COUNT = 5_000

@@ -14,6 +14,7 @@ import pytest
 import trio
 import trio.testing
 
+from registration_bodies import encode_registration
 from remoting.helpers import hub_of
 from trmq.broker.handlers.admin.topic import check_config
 from trmq.config import NamesrvConfig
@@ -28,7 +29,6 @@ from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_request
-from trmq.wire.registration import encode_registration
 
 FULL = {"clusterName": "C", "brokerName": "b", "brokerAddr": "10.0.0.2:10911", "haServerAddr": "10.0.0.2:10912", "brokerId": "0"}
 

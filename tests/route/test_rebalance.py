@@ -12,34 +12,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trmq.message import MessageQueue
-from trmq.route.rebalance import STRATEGIES, Strategy, average, by_config, by_machine_room, circular, consistent_hash, nearby
+from trmq.route.rebalance import STRATEGIES, Strategy, average, circular, consistent_hash
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "rebalance.jsonl"
 
-
-def _broker_room(queue: MessageQueue) -> str:
-    return queue.broker_name.split("@")[0]
-
-
-def _member_room(member: str) -> str:
-    return f"room{int(member.split('@')[0].split('.')[3]) % 2}"
+RECORDED = [line for line in GOLDEN.read_text().splitlines() if json.loads(line)["strategy"] in STRATEGIES]
+"""The file also has the strategies by machine room, which trmq does not offer."""
 
 
-RECORDED: dict[str, Strategy] = {
-    **STRATEGIES,
-    "MACHINE_ROOM": by_machine_room({"room0", "room1"}),
-    "NEARBY_AVG": nearby(average, _broker_room, _member_room),
-}
-
-
-@pytest.mark.parametrize("line", GOLDEN.read_text().splitlines(), ids=lambda line: json.loads(line)["strategy"])
+@pytest.mark.parametrize("line", RECORDED, ids=lambda line: json.loads(line)["strategy"])
 def test_same_shares_as_the_official_client(line: str) -> None:
     case = json.loads(line)
     queues = [MessageQueue(*queue) for queue in case["queues"]]
     members = list(case["shares"])
     assert queues == sorted(queues)
     for me, share in case["shares"].items():
-        assert RECORDED[case["strategy"]](queues, members, me) == [queues[i] for i in share]
+        assert STRATEGIES[case["strategy"]](queues, members, me) == [queues[i] for i in share]
 
 
 queue_lists = st.builds(
@@ -49,24 +37,8 @@ queue_lists = st.builds(
 member_lists = st.lists(st.from_regex(r"[a-z0-9.]{1,6}@[0-9]{1,4}", fullmatch=True), min_size=1, max_size=12, unique=True).map(sorted)
 
 
-def _modulo_room(member: str) -> str:
-    return f"r{len(member) % 4}"
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "strategy",
-    [
-        average,
-        circular,
-        consistent_hash,
-        by_machine_room({"r0", "r1", "r2"}),
-        nearby(average, _broker_room, _modulo_room),
-        nearby(circular, _broker_room, _modulo_room),
-        nearby(consistent_hash, _broker_room, _modulo_room),
-    ],
-    ids=["average", "circular", "consistent_hash", "by_machine_room", "nearby_average", "nearby_circular", "nearby_hash"],
-)
+@pytest.mark.parametrize("strategy", [average, circular, consistent_hash])
 @given(queues=queue_lists, members=member_lists)
 def test_every_queue_has_exactly_one_owner(strategy: Strategy, queues: Sequence[MessageQueue], members: Sequence[str]) -> None:
     """P-REB-1. Also, a client outside the group owns no queue."""
@@ -78,20 +50,9 @@ def test_every_queue_has_exactly_one_owner(strategy: Strategy, queues: Sequence[
 @pytest.mark.slow
 @given(queues=queue_lists, members=member_lists)
 def test_average_and_circular_differ_by_one_at_most(queues: Sequence[MessageQueue], members: Sequence[str]) -> None:
-    for strategy in (average, circular, by_machine_room({"r0", "r1", "r2"})):
+    for strategy in (average, circular):
         sizes = [len(strategy(queues, members, me)) for me in members]
         assert max(sizes) - min(sizes) <= 1
-
-
-@pytest.mark.slow
-@given(queues=queue_lists, members=member_lists, data=st.data())
-def test_configured_lists_that_partition_the_queues_are_owned_once(
-    queues: Sequence[MessageQueue], members: Sequence[str], data: st.DataObject
-) -> None:
-    plan = {queue: data.draw(st.sampled_from(members)) for queue in queues}
-    shares = {me: by_config({q for q, owner in plan.items() if owner == me} | {MessageQueue("T", "gone", 0)}) for me in members}
-    owned = Counter(queue for me in members for queue in shares[me](queues, members, me))
-    assert owned == Counter(queues)
 
 
 @pytest.mark.slow
@@ -100,8 +61,3 @@ def test_consistent_hash_moves_only_the_leavers_queues(queues: Sequence[MessageQ
     stayers = members[1:]
     for me in stayers:
         assert set(consistent_hash(queues, members, me)) <= set(consistent_hash(queues, stayers, me))
-
-
-def test_queues_outside_the_named_rooms_have_no_owner() -> None:
-    queues = [MessageQueue("T", name, 0) for name in ("a@b@c", "far@b", "near@b", "plain")]
-    assert by_machine_room({"near"})(queues, ["m"], "m") == [MessageQueue("T", "near@b", 0)]

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registration_bodies import encode_registration
 from trmq.errors import LocalProtocolError, RemoteProtocolError
 from trmq.message import MessageQueue
 from trmq.wire import bodies
@@ -25,7 +26,7 @@ from trmq.wire.bodies.route import BrokerData, DataVersion, KVTable, RegisterBro
 from trmq.wire.codes import LANGUAGES, RequestCode, ResponseCode
 from trmq.wire.fastjson import ObjectKey, dumps, loads, read_in_steps, run
 from trmq.wire.names import check_group, check_topic, dlq_topic, is_system_group, is_system_topic, retry_topic
-from trmq.wire.registration import decode_registration, encode_registration
+from trmq.wire.registration import decode_registration
 from trmq.wire.unique_key import UniqueKeys, month_start_ms, time_of
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=12)

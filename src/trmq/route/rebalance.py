@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import TypeAlias, TypeVar
 
@@ -22,7 +22,6 @@ Q = TypeVar("Q")
 Strategy: TypeAlias = Callable[[Sequence[MessageQueue], Sequence[str], str], list[MessageQueue]]
 
 VIRTUAL_NODES = 10
-ROOM_SEPARATOR = "@"
 
 
 def average(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
@@ -41,68 +40,6 @@ def average(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
 def circular(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
     """Assign the queues round-robin. Source: `AllocateMessageQueueAveragelyByCircle`."""
     return list(queues[members.index(me) :: len(members)]) if me in members else []
-
-
-def by_config(mine: Collection[MessageQueue]) -> Strategy:
-    """Take the queues of `mine` that exist. Nothing checks that each queue is in the list of exactly one member.
-
-    Source: `AllocateMessageQueueByConfig`.
-    """
-
-    def strategy(queues: Sequence[MessageQueue], members: Sequence[str], me: str) -> list[MessageQueue]:
-        return [queue for queue in queues if queue in mine]
-
-    return strategy
-
-
-def by_machine_room(rooms: Collection[str]) -> Strategy:
-    """Share only the queues of the given machine rooms (brokers are named `room@name`): equal ranges, and the remainder round-robin.
-
-    No member gets the queues of other rooms. Source: `AllocateMessageQueueByMachineRoom`.
-    """
-
-    def strategy(queues: Sequence[MessageQueue], members: Sequence[str], me: str) -> list[MessageQueue]:
-        if me not in members:
-            return []
-        inside = [queue for queue in queues if _room(queue.broker_name) in rooms]
-        index = members.index(me)
-        share, rest = divmod(len(inside), len(members))
-        mine = inside[index * share : (index + 1) * share]
-        if index < rest:
-            mine.append(inside[share * len(members) + index])
-        return mine
-
-    return strategy
-
-
-def _room(broker_name: str) -> str | None:
-    parts = broker_name.split(ROOM_SEPARATOR)
-    return parts[0] if len(parts) == 2 and all(parts) else None
-
-
-def nearby(inner: Strategy, broker_room: Callable[[MessageQueue], str], member_room: Callable[[str], str]) -> Strategy:
-    """`inner` divides each machine room's queues among the members in that room. All members share a room that has none.
-
-    Source: `AllocateMachineRoomNearby`.
-    """
-
-    def strategy(queues: Sequence[MessageQueue], members: Sequence[str], me: str) -> list[MessageQueue]:
-        if me not in members:
-            return []
-        by_room: dict[str, list[MessageQueue]] = {}
-        for queue in queues:
-            by_room.setdefault(broker_room(queue), []).append(queue)
-        members_of: dict[str, list[str]] = {}
-        for member in members:
-            members_of.setdefault(member_room(member), []).append(member)
-        home = member_room(me)
-        mine = inner(by_room.pop(home, []), members_of[home], me)
-        for room in sorted(by_room):
-            if room not in members_of:
-                mine += inner(by_room[room], members, me)
-        return mine
-
-    return strategy
 
 
 def consistent_hash(queues: Sequence[MessageQueue], members: Sequence[str], me: str) -> list[MessageQueue]:
@@ -134,4 +71,4 @@ def _point(key: str) -> int:
 
 
 STRATEGIES: dict[str, Strategy] = {"AVG": average, "AVG_BY_CIRCLE": circular, "CONSISTENT_HASH": consistent_hash}
-"""The strategies without parameters, by the names that clients use in QUERY_ASSIGNMENT."""
+"""The strategies, by the names that clients use in QUERY_ASSIGNMENT."""

@@ -20,11 +20,11 @@ import msgspec
 
 from trmq.errors import RemoteProtocolError
 
-from .bodies import Body, decode_body, decode_in_steps, encode_body
+from .bodies import Body, decode_body, decode_in_steps
 from .bodies.base import dialect_in_steps, map_in_steps
 from .bodies.route import DataVersion, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
 from .codes import VERSION, VERSION_TOPIC_QUEUE_MAPPING, ResponseCode
-from .fastjson import Steps, dumps, read_standard, run
+from .fastjson import Steps, read_standard, run
 
 T = TypeVar("T")
 INFLATED_BYTES_MAX = 64 * 1024 * 1024
@@ -58,28 +58,6 @@ _LENGTH = struct.Struct(">i")
 _MAPPINGS = b',"topicQueueMappingInfoMap":'
 _attributes = msgspec.json.Decoder(dict[str, str])
 """fastjson writes a map of strings as standard JSON."""
-
-
-def encode_registration(body: RegisterBrokerBody, *, compressed: bool, version: int = VERSION) -> bytes:
-    """The bytes to send; `body_crc32` of the header is CRC-32 of these."""
-    if not compressed:
-        return encode_body(body)
-    wrapper = body.topic_config_serialize_wrapper
-    parts = [_sized(encode_body(wrapper.data_version)), _LENGTH.pack(len(wrapper.topic_config_table))]
-    for topic in wrapper.topic_config_table.values():
-        attributes = dumps(topic.attributes, quoted_keys=True).decode()
-        numbers = f"{topic.read_queue_nums} {topic.write_queue_nums} {topic.perm}"
-        parts.append(_sized(f"{topic.topic_name} {numbers} {topic.topic_filter_type} {attributes}".encode()))
-    parts.append(_sized(dumps(body.filter_server_list, quoted_keys=True)))
-    if version >= VERSION_TOPIC_QUEUE_MAPPING:
-        mappings = wrapper.topic_queue_mapping_info_map
-        parts.append(_LENGTH.pack(len(mappings)))
-        parts += [_sized(dumps(info, quoted_keys=False)) for info in mappings.values()]
-    return zlib.compress(b"".join(parts), 6)
-
-
-def _sized(data: bytes) -> bytes:
-    return _LENGTH.pack(len(data)) + data
 
 
 def decode_registration(data: bytes, *, compressed: bool, version: int = VERSION) -> RegisterBrokerBody:

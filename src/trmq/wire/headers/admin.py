@@ -190,31 +190,3 @@ class UpdateGroupForbidden(Header):
     group: str
     topic: str
     readable: bool | None = None
-
-
-class ExchangeHAInfo(Header):
-    """906; the answer has the same fields."""
-
-    master_ha_address: str | None = None
-    master_flush_offset: Int64 | None = None
-    master_address: str | None = None
-
-
-class ResetMasterFlushOffset(Header):
-    """908."""
-
-    master_flush_offset: Int64
-
-
-class AddBroker(Header):
-    """902, to a broker container."""
-
-    config_path: str | None = None
-
-
-class RemoveBroker(Header):
-    """903, to a broker container."""
-
-    broker_name: str
-    broker_cluster_name: str
-    broker_id: Int64
