@@ -41,7 +41,7 @@ async def test_nobody_waits_while_old_segments_go(used: bool, autojump_clock: ob
         for number in range(3 * QUEUES):
             put(service, "A", number % QUEUES, b"%d" % number)
             service.store.commit()
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
     async with serving(machine) as service:
         for queue_id in range(QUEUES if used else 0):
             assert service.store.queue("A", queue_id) is not None
@@ -58,7 +58,7 @@ async def test_nobody_waits_while_old_segments_go(used: bool, autojump_clock: ob
         costly_items(monkeypatch, per_step=QUEUES_A_STEP - 1)  # a step is timed from the end of its first item
         trio.lowlevel.add_instrument(rows)
         before = disk.struck["cold-read"]
-        assert await service.clean_expired(machine.now_ms, at_once=True) > 0
+        assert await service.cleaner.clean(machine.now_ms, at_once=True) > 0
         assert disk.struck["cold-read"] == before, "the event loop waited for the disk"
         assert 0 < rows.longest <= QUEUES_A_STEP * (1 if used else 2)
         assert sum(map(len, everything(service).values())) < 3 * QUEUES
@@ -104,7 +104,7 @@ async def test_files_of_a_deleted_topic_that_cannot_go_now_stop_no_broker(
         put(service, "A", 0, b"x")
         service.store.commit()
         await service.flush()
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         service.store.delete_topic("A")
         monkeypatch.setattr(machine.disk, call, refused)
         await trio.sleep(2 * SMALL.clean_interval_s)
@@ -126,7 +126,7 @@ async def test_a_quiet_queue_keeps_its_numbering_when_its_newest_messages_go(roo
         await service.flush()
         machine.disk.fail("write", errno.ENOSPC, path="consumequeue/*", times=0 if room else 1)
         if not room:
-            assert await service.clean_expired(machine.now_ms, at_once=True) == 0
-        assert await service.clean_expired(machine.now_ms, at_once=True) == 3
+            assert await service.cleaner.clean(machine.now_ms, at_once=True) == 0
+        assert await service.cleaner.clean(machine.now_ms, at_once=True) == 3
     async with serving(machine) as service:
         assert put(service, "quiet", 0, b"y").queue_offset == 1

@@ -342,11 +342,11 @@ async def test_retention_leaves_what_is_copied_but_not_indexed(autojump_clock: o
         await service.flush()
         assert service.store.confirm < service.store.flushed == log.max_phy
         for at_once in (False, True):
-            await service.clean_expired(slave.now_ms + 1000, due=True, at_once=at_once)
+            await service.cleaner.clean(slave.now_ms + 1000, due=True, at_once=at_once)
             assert service.store.min_phy == 1024
         while follower.dispatch(1500):
             pass
-        await service.clean_expired(slave.now_ms + 1000, due=True)
+        await service.cleaner.clean(slave.now_ms + 1000, due=True)
         assert len(service.store.log.segments) < 3
 
 
@@ -363,7 +363,7 @@ async def test_queue_offsets_that_the_master_s_log_gives_out_twice_are_the_later
             if number % 3 == 0:
                 follower.dispatch(1000)
                 await service.flush()
-                await service.checkpoint_now()
+                await service.durability.checkpoint()
         follower.dispatch(1000)
         assert everything(service) == {("T", 0): [b"0", b"1", b"2", b"5", b"6", b"7"]}
     async with serving(machine) as service:
@@ -383,7 +383,7 @@ async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autoju
         with pytest.raises(DiskFull):
             follower.append(len(first), second)
         await service.flush()
-        assert await service.clean_expired(machine.now_ms, at_once=True) == 1
+        assert await service.cleaner.clean(machine.now_ms, at_once=True) == 1
         follower.append(len(first), second)
         follower.dispatch(1 << 20)
         assert follower.write_checksums() == len(first) + len(second)

@@ -160,7 +160,7 @@ async def test_a_slave_serves_while_its_checksums_are_held(autojump_clock: objec
         assert slave.disk.struck["held-write"] == 1
         assert len(everything(service)["A", 0]) == 230
         assert follower.write_checksums() == 0  # the mark that a start trusts does not pass the written checksums
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         assert follower.write_checksums() == end
         assert checksummed(slave, service) == 230
 
@@ -199,7 +199,7 @@ async def test_no_checksum_is_lost_because_others_were_held(autojump_clock: obje
             except WouldBlock as blocked:
                 await blocked.over()
         slave.disk.hold = None
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         follower.write_checksums()
         assert everything(service) == everything(master)
         assert checksummed(slave, service) == 400

@@ -70,7 +70,7 @@ async def test_each_message_keeps_its_offset_through_stops_truncation_and_expiry
                 del records[-rng.randint(1, 5) :]
                 await service.truncate(records[-1][0].phy_offset + records[-1][0].size)
             elif rng.random() < 0.3:
-                await service.clean_expired(machine.now_ms, at_once=True)
+                await service.cleaner.clean(machine.now_ms, at_once=True)
             check(service)
         if stop == "power":
             machine.disk = machine.disk.crash("power", rng)
@@ -149,7 +149,7 @@ async def test_the_old_end_in_a_batch_queue_of_apache_does_not_lower_an_expired_
         await service.flush()
         await service.durability.checkpoint(write_back=True)
         machine.now_ms += 1 << 30
-        await service.clean_expired(machine.now_ms, at_once=True)
+        await service.cleaner.clean(machine.now_ms, at_once=True)
         assert service.store.min_phy
     for name in machine.disk.names("trmq"):
         if name.startswith("checkpoint"):

@@ -26,9 +26,9 @@ async def test_old_segments_go_and_queues_follow(autojump_clock: object) -> None
         put(service, "Old", 0, b"x")
         service.store.commit()
         segments = len(service.store.log.segments)
-        assert await service.clean_expired(machine.now_ms) == 0  # nothing is durable yet
+        assert await service.cleaner.clean(machine.now_ms) == 0  # nothing is durable yet
         await service.flush()
-        while await service.clean_expired(machine.now_ms):
+        while await service.cleaner.clean(machine.now_ms):
             pass
         assert 1 < len(service.store.log.segments) < segments
         low = service.store.pull("A", 0, 0, 9, 9999)
@@ -37,7 +37,7 @@ async def test_old_segments_go_and_queues_follow(autojump_clock: object) -> None
         assert first.last_phy >= service.store.min_phy
         held = everything(service)
         machine.now_ms += 10 * 3_600_000
-        while await service.clean_expired(machine.now_ms):
+        while await service.cleaner.clean(machine.now_ms):
             pass
         assert len(service.store.log.segments) == 1  # never the last
     assert held
@@ -58,9 +58,9 @@ async def test_a_power_cut_while_several_segments_go_stops_no_start(calls: int, 
                 put(service, "A", 0, b"x" * 100)
             service.store.commit()
             await service.flush()
-            await service.checkpoint_now()
+            await service.durability.checkpoint()
             machine.disk.fuse = calls
-            await service.clean_expired(machine.now_ms, at_once=True)
+            await service.cleaner.clean(machine.now_ms, at_once=True)
     for seed in range(5):
         cut = Machine(machine.disk.clone().crash("power", random.Random(seed)))
         async with serving(cut) as service:
@@ -98,10 +98,10 @@ async def test_retention_leaves_what_a_slave_is_about_to_copy_unless_the_disk_is
     async with serving(machine, attrs.evolve(SMALL, reserve_ms=0)) as service:
         await fill(service)
         service.cleaner.policy.needs.append(lambda: 2500)
-        assert await service.clean_expired(machine.now_ms, due=True) == 2
-        assert await service.clean_expired(machine.now_ms, due=True) == 0
+        assert await service.cleaner.clean(machine.now_ms, due=True) == 2
+        assert await service.cleaner.clean(machine.now_ms, due=True) == 0
         used = 0.86
-        assert await service.clean_expired(machine.now_ms, due=True) > 0
+        assert await service.cleaner.clean(machine.now_ms, due=True) > 0
 
 
 async def test_a_full_disk_takes_no_more_unexpired_segments_than_make_room(autojump_clock: object) -> None:
@@ -110,8 +110,8 @@ async def test_a_full_disk_takes_no_more_unexpired_segments_than_make_room(autoj
         await fill(service)
         before = len(service.store.log.segments)
         machine.disk.usage = lambda folder: 0.85 + (len(machine.disk.names("commitlog")) - before + 3) / 1000  # type: ignore[method-assign]
-        assert await service.clean_expired(machine.now_ms) == 3
-        assert await service.clean_expired(machine.now_ms) == 0
+        assert await service.cleaner.clean(machine.now_ms) == 3
+        assert await service.cleaner.clean(machine.now_ms) == 0
 
 
 async def test_retention_stops_before_what_somebody_begins_to_need(autojump_clock: object) -> None:
@@ -122,8 +122,8 @@ async def test_retention_stops_before_what_somebody_begins_to_need(autojump_cloc
         third = service.store.log.segments[2].base
         just_connected = SimpleNamespace(needed_from=lambda: service.store.max_phy, needed_by_new_slaves=lambda: third)
         with service.cleaner.policy.keeping_for(just_connected):
-            assert await service.clean_expired(machine.now_ms, due=True) == 2
-        assert await service.clean_expired(machine.now_ms, due=True) > 0
+            assert await service.cleaner.clean(machine.now_ms, due=True) == 2
+        assert await service.cleaner.clean(machine.now_ms, due=True) > 0
 
 
 async def test_puts_are_taken_as_soon_as_there_is_room_again(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,5 +138,5 @@ async def test_puts_are_taken_as_soon_as_there_is_room_again(autojump_clock: obj
             seen.append(service.store.refuse_writes)
 
         monkeypatch.setattr(service.cleaner, "follow_min", follow_min)
-        assert await service.clean_expired(machine.now_ms) == 1
+        assert await service.cleaner.clean(machine.now_ms) == 1
         assert seen == [None]

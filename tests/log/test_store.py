@@ -116,7 +116,7 @@ async def test_a_log_may_have_more_segments_than_the_process_may_open_files(auto
                 put(service, "A", 0, b"x" * 600)
                 service.store.commit()
                 await service.flush()
-            await service.clean_expired(machine.now_ms, due=True)  # visits each segment
+            await service.cleaner.clean(machine.now_ms, due=True)  # visits each segment
             messages = everything(service)["A", 0]
         machine.disk = machine.disk.crash("kill")
     assert len(messages) == 200
@@ -221,7 +221,7 @@ async def test_a_start_has_what_the_next_messages_keys_need_in_memory(autojump_c
                 machine.disk.evict(f"index/{name}")
             put(service, "T", 1, b"x", KEYS=f"k{number}")
             service.store.commit()
-            await service.checkpoint_now()
+            await service.durability.checkpoint()
         assert not machine.disk.struck["cold-read"]
 
 
@@ -307,7 +307,7 @@ async def test_the_files_of_a_deleted_topic_go_a_few_at_a_time(autojump_clock: o
             put(service, "A", queue_id, b"old")
         service.store.commit()
         await service.flushed.reach(service.store.max_phy)
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         disk, turns = service.host.disk, 0
         service.store.delete_topic("A")
         assert disk.names("consumequeue") == []

@@ -450,7 +450,7 @@ class StoreRig:
 
     async def _checkpoint(self) -> None:
         assert self.service is not None
-        await self.service.checkpoint_now()
+        await self.service.durability.checkpoint()
 
     async def _sleep(self, seconds: float) -> None:
         self.now_ms += int(seconds * 1000)
@@ -479,7 +479,7 @@ class StoreRig:
         assert self.service is not None
         await self.service.flush()
         self.now_ms += self.config.reserve_ms + 1000
-        await self.service.clean_expired(self.now_ms, due=True)
+        await self.service.cleaner.clean(self.now_ms, due=True)
 
 
 def crash_points(

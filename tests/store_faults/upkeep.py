@@ -84,7 +84,7 @@ class RetentionRig(StoreRig):
         """Run one retention round at the current hour."""
         assert self.service is not None
         await self.service.flush()
-        await self.service.clean_expired(self.now_ms)
+        await self.service.cleaner.clean(self.now_ms)
 
     async def _keyed(self, topic: str, keys: str, count: int = 1) -> None:
         for _ in range(count):

@@ -141,10 +141,6 @@ class StoreService:
                 self.store.put_keys()
                 await trio.lowlevel.checkpoint()
 
-    async def checkpoint_now(self) -> None:
-        """Make the indexes durable up to `flushed`, then both checkpoints. Raises `DiskFull`, `DiskFailed`."""
-        await self.durability.checkpoint()
-
     # --- time and space
 
     def now_ms(self, window_s: float, stored_ms: int = 0) -> int:
@@ -155,10 +151,6 @@ class StoreService:
     def look_at_clock(self) -> None:
         """Remember how the wall clock is set. Call it before storing a record that waits for a time."""
         self._clock.look(self.host.wall_ms(), trio.current_time())
-
-    async def clean_expired(self, now_ms: int, *, at_once: bool = False, due: bool | None = None) -> int:
-        """One round of retention, see `Cleaner.clean`."""
-        return await self.cleaner.clean(now_ms, at_once=at_once, due=due)
 
     # --- role changes
 

@@ -201,7 +201,7 @@ async def test_a_file_stays_until_its_queue_units_are_on_the_disk(autojump_clock
         for topic in "Idle", "T", "T", "T":
             assert (await client.send(topic, bytes(40_000))).code == 0
         await trio.sleep(10)
-        await lab.broker.store_service.clean_expired(lab.broker.now_ms(), at_once=True)
+        await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
         world.host("broker").crash("kill")
     async with running(world, mapped_file_size_commit_log=1 << 16) as lab:
         assert (await (await lab.client()).send("Idle")).ext["queueOffset"] == "1"

@@ -51,7 +51,7 @@ async def expire(client: Client, *brokers: Broker) -> None:
     for broker in brokers:
         for _ in range(20):
             if broker.store.min_phy < end:
-                await broker.store_service.clean_expired(broker.now_ms(), at_once=True)
+                await broker.store_service.cleaner.clean(broker.now_ms(), at_once=True)
                 await trio.sleep(1)
         assert broker.store.min_phy >= end
 
@@ -222,7 +222,7 @@ async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clo
         client, slave = await late_slave(made)
         await fill(client)
         await trio.sleep(10)
-        await slave.store_service.clean_expired(slave.now_ms(), at_once=True)
+        await slave.store_service.cleaner.clean(slave.now_ms(), at_once=True)
         go_on.set()
         await trio.sleep(10)
         assert await read(await made.client("a1")) == "1a 2b"

@@ -42,7 +42,7 @@ async def values(client: Client) -> dict[str, bytes]:
 
 async def rounds(broker: Broker, count: int) -> None:
     for _ in range(count):
-        await broker.store_service.clean_expired(broker.now_ms(), at_once=True)
+        await broker.store_service.cleaner.clean(broker.now_ms(), at_once=True)
         await trio.sleep(10)
 
 
@@ -112,7 +112,7 @@ async def test_large_messages_do_not_pile_up_before_a_send(autojump_clock):
         await set_all(client, body, 15)
         made.lab.world.host("broker-a1").pause()
         await master.store_service.flush()
-        await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
         await trio.sleep(1)
         ahead = master.store.max_phy - master.store.confirm
         made.lab.world.host("broker-a1").resume()
@@ -335,7 +335,7 @@ async def test_a_former_master_that_has_truncated_its_snapshot_is_promoted_only_
         made.lab.world.net.cut(old.host.name, new.host.name)
         old.store.config = attrs.evolve(old.store.config, delete_batch_max=1)
         while not old.store.min_phy:
-            await old.store_service.clean_expired(old.now_ms(), at_once=True)
+            await old.store_service.cleaner.clean(old.now_ms(), at_once=True)
             await trio.sleep(1)
         await old.change_role("SLAVE", 2)
         with monkeypatch.context() as patch:

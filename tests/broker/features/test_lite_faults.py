@@ -124,7 +124,7 @@ async def test_a_group_goes_on_at_the_first_message_that_retention_has_left(auto
             await client.send("Filler", bytes(30_000))
         await send(client, "a3", "a4")
         await trio.sleep(11)
-        await lab.broker.store_service.clean_expired(lab.broker.now_ms() + 10**10, at_once=True)
+        await lab.broker.store_service.cleaner.clean(lab.broker.now_ms() + 10**10, at_once=True)
         assert lab.broker.store.min_phy > 0
         assert await drain(client) == ["a3", "a4"]
 

@@ -58,7 +58,7 @@ async def test_old_progress_does_not_count_for_a_timer_queue_that_begins_again(a
         for _ in range(2):
             await client.send("Other", bytes(40_000))
         await trio.sleep(6)
-        assert await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        assert await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
         slave = await two.slave(mapped_file_size_commit_log=1 << 16)
         assert await after(slave, 10) == [b"done"]
         two.lab.crash("a")

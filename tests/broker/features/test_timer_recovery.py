@@ -172,7 +172,7 @@ async def test_a_filling_disk_rolls_timers_out_of_the_oldest_file(autojump_clock
         lab.disk.capacity = lab.disk.used * 100 // 80
         await trio.sleep(15)
         lab.disk.capacity = None
-        assert await lab.broker.store_service.clean_expired(lab.broker.now_ms(), at_once=True)
+        assert await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
         assert await after(lab.broker, 42) == [b"x"]
 
 

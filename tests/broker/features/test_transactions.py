@@ -457,7 +457,7 @@ async def test_a_transaction_without_producers_keeps_ahead_of_a_forced_deletion(
         for _ in range(3):
             await client.send("Other", bytes(40_000))
         await trio.sleep(31)
-        assert (sent.code, await lab.broker.store_service.clean_expired(lab.broker.now_ms(), at_once=True)) == (0, 2)
+        assert (sent.code, await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)) == (0, 2)
         client = await producer(lab)
         await trio.sleep(31)
         assert (await end(client, client.told[0])).code == 0

@@ -224,7 +224,7 @@ async def test_offsets_hide_nothing_of_the_next_life_of_a_queue_that_a_slave_nev
         for _ in range(4):
             await client.send("other", bytes(40_000))
         await trio.sleep(12)
-        assert await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        assert await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
         slave = await two.slave(**small)
         await trio.sleep(15)
         for conn in list(master.replication.joined):

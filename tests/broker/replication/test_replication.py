@@ -139,7 +139,7 @@ async def test_a_group_is_given_all_of_a_queue_that_a_new_slave_never_had(autoju
         for _ in range(4):
             await client.send("Other", bytes(40_000))
         await trio.sleep(12)
-        assert await master.store_service.clean_expired(master.now_ms(), at_once=True)
+        assert await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
         slave = await two.slave(**small)
         await trio.sleep(5)
         assert slave.offsets.table == {"T@g": {0: 3}}

@@ -126,7 +126,7 @@ async def test_logs_are_compared_where_the_masters_begins_later_than_the_tail_of
         client = await two.client("a1")
         for number in range(2):
             assert (await put(client, b"new%d" % number)).code == NO_SLAVE
-        assert await master.store_service.clean_expired(0, at_once=True)
+        assert await master.store_service.cleaner.clean(0, at_once=True)
         await two.master(broker_role="SLAVE", broker_id=2, mapped_file_size_commit_log=4096)
         assert 0 < master.store.min_phy < end < master.store.max_phy
         await trio.sleep(3)

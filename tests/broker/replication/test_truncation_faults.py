@@ -26,7 +26,7 @@ async def diverged_slave(two: Pair) -> Broker:
     await client.heartbeat()
     await client.commit("g", "T", 0, 2)
     await broker.store_service.flush()
-    await broker.store_service.checkpoint_now()
+    await broker.store_service.durability.checkpoint()
     await broker.change_role("SLAVE", 1)
     await trio.sleep(1)
     return broker

@@ -39,7 +39,7 @@ async def grow(service, folder, word=b"new", size=12):
         put(service, "AB"[number % 2], 0, b"%b %d" % (word, number), TAGS="paid", KEYS=f"k{number}")
         service.store.commit()
     await service.flush()
-    await service.checkpoint_now()
+    await service.durability.checkpoint()
     (folder / "config").mkdir(exist_ok=True)
     (folder / OFFSETS).write_text(json.dumps({"read": everything(service)["A", 0][-1].decode()}))
 
@@ -47,7 +47,7 @@ async def grow(service, folder, word=b"new", size=12):
 async def expire(service, folder):
     """The last segment stays, so only the log's start shows this change."""
     await grow(service, folder, size=1)
-    assert await service.clean_expired(0, at_once=True)
+    assert await service.cleaner.clean(0, at_once=True)
 
 
 async def truncate(service, folder):

@@ -32,7 +32,7 @@ async def damaged() -> Machine:
 async def test_a_pull_does_not_pass_over_them(expired: bool, tags: Filter | None, autojump_clock: object) -> None:
     async with serving(await damaged(), CONFIG) as service:
         if expired:
-            await service.clean_expired(0, at_once=True)
+            await service.cleaner.clean(0, at_once=True)
         assert [service.store.pull("T", 0, offset, 32, 1 << 20, tags).count for offset in (40, 103)] == [32, 32]
         for offset in (76, 80):
             with pytest.raises(Unreadable, match=REMEDY):
@@ -49,7 +49,7 @@ async def test_retention_takes_them_for_expired_only_when_later_ones_are(autojum
     async with serving(await damaged(), CONFIG) as service:
         queue = service.store.open_queue("T", 0).index
         for gone in range(10, 160, 10):
-            await service.clean_expired(0, at_once=True)
+            await service.cleaner.clean(0, at_once=True)
             assert queue.min_offset <= gone
         assert queue.min_offset == 150
 
@@ -63,9 +63,9 @@ async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use:
             put(service, "T", 0, b"", TAGS="t")
         service.store.commit()
         await service.flush()
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         for _ in range(20):
-            await service.clean_expired(0, at_once=True)
+            await service.cleaner.clean(0, at_once=True)
         put(service, "T" if in_use else "U", 0, b"")
         service.store.commit()
     machine.disk.rot(f"consumequeue/T/0/{4000:020d}", sector * 512, bytes(512))
@@ -86,8 +86,8 @@ async def test_nor_if_the_units_next_to_them_have_expired(in_use: bool, autojump
             put(service, "T", 0, b"", TAGS="t")
         service.store.commit()
         await service.flush()
-        await service.checkpoint_now()
-        await service.clean_expired(0, at_once=True)
+        await service.durability.checkpoint()
+        await service.cleaner.clean(0, at_once=True)
         put(service, "T" if in_use else "U", 0, b"")
         service.store.commit()
     machine.disk.rot(f"consumequeue/T/0/{0:020d}", 512, bytes(512))

@@ -146,7 +146,7 @@ async def emptied() -> tuple[Machine, StoreConfig]:
             service.store.commit()
         await service.flush()
         machine.now_ms += 10_000
-        while await service.clean_expired(machine.now_ms, at_once=True):
+        while await service.cleaner.clean(machine.now_ms, at_once=True):
             pass
     await remove_tree(machine, "consumequeue")
     return machine, config

@@ -49,7 +49,7 @@ class Workload:
                     self.tried[key].append(b"between")
                     put(service, *key, b"between", KEYS="between")
                     service.store.commit()
-                    await service.checkpoint_now()
+                    await service.durability.checkpoint()
                 await trio.sleep(0.2)
 
 

@@ -110,7 +110,7 @@ async def test_our_marks_stay_void_when_the_power_goes_while_the_store_is_taken_
     """A power cut may restore our version of Apache's checkpoint file, while the queues under rebuild keep their truncated units."""
     machine, _ = await filled(SMALL, count=18)
     async with serving(machine, SMALL, close=False) as service:
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
     file = machine.disk.open("checkpoint")
     file.write_at(0, b"\1" * 40)  # written by Apache, and not synced
     for fuse in range(1, 60):
@@ -188,7 +188,7 @@ async def test_another_size_of_queue_files_is_refused_after_a_kill(autojump_cloc
             put(service, "AB"[number > 0], 0, b"x")
         service.store.commit()
         await service.flush()
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
     with pytest.raises(StoreMismatch, match="set mappedFileSizeConsumeQueue=200"):
         await open_store(machine, attrs.evolve(SMALL, queue_units=20))  # type: ignore[arg-type]
     async with serving(machine, SMALL) as service:
@@ -334,7 +334,7 @@ async def test_apaches_checkpoint_is_not_ahead_of_the_queues_while_slaves_hold_t
                 service.store.confirm_limit = service.store.max_phy
             if number in (4, 27):
                 await service.flush()
-                await service.checkpoint_now()
+                await service.durability.checkpoint()
     for path in [path for path in machine.disk.paths() if path.startswith("trmq/")]:
         machine.disk.remove(path)
     async with serving(machine, config) as service:

@@ -86,7 +86,7 @@ async def test_any_sequence_of_roles_leaves_the_state_that_a_restart_finds(seed:
                         await service.truncate(rng.choice(await starts(service)))
                     case 4:
                         await service.flush()
-                        tasks.start_soon(service.checkpoint_now)
+                        tasks.start_soon(service.durability.checkpoint)
                         await trio.sleep(rng.choice((0, 0, 6)))
             await service.drain()
             before = state(service)
@@ -105,7 +105,7 @@ def test_a_crash_in_any_disk_call_loses_nothing_and_brings_no_tail_back(how: Any
         async with serving(machine) as service:
             more(service, 9)
             await service.flush()
-            await service.checkpoint_now()
+            await service.durability.checkpoint()
             more(service, 6, "late")
             await service.drain()
             known.update(at=(await starts(service))[kept], end=service.store.max_phy)
@@ -157,13 +157,13 @@ async def test_a_role_change_touches_only_the_queues_of_the_tail(queues: str, au
     service.store.commit()
     await service.flush()
     if queues == "written":
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
     elif queues == "closed":
         await service.close()
         service = await open_store(machine, LARGE)  # type: ignore[arg-type]
     async with trio.open_nursery() as tasks:
         if queues == "being written":
-            tasks.start_soon(service.checkpoint_now)
+            tasks.start_soon(service.durability.checkpoint)
             while not machine.disk.exists("consumequeue/T/0"):
                 await trio.lowlevel.checkpoint()
         machine.disk.on_call = calls.append
@@ -206,10 +206,10 @@ async def test_retention_gives_way_to_a_truncation(head_start: int, autojump_clo
     async with serving(machine) as service:
         more(service, 60)
         await service.drain()
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         at = (await starts(service))[30]
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(partial(service.clean_expired, machine.now_ms, at_once=True))
+            tasks.start_soon(partial(service.cleaner.clean, machine.now_ms, at_once=True))
             for _ in range(head_start):
                 await trio.lowlevel.checkpoint()
             await service.truncate(at)
@@ -249,7 +249,7 @@ async def test_units_of_a_failed_write_back_are_truncated_too(kept: int, autojum
         await service.flush()
         machine.disk.fail("write", errno.ENOSPC, path="consumequeue/T/0/*400")
         with pytest.raises(DiskFull):
-            await service.checkpoint_now()
+            await service.durability.checkpoint()
         await service.truncate(offsets[kept])
         before = state(service)
     async with serving(machine) as service:
@@ -279,7 +279,7 @@ async def test_a_tail_in_memory_is_truncated_without_queue_files(autojump_clock:
     async with serving(machine) as service:
         more(service, 8)
         at = await service.flush()
-        await service.checkpoint_now()
+        await service.durability.checkpoint()
         before = state(service), [queue.end_phy for queue in service.store.indexes]
         more(service, 8)
         machine.disk.trace = calls = list[Call]()

@@ -187,7 +187,7 @@ async def test_a_start_after_a_kill_looks_once_at_each_queue(autojump_clock: Moc
             service.store.commit()
             if number == 11:
                 await service.flush()
-                await service.checkpoint_now()
+                await service.durability.checkpoint()
         await service.flush()
         sent = everything(service)
         for step in service.store.indexes.write_back():  # and then the marks would have been saved

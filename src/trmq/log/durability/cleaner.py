@@ -124,7 +124,7 @@ class Cleaner:
     def _is_hour(self, wall_ms: int) -> bool:
         return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
 
-    async def clean(self, now_ms: int, *, at_once: bool, due: bool | None) -> int:
+    async def clean(self, now_ms: int, *, at_once: bool = False, due: bool | None = None) -> int:
         """One round: refuse or allow puts by disk usage, remove old segments, then their index entries. Returns the number removed.
         `at_once` treats all segments but the last as expired, and skips `may_remove` and `on_removed`. `due` says whether it is the hour of
         deletion (None: decide by `now_ms`)."""
