@@ -165,7 +165,7 @@ class Follower:
                 log.checksums.settle()
             self._write_checks()
         if log.checksums is not None and log.checksums.blocked is not None:
-            return log.checksums.blocked[1]
+            return log.checksums.blocked.start
         return self._checks_from if self._checks else self.store.confirm
 
     def _write_checks(self) -> None:

@@ -43,7 +43,19 @@ RECALLS_AT_ONCE = 32_768
 """A larger dict would take too long to grow."""
 NO_TOPIC = 0
 """The number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
-NOTHING = NO_TOPIC, 0, 0, False
+
+
+class Judged(NamedTuple):
+    """What the census keeps of a waiting record."""
+
+    topic: int
+    order: int
+    mark: int
+    is_rolled: bool
+    """It is a rolled copy of a timer."""
+
+
+NOTHING = Judged(NO_TOPIC, 0, 0, is_rolled=False)
 
 
 class Deletions(Protocol):
@@ -162,7 +174,7 @@ class Census:
             else:
                 new.append(offset)
         async for first in paced(range(0, len(new), READ_AT_ONCE)):
-            for offset, topic, order, mark, is_rolled in await self._read_some(part, new[first : first + READ_AT_ONCE]):
+            for offset, (topic, order, mark, is_rolled) in await self._read_some(part, new[first : first + READ_AT_ONCE]):
                 _append(block, offset, topic, order, mark)
                 if mark and (part.recalls or is_rolled):
                     _append(special, offset, topic, order, mark)
@@ -173,16 +185,16 @@ class Census:
         self._blocks[part.name] = block
         return special
 
-    async def _read_some(self, part: Part, offsets: list[int]) -> list[tuple[int, int, int, int, bool]]:
+    async def _read_some(self, part: Part, offsets: list[int]) -> list[tuple[int, Judged]]:
         """Each offset with the result of `_judge`. A record that cannot be read has no topic."""
         try:
             return await loaded(self._store.disk, partial(self._read, part, offsets))
         except (CorruptRecord, DiskFull, *UNUSABLE):
             if len(offsets) == 1:
-                return [(offsets[0], *NOTHING)]
+                return [(offsets[0], NOTHING)]
             return [one for offset in offsets for one in await self._read_some(part, [offset])]
 
-    def _read(self, part: Part, offsets: list[int]) -> list[tuple[int, int, int, int, bool]]:
+    def _read(self, part: Part, offsets: list[int]) -> list[tuple[int, Judged]]:
         index, read, first = self._store.queue(part.topic, part.queue_id), self._store.log.read, offsets[0]
         count = offsets[-1] + 1 - first
         if index is None or len(units := bytes(index.units(first, count))) < count * UNIT_SIZE:
@@ -191,23 +203,22 @@ class Census:
         for offset in offsets:
             phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
             record = read(phy, size) if size > 0 else None
-            found.append((offset, *(NOTHING if record is None else self._judge(part, record, phy, code))))
+            found.append((offset, NOTHING if record is None else self._judge(part, record, phy, code)))
         return found
 
-    def _judge(self, part: Part, record: memoryview, phy: int, code: int) -> tuple[int, int, int, bool]:
-        """The record's topic, order and mark, and whether it is a rolled copy."""
+    def _judge(self, part: Part, record: memoryview, phy: int, code: int) -> Judged:
         properties = decode_properties(properties_of([record])[0])
         if part.recalls:  # the others in such a part are rolled copies
-            return NO_TOPIC, 0, recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0, False
+            return Judged(NO_TOPIC, 0, recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0, is_rolled=False)
         if (topic := properties.get(REAL_TOPIC)) is None or self._deleted.covers(topic, phy):
             return NOTHING
         if topic not in self._numbers:
             self._numbers[topic], self._deleted_at[topic] = len(self._numbers) + 1, self._deleted.table.get(topic)
         if part.topic != TIMER_TOPIC:
-            return self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, False
+            return Judged(self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, is_rolled=False)
         if not CODE_MIN <= code <= CODE_MAX:  # Apache's broker has written the unit
             code = timer_code(properties, store_time(record) or 0) or 0
-        return self._numbers[topic], code >> KIND_BITS, recall_mark(properties), TIMER_ROLL_TIMES in properties
+        return Judged(self._numbers[topic], code >> KIND_BITS, recall_mark(properties), is_rolled=TIMER_ROLL_TIMES in properties)
 
     async def _cancel(self, recalls: list[_Block], rolled: list[_Block]) -> None:
         """A recalled timer stays in its queue until it is due. A new recall cancels earlier timers. A rolled copy lies behind its recall,

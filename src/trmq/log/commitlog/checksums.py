@@ -64,6 +64,15 @@ def encode_group(start: int, checks: Sequence[int]) -> bytes:
     return head + zlib.crc32(crcs, zlib.crc32(head)).to_bytes(4, "big") + crcs
 
 
+class BlockedWrite(NamedTuple):
+    """A write of checksums that goes on in a thread."""
+
+    write: WouldBlock
+    start: int
+    """The log offset of its first record."""
+    size: int
+
+
 class ChecksumFile:
     """The checksum file of the segment at `base`. Appends go to `position`. Earlier bytes are never rewritten."""
 
@@ -82,8 +91,7 @@ class ChecksumFile:
         """The file was truncated, and a power cut could undo that. Sync it before new records count as durable."""
         self.lent = False
         """A flush may be about to sync the file, so it must stay open."""
-        self.blocked: tuple[WouldBlock, int, int] | None = None
-        """A delayed write, the log offset of its first record, and its size in bytes."""
+        self.blocked: BlockedWrite | None = None
 
     @property
     def file(self) -> File:
@@ -103,7 +111,7 @@ class ChecksumFile:
         try:
             self._disk.write([(self.file, self.position, group)])
         except WouldBlock as blocked:
-            self.blocked = blocked, start, len(group)
+            self.blocked = BlockedWrite(blocked, start, len(group))
         else:
             self.position += len(group)
 
@@ -111,7 +119,7 @@ class ChecksumFile:
         """Finish the blocked write. On a full disk its records get no checksums. Raises `WouldBlock` while the write is running."""
         if self.blocked is None:
             return
-        blocked, _, size = self.blocked
+        blocked, size = self.blocked.write, self.blocked.size
         if not blocked.done:
             raise blocked
         self.blocked = None

@@ -28,7 +28,7 @@ async def settle_writes(store: Store) -> None:
 async def settle_checksums(log: CommitLog) -> None:
     """Wait for a blocked write of checksums. Without one, no other task runs."""
     while log.checksums is not None and log.checksums.blocked is not None:
-        await log.checksums.blocked[0].over()
+        await log.checksums.blocked.write.over()
         with suppress(WouldBlock):
             log.checksums.settle()
 

@@ -25,6 +25,7 @@ from array import array
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import compress, groupby
+from typing import NamedTuple
 
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
@@ -51,6 +52,15 @@ REMEDY = "the index is built again from the log"
 _SECONDS_MAX = 0x7FFFFFFF
 _EMPTY_PAGE = array("i", bytes(4 * PAGE_SLOTS))
 _pack = ENTRY.pack
+
+
+class KeyEntry(NamedTuple):
+    key_hash: int
+    phy: int
+    seconds: int
+    """Since the file's `begin_ms`."""
+    prev: int
+    """The index of the next older entry of its slot, 0 if there is none."""
 
 
 class IndexFile:
@@ -198,15 +208,15 @@ class IndexFile:
                 raise CorruptIndex(f"{self.path}: entry {index} links to entry {prev}; {REMEDY}")
             index = prev
 
-    def entry(self, index: int) -> tuple[int, int, int, int]:
-        """(key hash, phy_offset, seconds since begin, prev) of entry `index`, in memory or on disk."""
+    def entry(self, index: int) -> KeyEntry:
+        """Entry number `index`, in memory or on disk."""
         if index >= self._written:
             at = (index - self._written) * ENTRY_SIZE
             if at + ENTRY_SIZE <= len(self._pending):
-                return ENTRY.unpack_from(self._pending, at)
+                return KeyEntry(*ENTRY.unpack_from(self._pending, at))
         if not 0 < index < self.entries_max:
             raise CorruptIndex(f"{self.path}: a chain leads to entry {index}, which can't exist; {REMEDY}")
-        return ENTRY.unpack(self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE))
+        return KeyEntry(*ENTRY.unpack(self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE)))
 
     def slots_to_load(self) -> Iterator[NotInMemory]:
         """Yield the ranges of all slots for `Disk.load`, and keep them in memory. A put may need any slot and cannot wait for the disk."""
@@ -252,7 +262,7 @@ class IndexFile:
         if count <= 1:
             return
         sane = count <= self.entries_max and 0 <= self.slots_used <= self.slots and 0 <= self.begin_phy <= self.end_phy
-        if not sane or self.entry(count - 1)[1] != self.end_phy or self.entry(1)[1] != self.begin_phy:
+        if not sane or self.entry(count - 1).phy != self.end_phy or self.entry(1).phy != self.begin_phy:
             self._derive_header()
         if not clean:
             changed, self.slots_used = self._settle(self.entries_max, verify=True)
@@ -274,7 +284,7 @@ class IndexFile:
             raise CorruptIndex(f"{self.path}: neither the header nor the slots say how many entries there are; {REMEDY}")
         self.count = self._written = newest + 1
         self._saved = 0
-        self.begin_phy = self.entry(1)[1]
+        self.begin_phy = self.entry(1).phy
         _, self.end_phy, seconds, _ = self.entry(newest)
         self.end_ms = self.begin_ms + seconds * 1000 + 999
         if not 0 <= self.begin_phy <= self.end_phy or seconds < 0:
@@ -283,7 +293,7 @@ class IndexFile:
 
     def truncate(self, phy: int) -> None:
         """Drop the entries from log offset `phy` on. The caller removes an emptied file."""
-        count = first_true(1, self.count, lambda index: self.entry(index)[1] >= phy)
+        count = first_true(1, self.count, lambda index: self.entry(index).phy >= phy)
         if count == self.count:
             return
         self._generation += 1
@@ -323,7 +333,7 @@ class IndexFile:
         """The next index and the changed slots after one `shrink`. An entry's `prev` is what its slot held before."""
         count = self.count
         heads: dict[int, int] = {}
-        while count > max(2, self.count - WALK_MAX) and (entry := self.entry(count - 1))[1] >= phy:
+        while count > max(2, self.count - WALK_MAX) and (entry := self.entry(count - 1)).phy >= phy:
             count, slot = count - 1, entry[0] % self.slots
             page = self._pages.get(slot >> 10) or self._page(slot >> 10)
             if heads.get(slot, page[slot & 1023]) != count or not 0 <= entry[3] < count:
@@ -385,7 +395,7 @@ class IndexFile:
 
     def _newest_of(self, slot: int) -> int:
         """Search all entries below `count` for the newest one of a damaged slot."""
-        return next((index for index in range(self.count - 1, 0, -1) if self.entry(index)[0] % self.slots == slot), 0)
+        return next((index for index in range(self.count - 1, 0, -1) if self.entry(index).key_hash % self.slots == slot), 0)
 
     # --- write back
 
