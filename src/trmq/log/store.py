@@ -1,8 +1,8 @@
 """`Store`: one broker's messages on disk, as plain synchronous calls. The Trio half is `service.py`.
 
-The messages of all topics are *records* of one commit log. A *log offset* (`phy`) is a byte position in it. Two indexes are derived from the
-log. A *consume queue* has one *unit* of 20 bytes for each message of a queue, and the unit's number is the message's *queue offset*. The
-*key index* finds records by key. Consumers see a message only when it is in its consume queue.
+The messages of all topics are *records* of one commit log. A *log offset* (`phy`) is a byte position in it. Two indexes are derived from
+the log. A *consume queue* has one *unit* of 20 bytes for each message of a queue, and the unit's number is the message's *queue offset*.
+The *key index* finds records by key. Consumers see a message only when it is in its consume queue.
 
 A message passes three stages:
 

@@ -1,8 +1,8 @@
 """`DelayWorker`: reads the queues of the schedule topic in order, has each due message delivered, and saves its progress.
 
 * One task works. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
-* A level's offset moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be handled
-  again, but none is left out.
+* A level's offset moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be
+  handled again, but none is left out.
 * A record that is gone (expired or damaged) is counted and passed over.
 * A full disk stops the work until there is room. An index that cannot be used stops the broker (`reading_rule`).
 """
@@ -60,8 +60,8 @@ class DelayWorker:
     `deliver` appends the copy of a message, and the worker commits it. False or `MessageIllegal` gives the message up. After `DiskFull` or
     `WouldBlock` the message comes again.
 
-    It calls `save` `save_after_s()` seconds after an offset has moved. `save` must have the offsets written only when the log is durable, as
-    `Metadata.mark` does.
+    It calls `save` `save_after_s()` seconds after an offset has moved. `save` must have the offsets written only when the log is durable,
+    as `Metadata.mark` does.
     """
 
     def __init__(
