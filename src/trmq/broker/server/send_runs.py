@@ -96,6 +96,7 @@ class SendRuns:
         if not commits:
             return [RunAnswer(request, frames or None, ends[-1], sends.waits, ends)]
         broker.transactions.note_committed(commits)
+        # As the handler does for each commit. A new slave that skips the older log must not count for this answer (`AckService.answered`).
         broker.acks.repeats_end = ends[-1]
         # Each commit gets an answer of its own, because it waits for flush and slaves even if the sends around it do not.
         answers = [_answer_to_commit(end, asked) for _, end, _, _, asked in commits]

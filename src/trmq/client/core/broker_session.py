@@ -11,7 +11,7 @@ class BrokerSession:
 
     introduced: frozenset[str] = frozenset()
     """The consumer groups that the broker knows from heartbeats."""
-    denied: dict[str, str] = attrs.Factory(dict)
+    denied: dict[str, str | None] = attrs.Factory(dict)
     """Group -> the remark with which the broker refused its heartbeat for want of a right."""
     refused_heartbeat: bool = False
     """Only the first refusal is logged as a warning."""
