@@ -34,7 +34,7 @@ class Queue:
 def test_an_offset_is_good_if_this_broker_gave_it_out() -> None:
     guard, history = OffsetGuard(), ConnectionHistory()
     assert not guard.gave_out(history, "c", "g", Queue(), 30)
-    history.tell(Queue(), 30)
+    history.note_given(Queue(), 30)
     assert [guard.gave_out(history, "c", "g", Queue(), offset) for offset in (29, 30, 31)] == [False, True, False], "it asked for the end"
     guard.serve(history, ("c", "10.0.0.9"), "g", Queue())
     assert guard.gave_out(history, "c", "g", Queue(), 40)
@@ -46,8 +46,8 @@ def test_an_offset_is_good_if_this_broker_gave_it_out() -> None:
 def test_who_is_older_than_a_store_that_began_empty_has_read_none_of_it() -> None:
     """This also holds after a restart, when the store is no longer empty."""
     guard = OffsetGuard()
-    guard.parted_at, guard.empty_ms = 2000, 1000
-    assert [guard.parted_for(since_ms) for since_ms in (999, 1000)] == [0, 2000]
+    guard.diverges_at, guard.store_created_ms = 2000, 1000
+    assert [guard.divergence_for(since_ms) for since_ms in (999, 1000)] == [0, 2000]
 
 
 # --- consumers that report their last messages
@@ -238,7 +238,7 @@ async def test_a_consumer_that_had_read_what_went_with_the_disk_gets_what_takes_
             await put(client, b"old%d" % number)
         one.lab.world.host("broker-a").crash("disk")
         await trio.sleep(1)
-        began_ms = (await one.master()).offsets.guard.began_ms
+        began_ms = (await one.master()).offsets.guard.started_ms
         client = await one.client()
         await client.heartbeat(version=began_ms - 1)
         for number in range(5):
@@ -331,9 +331,9 @@ def test_a_connection_is_remembered_to_know_so_many_queues_only(monkeypatch: pyt
     guard, history, queue = OffsetGuard(), ConnectionHistory(), Queue(20)
     for number in range(5):
         queue.number = number
-        history.tell(queue, 1)
+        history.note_given(queue, 1)
         guard.serve(history, (), "g", queue)
-    assert list(history.told) == [2, 3, 4]
+    assert list(history.given) == [2, 3, 4]
     assert list(history.served) == [("g", 2), ("g", 3), ("g", 4)]
 
 

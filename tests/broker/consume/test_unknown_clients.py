@@ -378,4 +378,4 @@ async def test_a_connection_is_remembered_to_speak_for_so_many_groups(autojump_c
         for number in range(10):
             assert (await client.pull(consumer_group=f"g{number}", last_read="0:0:0")).code == 0
         [conn] = lab.broker.clients.consumers["g"].members
-        assert len(conn.state["history"].shows) == 5
+        assert len(conn.state["history"].trail_groups) == 5

@@ -48,7 +48,7 @@ def nobody_compares_what_was_read(patch: Patch) -> None:
 @mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
 def slaves_vouch_for_everybody(patch: Patch) -> None:
     """A slave forwards the commits of official consumers to the master, whichever log they had read."""
-    patch.setattr(offset_check, "_of_this_log", lambda *args: True)
+    patch.setattr(offset_check, "_may_hand_back", lambda *args: True)
     patch.setattr(slave_role, "doubt_as_slave", lambda broker: None)
 
 

@@ -94,7 +94,7 @@ class ElectedMaster(MasterRole):
         """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
         lack records that consumers have read, the offset at which the logs part must be durable first."""
         await prepare_master_tables(self._broker)
-        if self._broker.offsets.guard.parted:
+        if self._broker.offsets.guard.knows_of_loss:
             await self._broker.note_role()
 
     async def start(self, nursery: trio.Nursery) -> None:

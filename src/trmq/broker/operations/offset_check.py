@@ -78,9 +78,9 @@ def change_of(broker: BrokerState, topic: str, since_ms: int = 0, *, is_new: boo
         # This slave knows of no divergence, and the deletion is older than its process. So it doubts only what it has not copied.
         phy = broker.store.max_phy
     else:
-        phy = guard.parted_for(since_ms)
-    certain = was_deleted or (log_in_doubt and not guard.began_ms)
-    return Change(phy, certain, max(guard.began_ms, deleted_ms))
+        phy = guard.divergence_for(since_ms)
+    certain = was_deleted or (log_in_doubt and not guard.started_ms)
+    return Change(phy, certain, max(guard.started_ms, deleted_ms))
 
 
 def _queue_offset(broker: BrokerState, topic: str, queue_id: int, queue: Queue, phy: int) -> int:
@@ -142,8 +142,8 @@ def check_offset(
         committed=committed,
         in_doubt=in_doubt(broker, topic),
         change_ms=change.ms,
-        log_diverged=doubts_log(broker) and not guard.began_ms,
-        took_over=guard.own_from > 0,
+        log_diverged=doubts_log(broker) and not guard.started_ms,
+        took_over=guard.takeover_phy > 0,
         deleted_here=topic in broker.deleted.seen,
     )
 
@@ -152,9 +152,9 @@ def check_offset(
         assert queue is not None
         match verdict:
             case Lookup.TRAIL_PREDATES_TAKEOVER:
-                index = index._replace(trail_predates_takeover=queue.index.holds_below(same, guard.own_from))
+                index = index._replace(trail_predates_takeover=queue.index.holds_below(same, guard.takeover_phy))
             case Lookup.OFFSET_AT_DIVERGENCE:
-                index = index._replace(offset_at_divergence=_queue_offset(broker, topic, queue_id, queue, guard.parted_at))
+                index = index._replace(offset_at_divergence=_queue_offset(broker, topic, queue_id, queue, guard.diverges_at))
             case Lookup.OFFSET_PREDATES_CHANGE:
                 index = index._replace(offset_predates_change=queue.index.holds_below(offset, change.phy))
             case Lookup.OFFSET_AT_CHANGE:
@@ -216,7 +216,7 @@ def _is_chosen(broker: BrokerState, command: Command) -> bool:
     """Whether the request's offset counts as the program's choice, which no history can make wrong."""
     claim = command.ext.get(OFFSET_CHOSEN)
     # UNPROVEN comes from another broker, which forwards a request for a static topic. It holds unless this master knows of a loss.
-    return claim is not None and not (claim == UNPROVEN and broker.offsets.guard.parted)
+    return claim is not None and not (claim == UNPROVEN and broker.offsets.guard.knows_of_loss)
 
 
 # --- pulls
@@ -286,7 +286,7 @@ def _may_resume(broker: BrokerState, header: PullMessage) -> bool:
     all long polls. On a promoted master it is also true of other pulls, except a tool's pull of one message."""
     if header.sys_flag & PULL_SUSPEND:
         return True
-    return not broker.offsets.guard.began_ms and (header.max_msg_nums != 1 or header.consumer_group != TOOLS_GROUP)
+    return not broker.offsets.guard.started_ms and (header.max_msg_nums != 1 or header.consumer_group != TOOLS_GROUP)
 
 
 def _was_chosen_in_a_deleted_topic(broker: BrokerState, command: Command, header: PullMessage) -> bool:
@@ -355,19 +355,19 @@ def checked_commit(
     return offset if offset <= end else committed_here(broker, group, topic, queue_id, end)
 
 
-def _of_this_log(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
+def _may_hand_back(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
     """Whether a slave may forward a commit to its master. A consumer without a trail may have its offset from the previous master."""
     guard = broker.offsets.guard
-    sends_trails = header.last_read is not None or header.consumer_group in conn.states[ConnectionHistory].shows
+    sends_trails = header.last_read is not None or header.consumer_group in conn.states[ConnectionHistory].trail_groups
     if sends_trails or trio.current_time() >= guard.doubtful_until:
         return True
     # The old master is back as this slave, and a consumer with an old route reads on here. Handed back, its commit would make the group
     # skip the new master's first messages. So the slave keeps a commit beyond the divergence to itself, and some messages come twice.
     queue = broker.store.find_queue(header.topic, header.queue_id)
-    return queue is None or queue.index.holds_below(offset, guard.parted_at)
+    return queue is None or queue.index.holds_below(offset, guard.diverges_at)
 
 
 def store_commit(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset | PullMessage, offset: int) -> bool:
     """Store a checked commit from an update or a pull. Returns False if the table refuses it."""
-    hand_back = not broker.is_slave or _of_this_log(broker, conn, header, offset)
+    hand_back = not broker.is_slave or _may_hand_back(broker, conn, header, offset)
     return broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset, hand_back=hand_back)

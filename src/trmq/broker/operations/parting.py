@@ -39,16 +39,16 @@ def doubt_as_master(broker: BrokerState) -> None:
         broker.now_ms(), end, lacks=may_lack_messages, is_new=is_new_store, stored_ms=broker.store.last_store_ms
     )
     guard.may_have_diverged = recent_loss or not keeps_committed
-    guard.parted_at = end
+    guard.diverges_at = end
     if recent_loss and not identity.began_empty:
         # The saved point is below `end` after a restart or a second loss. Consumers of the first lost log must go back that far.
-        guard.parted_at = identity.parted_at
-        guard.own_from = end
+        guard.diverges_at = identity.parted_at
+        guard.takeover_phy = end
     elif guard.may_have_diverged:
         # No loss is known. But while this broker was down, its slave may have been the master, served consumers, and died too. Or this
         # empty store replaces a lost disk. The store shows neither, so the broker doubts the consumers that are older than its start.
-        guard.began_ms = broker.now_ms()
-        guard.empty_ms = identity.parted_ms if recent_loss else 0
+        guard.started_ms = broker.now_ms()
+        guard.store_created_ms = identity.parted_ms if recent_loss else 0
 
 
 def doubt_as_slave(broker: BrokerState) -> None:
@@ -68,7 +68,7 @@ def doubt_as_slave(broker: BrokerState) -> None:
 def told_to_slaves(broker: BrokerState) -> int | None:
     """The point for the answer to a JOIN. None if this master only suspects a loss, or if the period is over."""
     guard = broker.offsets.guard
-    return guard.parted_at if guard.parted and broker.now_ms() - broker.identity.parted_ms < DOUBT_MS else None
+    return guard.diverges_at if guard.knows_of_loss and broker.now_ms() - broker.identity.parted_ms < DOUBT_MS else None
 
 
 def slave_has_another_log(broker: BrokerState) -> None:
@@ -77,5 +77,5 @@ def slave_has_another_log(broker: BrokerState) -> None:
         # This master began empty, and the slave proves that the group had a log before: the master's disk was lost. So the suspicion
         # becomes a known loss of the whole log. That is not saved, because the slave asks again after a restart.
         guard = broker.offsets.guard
-        guard.parted_at = 0
-        guard.began_ms = 0
+        guard.diverges_at = 0
+        guard.started_ms = 0

@@ -105,7 +105,7 @@ class MasterRole:
             for topic in broker.topics.mappings:
                 watch_remapping(broker, topic)
         if broker.failover is None and config.namesrv_addresses:
-            broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.parted else set()
+            broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.knows_of_loss else set()
             nursery.start_soon(watch_mappings, broker)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
@@ -163,7 +163,7 @@ class MasterRole:
     async def run(self) -> None:
         """Ask the name servers for the group's brokers when a slave connects or leaves, and every `LOOK_S`."""
         config, guard = self._broker.config, self._broker.offsets.guard
-        may_be_wiped = guard.empty_ms > 0 and self._broker.failover is None
+        may_be_wiped = guard.store_created_ms > 0 and self._broker.failover is None
         while config.namesrv_addresses:
             self._look.clear()
             if self._replication.newer:

@@ -78,7 +78,7 @@ class ProgressCopy:
         """Forget the tables of the previous master: they mean nothing in the next master's log."""
         self._is_first_merge = True
         self.forget_early()
-        self._broker.offsets.heard = {}
+        self._broker.offsets.master_offsets = {}
 
     def link_ended(self) -> None:
         self._is_first_merge = True
@@ -145,8 +145,8 @@ class ProgressCopy:
         answer = await self._source.ask(RequestCode.GET_ALL_CONSUMER_OFFSET, {offsets.WITH_RESETS: "true"})
         first = self._is_first_merge
         newest = await finished(decode_table(answer.body, OffsetsAndResets))
-        broker.offsets.heard = newest.offset_table
-        await finished(broker.offsets.follow_beginnings(newest))
+        broker.offsets.master_offsets = newest.offset_table
+        await finished(broker.offsets.follow_start_times(newest))
         await finished(broker.offsets.follow_rewinds(newest.rewound))
         end, covered = await self._source.newest_with_log(answer, newest, self._early_offsets)
         if covered is None:

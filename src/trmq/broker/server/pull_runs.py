@@ -217,7 +217,7 @@ class KnownPull(Struct, kw_only=True, eq=False):
         """To check a connection's first offset, or to announce a reset. The kernel asks once for a connection, and not for each pull."""
         pull.note_puller(self.broker, conn, self.header)
         history = conn.states[ConnectionHistory]
-        if (self.in_doubt or self.group in history.shows) and (self.group, self.queue_number) not in history.served:
+        if (self.in_doubt or self.group in history.trail_groups) and (self.group, self.queue_number) not in history.served:
             return True
         return self.queue_id in self.broker.offsets.resets.get(self.name, ())
 

@@ -30,8 +30,8 @@ from typing import NamedTuple, Protocol
 
 from trmq.wire.trail import Mark
 
-TOLD_MAX = 8
-"""The most offsets of one queue in `ConnectionHistory.told`. A client that measures its lag asks for the end again and again."""
+GIVEN_MAX = 8
+"""The most offsets of one queue in `ConnectionHistory.given`. A client that measures its lag asks for the end again and again."""
 HISTORY_MAX = 10_000
 """The most entries in each table of a `ConnectionHistory`, because a client can name any number of groups and queues."""
 CLIENTS_MAX = 100_000
@@ -82,62 +82,63 @@ def resume_at(offset: int, first: int, end: int, changed_at: int | None, finishe
 class ConnectionHistory:
     """The queues and offsets that this broker has served on one connection. Queues are identified by their number."""
 
-    __slots__ = ("number", "served", "shows", "told")
+    __slots__ = ("given", "number", "served", "trail_groups")
 
     def __init__(self) -> None:
         self.number = next(_numbers)
         """Unique among all histories. The kernel, which answers repeated pulls without Python, files its decisions under it."""
-        self.shows: set[str] = set()
+        self.trail_groups: set[str] = set()
         """The groups whose consumers send trails on this connection."""
         self.served: dict[tuple[str, int], None] = {}
         """Each (group, queue) for which a pull was answered."""
-        self.told: dict[int, tuple[int, ...]] = {}
+        self.given: dict[int, tuple[int, ...]] = {}
         """Queue -> the latest offsets returned as the queue's end or for a time. A consumer may start at exactly these. Lower offsets are
         not trusted, because clients also ask for the end to measure their lag."""
 
     @property
     def size(self) -> int:
-        return len(self.shows) + len(self.served) + len(self.told)
+        return len(self.trail_groups) + len(self.served) + len(self.given)
 
-    def shown(self, group: str) -> None:
+    def note_trail_group(self, group: str) -> None:
         """Note that a group sends trails. Clients can invent groups, so those beyond the limit are treated like Apache's clients."""
-        if group not in self.shows and len(self.shows) < HISTORY_MAX:
-            self.shows.add(group)
+        if group not in self.trail_groups and len(self.trail_groups) < HISTORY_MAX:
+            self.trail_groups.add(group)
             self.renumber()
 
     def renumber(self) -> None:
         """Void the kernel's decisions for this connection, so that Python checks the next pull of each queue."""
         self.number = next(_numbers)
 
-    def tell(self, queue: OpenedQueue, offset: int) -> None:
+    def note_given(self, queue: OpenedQueue, offset: int) -> None:
         """Note an offset that this broker has returned as the queue's end, or for a time. At a limit, the oldest entry goes."""
-        known = self.told.get(queue.number, ())
+        known = self.given.get(queue.number, ())
         if offset not in known:
-            self.told[queue.number] = (*known[-(TOLD_MAX - 1) :], offset)
-            if len(self.told) > HISTORY_MAX:
-                del self.told[next(iter(self.told))]
+            self.given[queue.number] = (*known[-(GIVEN_MAX - 1) :], offset)
+            if len(self.given) > HISTORY_MAX:
+                del self.given[next(iter(self.given))]
 
 
 class OffsetGuard:
     """What this broker knows about a divergence of its log. Each role begins with a new guard, which `operations.parting` sets up.
 
-    | State                               | `may_have_diverged` | `began_ms` | Whose offsets beyond `parted_at` are doubted |
-    | elected with all committed records  | False               | 0          | nobody's                                     |
-    | restarted or empty: suspects a loss | True                | its start  | those of consumers older than its start      |
-    | promoted, or lost its log's tail    | True                | 0          | those of all consumers                       |
-    | a slave                             | False               | 0          | the same, until `doubtful_until`             |
+    * An elected master with all committed records doubts nothing: `may_have_diverged` is False.
+    * A restarted or empty master only suspects a loss, and has a `started_ms`. It doubts the consumers that subscribed before that time.
+    * A promoted master, or one that has lost its log's tail, `knows_of_loss`. It doubts all consumers.
+    * A slave learns of such a loss from its master, and doubts all consumers until `doubtful_until`.
+
+    The doubt concerns only the offsets of messages at or after `diverges_at`.
     """
 
     def __init__(self) -> None:
         self.may_have_diverged = False
         """This is a master, and consumers may have read another log."""
-        self.parted_at = 0
+        self.diverges_at = 0
         """The divergence point: both logs are equal below this log offset."""
-        self.own_from = 0
+        self.takeover_phy = 0
         """A master that may have lost messages wrote the records from this log offset on itself. 0 on other brokers."""
-        self.began_ms = 0
+        self.started_ms = 0
         """When this master started, if it only suspects a loss. Else 0: a known loss makes no exception for newer consumers."""
-        self.empty_ms = 0
+        self.store_created_ms = 0
         """When the store was created, if that was recently, or else 0. The offsets of older consumers come from another log."""
         self.doubtful_until = 0.0
         """A slave expects consumers of the previous master until this time of the monotonic clock."""
@@ -150,13 +151,13 @@ class OffsetGuard:
         """Each (client, group, queue) that was served, oldest first. It spares a consumer a rewind when it only reconnects."""
 
     @property
-    def parted(self) -> bool:
+    def knows_of_loss(self) -> bool:
         """Whether this master knows that its log may lack messages, and does not only suspect it after a start."""
-        return self.may_have_diverged and not self.began_ms
+        return self.may_have_diverged and not self.started_ms
 
-    def follow(self, parted_at: int, until: float) -> None:
+    def follow(self, diverges_at: int, until: float) -> None:
         """Tell a slave where the group's log diverges from an earlier one. It doubts offsets beyond that until the time `until`."""
-        self.parted_at = parted_at
+        self.diverges_at = diverges_at
         self.doubtful_until = until
         # A client that this slave once served may have read on at the master that died, so it must be checked again when it returns.
         self._clients = {}
@@ -164,13 +165,13 @@ class OffsetGuard:
     def gave_out(self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int) -> bool:
         """Whether a consumer has its offset from this broker. `client` is its id, or its IP address before its first heartbeat."""
         key = (group, queue.number)
-        return key in history.served or (client, *key) in self._clients or offset in history.told.get(queue.number, ())
+        return key in history.served or (client, *key) in self._clients or offset in history.given.get(queue.number, ())
 
-    def parted_for(self, since_ms: int) -> int:
+    def divergence_for(self, since_ms: int) -> int:
         """The log offset from which a consumer that subscribed at this time may have read another log."""
         # A consumer that is older than this store has read the log of a lost disk, and so none of this log. That holds also after a
-        # restart, when the log is no longer empty and `parted_at` is not 0.
-        return 0 if since_ms < self.empty_ms else self.parted_at
+        # restart, when the log is no longer empty and `diverges_at` is not 0.
+        return 0 if since_ms < self.store_created_ms else self.diverges_at
 
     def serve(self, history: ConnectionHistory, names: Iterable[str], group: str, queue: OpenedQueue) -> None:
         """Trust this consumer's offsets from now on, because it got one from this log. `names` are its possible `client` values."""

@@ -157,7 +157,7 @@ class OffsetTable(Table):
         """None on a master."""
         self.owed: dict[str, dict[int, int]] = {}
         """On a slave: the commits that its master may not know. They are in the file too."""
-        self.heard: dict[str, dict[int, int]] = {}
+        self.master_offsets: dict[str, dict[int, int]] = {}
         """On a slave: the master's latest offsets, which may be ahead of the local log. In memory only."""
         self.began: dict[str, int] = {}
         """Since when (ms) groups consume topics; see `since_ms`."""
@@ -309,7 +309,7 @@ class OffsetTable(Table):
 
     def become_master(self) -> None:
         self.slave_commits = None
-        self.heard = {}
+        self.master_offsets = {}
         self.guard = OffsetGuard()
         if self.owed:
             # The table has these commits. Left in the file, they would be handed back when this broker is a slave again, however old.
@@ -384,7 +384,7 @@ class OffsetTable(Table):
         self._moved(key, moved)
         self._soon()
 
-    def takes(self, group: str, topic: str, queues: dict[int, int]) -> bool:
+    def reserve_room(self, group: str, topic: str, queues: dict[int, int]) -> bool:
         """Reserve room for these offsets. Returns False if the table is full."""
         new = len(queues.keys() - self.queues_of(group, topic).keys())
         return not new or self._has_room(new)
@@ -393,7 +393,7 @@ class OffsetTable(Table):
         """Copy the master's pending resets to this slave."""
         self.resets = master
 
-    def follow_beginnings(self, master: OffsetsAndResets) -> Steps[None]:
+    def follow_start_times(self, master: OffsetsAndResets) -> Steps[None]:
         """Copy the master's start times to this slave, also for groups whose offsets are not copied yet."""
         pace = Pace()
         for key in [*self.began, *master.began, *master.offset_table]:
@@ -492,7 +492,7 @@ class OffsetTable(Table):
     def clone(self, source: str, target: str, topic: str) -> bool:
         """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
         queues = self.table.get(f"{topic}@{source}")
-        if queues and self.takes(target, topic, queues):
+        if queues and self.reserve_room(target, topic, queues):
             key = f"{topic}@{target}"
             former = self.queues_of(target, topic)
             self.table[key] = dict(queues)
@@ -577,7 +577,7 @@ class OffsetTable(Table):
         """All dictionaries with keys `topic@group`. A deletion must clear each, or a new topic of that name would inherit the entry."""
         merged = self.slave_commits.last_merged if self.slave_commits else {}
         times = self.began, self.rewound, self.provisional
-        return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.heard, *times
+        return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.master_offsets, *times
 
     def _remove(self, choices: Sequence[Callable[[dict[str, Any]], list[str]]]) -> None:
         for table, chosen in zip(self._tables(), choices, strict=True):

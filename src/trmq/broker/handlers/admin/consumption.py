@@ -161,7 +161,7 @@ def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> Han
         raise RemoteProtocolError("No queues to reset.", ResponseCode.SYSTEM_ERROR)
     if topic not in broker.topics or broker.deleted.seen.get(topic) != deleted_ms:
         raise RemoteProtocolError(f"Topic {topic} was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
-    if not broker.offsets.takes(group, topic, moved):
+    if not broker.offsets.reserve_room(group, topic, moved):
         raise RemoteProtocolError("there is no room for more consumer offsets", ResponseCode.SYSTEM_BUSY)
     return (yield from _reset(broker, command, group, topic, moved))
 

@@ -67,7 +67,7 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
         since_ms = broker.offsets.since_ms(group, topic)
         return encode_response(command, ResponseCode.SUCCESS, {"offset": "0"} | ({} if since_ms is None else {BEGAN_MS: str(since_ms)}))
     offset = broker.offsets.query(group, topic, queue_id)
-    if offset is None and (heard := broker.offsets.heard.get(f"{topic}@{group}", {}).get(queue_id)) is not None:
+    if offset is None and (heard := broker.offsets.master_offsets.get(f"{topic}@{group}", {}).get(queue_id)) is not None:
         queue = broker.store.queue(topic, queue_id)  # this slave is still copying the log
         offset = min(heard, 0 if queue is None else queue.max_offset)
     if offset is None and header.set_zero_if_not_found is not False:
@@ -297,7 +297,7 @@ def _told(broker: BrokerState, conn: Connection, command: Command, topic: str, q
     if queue is None:
         return _offset(command, offset or 0)
     offset = queue.index.max_offset if offset is None else offset
-    conn.state["history"].tell(queue, offset)
+    conn.state["history"].note_given(queue, offset)
     return _offset(command, offset)
 
 

@@ -156,14 +156,14 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
         return reset
     trail = header.last_read
-    trail_groups = conn.states[ConnectionHistory].shows
+    trail_groups = conn.states[ConnectionHistory].trail_groups
     if trail is None:
         if header.consumer_group in trail_groups and not was_served(broker, conn, header.consumer_group, header.topic, header.queue_id):
             # The consumer leaves its trail out because this connection has served it. But the topic was deleted and created again since,
             # and its offset would skip the new topic's first messages.
             return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
-        conn.states[ConnectionHistory].shown(header.consumer_group)
+        conn.states[ConnectionHistory].note_trail_group(header.consumer_group)
     if (trail or in_doubt(broker, header.topic)) and (verdict := changed_for_pull(broker, conn, command, header)) is not None:
         if not isinstance(verdict, AskMaster):
             return _rewind(broker, command, header, verdict.offset)
@@ -415,7 +415,7 @@ def code_of(pull: Pull, offset: int) -> int:
 
 
 def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
-    if header.consumer_group in conn.states[ConnectionHistory].shows or in_doubt(broker, header.topic):
+    if header.consumer_group in conn.states[ConnectionHistory].trail_groups or in_doubt(broker, header.topic):
         mark_served(broker, conn, header.consumer_group, header.topic, header.queue_id)
     key = f"{header.topic}@{header.consumer_group}"
     broker.offsets.commit_pull(key, header.queue_id, pull.next_offset)
