@@ -15,6 +15,7 @@ from trmq.broker.clients.subscription import parse
 from trmq.broker.handlers.consume.pull import HeldPull
 from trmq.broker.handlers.produce.send import PARTS_A_STEP
 from trmq.broker.tables.groups import GroupTable
+from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.message import QUEUE_LOCK_MS, MessageQueue
 from trmq.remoting import Connection, Job
@@ -378,4 +379,4 @@ async def test_a_connection_is_remembered_to_speak_for_so_many_groups(autojump_c
         for number in range(10):
             assert (await client.pull(consumer_group=f"g{number}", last_read="0:0:0")).code == 0
         [conn] = lab.broker.clients.consumers["g"].members
-        assert len(conn.state["history"].trail_groups) == 5
+        assert len(conn.states[ConnectionHistory].trail_groups) == 5

@@ -13,6 +13,7 @@ from trmq.broker.operations.offset_check import commits_a_choice, offset_to_stor
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
+from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
@@ -297,7 +298,7 @@ def _told(broker: BrokerState, conn: Connection, command: Command, topic: str, q
     if queue is None:
         return _offset(command, offset or 0)
     offset = queue.index.max_offset if offset is None else offset
-    conn.state["history"].note_given(queue, offset)
+    conn.states[ConnectionHistory].note_given(queue, offset)
     return _offset(command, offset)
 
 
