@@ -45,8 +45,9 @@ def possible(facts: rule.Facts) -> bool:
 
 def mismatch_skips_nothing(facts: rule.Facts, disk: Disk) -> int:
     """A consumer whose trail has another message goes on at or before that message, unless its group has handled this log's.
+    Only a master makes an exception for a chosen offset.
 
-    pre: facts.differs is not None and possible(facts) and not facts.chosen
+    pre: facts.differs is not None and possible(facts) and (facts.is_slave or not facts.chosen)
     post: __return__ <= max(facts.differs, facts.committed)
     post: facts.log_diverged or __return__ <= max(facts.same, facts.committed)
     """

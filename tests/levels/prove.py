@@ -76,7 +76,7 @@ PROOFS = (
     Proof("old_member_skips_nothing", OFFSETS, RULE, "0 < facts.change_ms <=", "0 <= facts.change_ms <="),
     Proof("filtered_reader_skips_nothing", OFFSETS, RULE, "facts.own_place or (facts.broadcasting", "(facts.broadcasting"),
     Proof("rewind_is_bounded", OFFSETS, RULE, "max(facts.committed, index.offset_at_change)", "index.offset_at_change"),
-    Proof("only_a_master_rewinds", OFFSETS, RULE, "if facts.is_slave:", "if facts.is_slave and not facts.chosen:"),
+    Proof("only_a_master_rewinds", OFFSETS, RULE, "return AskMaster(safe)", "return Rewind(safe)"),
     Proof("common_pull_reads_nothing", OFFSETS, RULE, "if facts.served or not facts.in_doubt", "if not facts.in_doubt"),
     Proof("epoch_at", HERE, "trmq.replica.epochs", "entries[-1].start <= offset else", "entries[-1].start <= offset + 1 else"),
 )
