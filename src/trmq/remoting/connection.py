@@ -66,7 +66,6 @@ class Connection:
     _nursery: trio.Nursery  # for a writer task
     _flush_soon: Callable[[Connection], None]
 
-    state: dict[str, Any] = attrs.Factory(dict)
     states: States = attrs.Factory(lambda: cast(States, {}))
     born_host: bytes = b""  # `peer` as a record holds it. A broker sets it
     jobs: Jobs = attrs.Factory(Jobs)

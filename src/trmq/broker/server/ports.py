@@ -82,7 +82,7 @@ class MainPort:
         if self.runs is not None:
             conn.decoder.cut_run, conn.take_run = self.runs.cut, self.runs.take
         conn.born_host = encode_host(conn.peer)
-        conn.state["history"] = conn.states[ConnectionHistory] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
+        conn.states[ConnectionHistory] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
 
     def closed(self, conn: Connection) -> None:
         self.broker.replication.joined.pop(conn, None)
