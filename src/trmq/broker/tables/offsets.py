@@ -457,15 +457,6 @@ class OffsetTable(Table):
             yield
         return sorted(found)
 
-    def topics_by_group(self) -> Steps[dict[str, list[str]]]:
-        """Group -> the topics for which it has committed offsets."""
-        found: dict[str, list[str]] = {}
-        for keys in self._keys():
-            for topic, _, group in (key.rpartition("@") for key in keys):
-                found.setdefault(group, []).append(topic)
-            yield
-        return found
-
     def _keys(self) -> Iterator[list[str]]:
         """The table's keys, `LOOKS_A_STEP` at a time."""
         keys = list(self.table)
