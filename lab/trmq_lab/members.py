@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 import attrs
@@ -91,11 +92,8 @@ class GroupMember:
         self._note(
             ConsumerJoined(self.name, self.known_as, bool(options.get("orderly")), bool(options.get("broadcasting")), trio.current_time())
         )
-        async with (
-            trmq.connect(f"{NAMES}:9876", host=host) as client,
-            client.consumer(TOPIC, group=self.group, from_where=trmq.FromWhere.FIRST, **options) as consumer,
-        ):
-            self.consumer = consumer
+        async with trmq.connect(f"{NAMES}:9876", host=host) as client, AsyncExitStack() as stack:
+            self.consumer = consumer = await self._open(client, stack)
             self._watch(consumer)
             self._watch_window(consumer)
             async with trio.open_nursery() as nursery:
@@ -103,6 +101,14 @@ class GroupMember:
                     nursery.start_soon(self._work, consumer)
                 self.ready.set()
         self._gone("close")
+
+    async def _open(self, client: trmq.Client, stack: AsyncExitStack) -> trmq.Consumer:
+        """While all brokers are down, the topic has no route. The application then tries again, as its supervisor would."""
+        while True:
+            with suppress(trmq.RouteNotFound):
+                opening = client.consumer(TOPIC, group=self.group, from_where=trmq.FromWhere.FIRST, **self.options)
+                return await stack.enter_async_context(opening)
+            await trio.sleep(1)
 
     def _note(self, event: Any) -> None:
         if self.host is not None and not self.host.dead:

@@ -1,8 +1,10 @@
 """`Links`: the endpoint's connections to the brokers on behalf of one gRPC client, and the retries of requests during a failover.
 
 The gRPC endpoint translates each call into requests of the remoting protocol. A broker knows a client by its connection, so each gRPC
-client gets its own connections. `broker` is always the name of a broker group: one master and its slaves. The route of a topic gives the
-master's address, which is why each method takes a topic too.
+client gets its own connections, which last as long as its *session*.
+
+`broker` is always the name of a broker group: one master and its slaves. The route of a topic gives the master's address, which is why each
+method takes a topic too.
 
 * A request that fails with a transient error is retried until the deadline of its call. So a short failover is invisible to the client.
 * A send whose outcome is unknown is never retried here, because the message may be stored already. That choice is the client's.
@@ -61,7 +63,7 @@ class LinkState:
     broker: str = ""
     """The name of the broker group."""
     heard_at_probe: int | None = None
-    """`Connection.heard` at a probe that is not judged yet."""
+    """`Connection.heard` when the last probe was sent, until `drop_silent` has checked that it has grown."""
     knows_lite_topics: bool = False
     """The broker has got the client's present set of lite topics."""
     can_keep_leases: bool = True
@@ -123,7 +125,7 @@ class Links:
                     raise
                 yield from self.pause(topic)
                 now = trio.current_time()
-                # Only the first failure can lower the deadline, so the limit counts from there.
+                # Only the first failure can lower the deadline, so WAIT_MAX_S counts from there.
                 deadline = min(deadline, now + WAIT_MAX_S)
                 nobody_waits = not caller.open or self._remoting.closed
                 # One more failure and its pause would end too late for the client to get the error.
@@ -134,7 +136,7 @@ class Links:
     def pause(self, topic: str) -> Flow[None]:
         """Wait before a retry. The topic's route is fetched again meanwhile, because it may name a new master."""
         self._instance.refresh_soon(topic)
-        yield from self._tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
+        yield from self._tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")  # flows with the same key share one task
 
     def request(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"") -> Flow[Command]:
         """Send a request once, connecting first if needed. An answer other than SUCCESS is raised as `RemoteRefused`."""
@@ -169,6 +171,7 @@ class Links:
         if address is None:
             # The master has died, and no successor has registered yet. Nothing was sent, so even a send may be retried.
             raise ConnectionLost(f"broker {broker[:255]} has no master for topic {topic} now: try again later", definite=True)
+        # The requests of this session that need this address meanwhile share one connect.
         return (yield from self._tasks.wait(partial(self._dial, topic, broker, address), (self, address)))
 
     async def _dial(self, topic: str, broker: str, address: str) -> Connection:
@@ -178,6 +181,7 @@ class Links:
             await self._instance.health.check_name(address, broker)
         except NO_ANSWER as error:
             # If the session has ended during the connect, the error says nothing about the broker, which other sessions still use.
+            # They would all avoid a broker that is marked as lost, until it has answered a probe.
             if not self._remoting.closed:
                 self._instance.health.lost(address)
             # Also after a timeout the error is definite: the caller's request has not been sent yet.

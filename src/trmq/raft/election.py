@@ -1,12 +1,13 @@
 """`Election`: Raft's choice of a leader, for any log that has a `Position`.
 
-The shell calls `step` for each message, `tick` at `deadline`, and `peer_lost` for a closed connection. After each call it takes `ready()`,
-makes the vote durable, and only then sends the messages and acts on `role` and `leader`. From the moment that `term` rises, the log must
-acknowledge nothing more to the leader of an older term.
+The *shell* is the caller, which does all I/O. It calls `step` for each message, `tick` at `deadline`, and `peer_lost` for a closed
+connection. After each call it takes `ready()`, makes the vote durable, and only then sends the messages and acts on `role` and `leader`.
+From the moment that `term` rises, the log must acknowledge nothing more to the leader of an older term.
 
 **Beyond basic Raft.** A member first asks for *pre-votes*, which change no state, and raises its term only if a majority would elect it. So
 a member that was cut off deposes no working leader. In a *transfer*, the leader stops appending, and sends `TakeOver` to a follower that
 has caught up. A leader transfers by itself to the *preferred* member, to a member with older records, and when it is unfit (`Fitness`).
+A member has *older records* if its log begins earlier, so that consumers can read more of the past there.
 
 **A log may lose acknowledged records**, which Raft does not allow: a broker need not flush before it acknowledges. So a member that has
 *rebooted* says so with its vote. A majority that needs such a vote waits a while for the votes of all members.
@@ -17,7 +18,8 @@ It takes the highest term as its own, and gives no vote in that term. It takes t
 reached the floor, it does not campaign, and votes only for a log that has reached it. A new group starts in the same way, so its first
 leader has the best log of all.
 
-* Guaranteed: one leader per term, and every leader has all committed records, if one member at a time is without its data.
+* Guaranteed: one leader per term, and every leader has all committed records, if one member at a time is without its data, and each
+  member that an election waits for returns within `COMPARE_S`.
 * The price: the first election of a group needs all members. A wiped member takes part again only when all others are reachable.
 * Not guaranteed: a record survives if all members that had it lose their disks. A member that returns with an *old copy* of its state, or
   with its vote but without its log, is not detected: remove its vote too. A wiped member must be given the current list of members.
@@ -139,7 +141,7 @@ class Election:
         self.fitness = Fitness()
         """The shell keeps it up to date."""
         self.won_intact = True
-        """For a leader: only intact members have elected it, so it has all committed records."""
+        """For a leader: only intact members have elected it, so it has all committed records. Otherwise it doubts consumers' offsets."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
@@ -483,7 +485,8 @@ class Election:
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
         position, fitness = self.position, self.fitness
         pre = role is Role.PRE_CANDIDATE
-        # The log may have been written under a controller, with terms that this election never had. New records need a higher one.
+        # The log may have been written while an outside controller chose the masters, with terms that this election never had. New
+        # records need a higher one.
         term = max(self.term, position.last_term) + 1
         self.role = role
         self.leader = None

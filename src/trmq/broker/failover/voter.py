@@ -8,7 +8,8 @@ broker can win each vote and still commit nothing, for example if its HA port is
 `Voter` makes it step down, and keeps it from taking the role back at once.
 
 A *transfer* is Raft's leadership transfer: a working leader asks a follower to campaign. A leader begins one at an operator's command, when
-it is unfit itself, for the *preferred* voter (preferredLeaderId), or for a voter whose log has older records.
+it is unfit itself, for the *preferred* voter (preferredLeaderId), or for a voter with *older records*: one whose log begins earlier,
+because the leader joined late or has deleted more.
 
 The driver repeats: wait for `Failover.wake` or the election's deadline, `tick`, save the vote, send the messages, and `act` unless the
 term has changed meanwhile.
@@ -157,6 +158,7 @@ class Voter:
         if self._rule is not None:
             self._rule.set_transferring(election.transferring is not None)
         has_newer_term = election.term > self._failover.assignment.epoch
+        # Raft steps a leader down within its term if no majority answers it.
         is_deposed = self._rule is not None and election.role is not Role.LEADER
         # This cannot wait for `act`. A slave that had voted in the new term could still acknowledge a record of the old master. That record
         # would count as committed, and the winner, whose log was compared without it, would have it truncated.

@@ -9,7 +9,8 @@ There are two kinds of evidence:
 * trmq's consumers send a *trail*: the log offsets and store times of some messages that they have read. The broker compares it with its
   log. A message that matches proves that all earlier messages match.
 * Apache's consumers send none. The broker then goes by the *change*: the log offset from which the topic's history may differ from an
-  earlier one. It accepts an offset beyond the change only if the consumer must have it from this log.
+  earlier one. That is the point of divergence, or the place of the topic's deletion. It accepts an offset beyond the change only if the
+  consumer must have it from this log.
 
 A needless rewind repeats messages, and a missed one skips them. So in doubt the rule rewinds.
 
@@ -37,7 +38,7 @@ class Facts(NamedTuple):
 
     # --- the consumer
     own_place: bool
-    """It is a reader that keeps its own position, and does not use its group's committed offset."""
+    """It is a reader, such as `mq.reader`, that keeps its own position, and does not use its group's committed offset."""
     broadcasting: bool
     """Each member of its group reads all messages, and keeps its own offsets."""
     is_member: bool
@@ -69,7 +70,7 @@ class Facts(NamedTuple):
     change_ms: int
     """A consumer that subscribed at this time or later knows only the present history. 0 if there is no such time."""
     log_diverged: bool
-    """The broker knows that its log may lack messages that consumers have read. It does not only suspect it because it has started."""
+    """A promotion or a lost tail may have taken messages that consumers have read. A restarted or empty master only suspects that."""
     took_over: bool
     """This broker became the master with such a log, and knows where its own records begin."""
     deleted_here: bool
@@ -202,7 +203,7 @@ def _without_proof(facts: Facts, index: IndexFacts) -> int | Lookup:
     if facts.offset <= facts.committed or facts.given_out:
         return facts.offset
 
-    # The usual case after a restart: the consumer is behind the change. One read shows that, and saves the binary search below.
+    # The usual case after a restart: the consumer is behind the change. One read shows that, and saves the search for OFFSET_AT_CHANGE.
     if facts.offset > facts.min_offset:
         if index.offset_predates_change is None:
             return Lookup.OFFSET_PREDATES_CHANGE

@@ -8,7 +8,8 @@ master keeps its old role in the file, until a new master has accepted its log.
 
 **May a master trust the offsets of consumers?** A failover, a power cut or a lost disk can take the end of the log after consumers have
 read it. New messages then get the same queue offsets, and a consumer that goes on at its old offset skips them. The *divergence point* is
-the log offset up to which both histories are equal. For a while, the *doubt period*, the broker checks consumers that are beyond it.
+the log offset up to which both histories are equal. For a while, the *doubt period*, the broker checks consumers that are beyond it,
+and rewinds those that may have read the lost log.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
      "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
@@ -65,9 +66,10 @@ class Identity(Body):
     stood_back: bool = False
     """Demoted: this was a master's store, then another broker was the master, and this store has not followed it yet."""
     catches_up: bool = False
-    """Under elections: the broker may not have copied again yet what an unclean stop has lost. A clean stop does not hide that."""
+    """In a group that elects its master: an unclean stop may have taken records, and the broker has not caught up since. The flag outlasts
+    a clean stop, so that no later election takes this log for complete."""
     log_id: str = ""
-    """The id of the store in which this log began, if that is another one."""
+    """The id of the store in which this log began, if that is another one. A slave takes it from its master, and names it when it joins."""
 
     @property
     def was_master(self) -> bool:
@@ -142,8 +144,8 @@ class Identity(Body):
         # Nothing was lost this time. But a clean restart within the period of an earlier loss must not end that period.
         if not lacks:
             return in_doubt_period
-        # The log ends within the period of an earlier loss. The group may have been down since, however long ago that is. Then the
-        # consumers of the first lost log have had no chance to return.
+        # If the last record was stored within the period of an earlier loss, the brokers may have been down since, however long ago that
+        # is. Then the consumers of the first lost log have had no chance to return.
         ended_in_doubt_period = bool(self.parted_ms) and not self.began_empty and stored_ms - self.parted_ms < DOUBT_MS
         # A second loss soon after the first. With the later point, a consumer of the first lost log would skip the messages in between.
         keeps_earlier_point = in_doubt_period or ended_in_doubt_period
@@ -168,8 +170,8 @@ def load_identity(host: Host) -> Identity:
 async def save_identity(
     host: Host, identity: Identity, config: BrokerConfig, metadata: Metadata, *, demoted: bool = False, changed: bool = False
 ) -> Identity:
-    """Save the configured role durably, unless the file has it already. A `demoted` master keeps its old role. `changed` means that
-    `identity` is newer than the file. `metadata` is the writer of the broker's tables."""
+    """Save the configured role, unless the file has it already; on a full disk, when there is room. A `demoted` master keeps its old role.
+    `changed` means that `identity` is newer than the file. `metadata` is the writer of the broker's tables."""
     wanted = identity.in_role(config, host.boot_id, demoted=demoted)
     if changed or identity != wanted or not host.disk.exists(PATH):
         await _write(host, metadata, encode_body(wanted))
