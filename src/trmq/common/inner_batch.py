@@ -11,6 +11,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 
+from trmq.common.record import encode_record
 from trmq.message import (
     INNER_BASE,
     INNER_BATCH,
@@ -22,7 +23,6 @@ from trmq.message import (
     encode_host,
     encode_properties,
 )
-from trmq.common.record import encode_record
 
 COUNT_MAX = (1 << 15) - 1
 """Apache's queues hold the number in two bytes."""

@@ -25,8 +25,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Literal
 
-from trmq.errors import ConfigError
 from trmq.common.plain_text import inert
+from trmq.errors import ConfigError
 
 LINES_MAX = 1000
 LINE_CHARS_MAX, SHORT_CHARS = 32 * 1024, 1000

@@ -31,7 +31,7 @@ async def test_a_message_is_stored_as_it_was_sent_and_stamped(autojump_clock: Mo
         own = {"KEYS": "k1 k2", "UNIQ_KEY": "U1", "TAGS": "A", "own": "x"}
         answer = await client.send("T", b"body", own, queue_id=3, reconsume_times=2)
         assert answer.code == 0
-        assert answer.version == 513
+        assert answer.version == 515
         assert (answer.ext["queueId"], answer.ext["queueOffset"], answer.ext["transactionId"]) == ("3", "0", "U1")
         (host, _) = decode_message_id(answer.ext["msgId"])
         assert host == ("10.0.0.1", 10911)
