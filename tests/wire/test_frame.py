@@ -72,7 +72,7 @@ def test_requests_come_back_as_sent(
 ) -> None:
     data = encode_request(code, opaque, fields, body, oneway=oneway, serialize=kind, language=language)
     (command,) = FrameDecoder().feed(data)
-    assert plain(command) == (code, opaque, 2 if oneway else 0, language, 513, None, fields, body)
+    assert plain(command) == (code, opaque, 2 if oneway else 0, language, 515, None, fields, body)
     assert (command.serialize, command.is_oneway, command.is_response) == (kind, oneway, False)
 
 
@@ -80,7 +80,7 @@ def test_requests_come_back_as_sent(
 def test_answers_keep_opaque_and_form(code: int, opaque: int, remark: str | None, fields: dict[str, str], body: bytes, kind: int) -> None:
     data = encode_response(Command(code=1, opaque=opaque, serialize=kind), code, fields, remark=remark, body=body)
     (answer,) = FrameDecoder().feed(data)
-    assert plain(answer) == (code, opaque, 1, "JAVA", 513, remark, fields, body)
+    assert plain(answer) == (code, opaque, 1, "JAVA", 515, remark, fields, body)
     assert (answer.serialize, answer.is_response) == (kind, True)
 
 

@@ -217,7 +217,7 @@ class Store(StoreReader):
             queue.next_offset = queue_offset + 1
             self._touched[queue] = None
             indexed = ((topic, keys, phy, store_ms),) if keys else ()
-            # A `QueueUnits` and an `DispatchEntry`. They are plain tuples, because a named one would cost each message a call.
+            # A `QueueUnits` and a `DispatchEntry`. They are plain tuples, because a named one would cost each message a call.
             queue_units = queue, queue_offset, phy, end, _pack_unit(phy, size, tags_code)
             self._group.append((phy, end, (queue_units,), indexed, ()))
             return Put(phy, queue_offset, size)

@@ -68,7 +68,7 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
     new = (await session.patiently(lambda: session.groups([name])))[name]
     if ordered is Ordered.later and in_order:
         session.report.say(f"{name} takes no sends of {listed(in_order)} until their present groups are drained")
-    session.report.say(f"{name} takes sends of {sum(map(new.takes, new.users_topics)):,} topics")
+    session.report.say(f"{name} takes sends of {listed([topic for topic in new.users_topics if new.takes(topic)]) or 'no topic yet'}")
 
 
 def _models(groups: Groups, name: str, like: str | None) -> list[BrokerGroup]:

@@ -165,10 +165,13 @@ class Drain:
         quiet_left_s = max(watch.quiet_since for watch in self._watches.values()) + self._session.routes_s - now
         written = {topic for watch in self._watches.values() for topic, at in watch.grew_at.items() if now - at < WRITTEN_S}
         parts = [str(remains)] if total else []
-        parts += [f"still written: {listed(written, 3)}" if written else f"waiting for late sends: {max(0, quiet_left_s):.0f} s"]
+        if written:
+            parts.append(f"still written: {listed(written, 3)}")
+        elif quiet_left_s > 0:
+            parts.append(f"waiting for late sends: {quiet_left_s:.0f} s")
         parts += [watch.timers.obstacle for watch in self._watches.values() if watch.timers.obstacle]
         self._most = max(self._most, total)
-        self._session.report.status("; ".join(parts), 1 - total / self._most)
+        self._session.report.status("; ".join(parts) or "nothing remains", 1 - total / self._most)
         return not total and quiet_left_s <= 0
 
     async def _look_at(self, source: BrokerGroup, others: Sequence[BrokerGroup]) -> Remains:
@@ -212,9 +215,9 @@ class Drain:
             lines += await _left_behind(groups[name], self._watches[name].spans or {})
             await set_mark(self._session.instance, name)
         if self._moved[TIMERS]:
-            lines.append(f"moved {self._moved[TIMERS]:,} timers; their recall handles cancel them no more")
+            lines.append(f"timers moved: {self._moved[TIMERS]:,}; their recall handles cancel them no more")
         if self._moved[DEAD_LETTERS]:
-            lines.append(f"moved {self._moved[DEAD_LETTERS]:,} dead letters")
+            lines.append(f"dead letters moved: {self._moved[DEAD_LETTERS]:,}")
         for line in [*lines, *(f"{name} is drained: stop its brokers, and run `trmq ha retire {name}`" for name in self._names)]:
             self._session.report.say(line)
 

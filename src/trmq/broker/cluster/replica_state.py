@@ -43,7 +43,7 @@ class Condition(Enum):
     BAD_DISK = auto()
     """The disk is too full, too slow or unreadable, as `DiskWatch` judges it."""
     STOPPING = auto()
-    """The broker has got its signal to stop. It only hands over, and forwards sends until its producers have moved."""
+    """The broker drains its producers before a stop: it only hands over, and forwards their sends until they have moved."""
     UNCOMMITTED_VISIBLE = auto()
     """The queues show records that are not known to be committed. Recovery and the end of a role put the whole log into the queues."""
     INTERIM_MASTER = auto()
@@ -88,10 +88,12 @@ FORBIDDEN_BY: dict[Permission, tuple[Condition, ...]] = {
     # It would move consumers, timers and transactions past the older records, which another broker still has.
     Permission.SERVE_AS_MASTER: (Condition.LACKS_OLDER_RECORDS,),
     # A failover may replace an uncommitted record, and its reader would skip the replacement. An interim master's would skip old records.
+    # A change of this row must also be made in `may_serve_reads`.
     Permission.SERVE_READS: (Condition.UNCOMMITTED_VISIBLE, Condition.INTERIM_MASTER),
     # The present elections never saw this log. Their winner may lack its committed records, and may use its epoch numbers again.
     Permission.TRUNCATE_BY_EPOCHS: (Condition.NEWCOMER,),
     # A slave that has more than its master shows that the master has lost data. The slave may have the only copy.
+    # `Joining` also takes this answer for "was a master", which role.json keeps. Mind that before you add a condition.
     Permission.TRUNCATE_BY_RECORDS: (Condition.NO_FORMER_MASTER,),
 }
 """A permission is given unless one of its conditions holds. Each comment says what would happen otherwise."""
@@ -115,6 +117,7 @@ def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flus
     # Under SYNC_FLUSH a broker acknowledges only flushed records. But no stop undoes an earlier loss that was not made up (`catches_up`).
     if (clean or sync_flush) and not identity.catches_up:
         return Loss.NOTHING
+    # A clean stop before the broker had caught up hides how it crashed earlier. That counts as the worse loss.
     only_killed = not clean and boot_id != "" and identity.boot_id == boot_id
     return Loss.PROCESS_MEMORY if only_killed or sync_flush else Loss.PAGE_CACHE
 

@@ -4,8 +4,9 @@ A new master may lack the last messages of the former one. It gives their queue 
 lost ones would skip those. So the master notes where its log ended, and `OffsetGuard` doubts the consumer offsets beyond that point.
 
 The point must outlive this master, because such a consumer may return only after the next failover. It is kept in `trmq/role.json`
-(`Identity.parted_at`), and applies for `DOUBT_MS`. A master saves it before it serves. It names it in each answer to a JOIN, the request
-with which a slave connects, and the slave saves it before it copies. So each broker that has a record of the new history has the point.
+(`Identity.parted_at`), where it outlasts restarts and failovers for `DOUBT_MS`. A master saves it before it serves, and checks consumers
+until its role ends. It names the point in each answer to a JOIN, the request with which a slave connects, and the slave saves it before it
+copies. So each broker that has a record of the new history has the point.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ def doubt_as_master(broker: BrokerState) -> None:
     end = broker.store.max_phy
     keeps_committed = broker.config.keeps_committed
     if failover is not None and keeps_committed:
-        # Consumers read only committed records, and the winner has them all. There are two exceptions. A power cut took records from
-        # the brokers that elected it, so the log is not `intact`. Or this is the first epoch, before which nothing was committed.
+        # Consumers read only committed records, and the winner has them all. There are two exceptions. The election could not show
+        # that the log is `intact`: the winner or a voter had not caught up after a crash, or the winner was alone in the SyncStateSet.
+        # Or this is the first epoch, before which nothing was committed.
         may_lack_messages = not failover.serving.intact or not failover.position()[0]
         is_new_store = not end and broker.last_stop in CLEAN
     else:

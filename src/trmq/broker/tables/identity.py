@@ -8,8 +8,8 @@ master keeps its old role in the file, until a new master has accepted its log.
 
 **May a master trust the offsets of consumers?** A failover, a power cut or a lost disk can take the end of the log after consumers have
 read it. New messages then get the same queue offsets, and a consumer that goes on at its old offset skips them. The *divergence point* is
-the log offset up to which both histories are equal. For a while, the *doubt period*, the broker checks consumers that are beyond it,
-and rewinds those that may have read the lost log.
+the log offset up to which both histories are equal. The master checks consumers that are beyond it, and rewinds those
+that may have read the lost log. The *doubt period* says how long slaves check too, and how long a restart or a failover keeps the point.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
      "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
@@ -66,8 +66,8 @@ class Identity(Body):
     stood_back: bool = False
     """Demoted: this was a master's store, then another broker was the master, and this store has not followed it yet."""
     catches_up: bool = False
-    """In a group that elects its master: an unclean stop may have taken records, and the broker has not caught up since. The flag outlasts
-    a clean stop, so that no later election takes this log for complete."""
+    """In a group that elects its master: an unclean stop may have taken records, and the broker may not have copied them again. Only a
+    clean stop after catching up clears it. So after an earlier stop, no election takes this log for complete."""
     log_id: str = ""
     """The id of the store in which this log began, if that is another one. A slave takes it from its master, and names it when it joins."""
 

@@ -12,7 +12,8 @@ answer may be lost. Pending resets are saved, or a running consumer would undo t
 reset; a slave sends the consumer to the master. The *pulled* offsets are in memory only, for statistics.
 
 A slave copies this table from its master, and takes commits too. It *owes* them to the master until it has *handed* them *back*. A *rewind*
-is a deliberate move of a group: a reset, a clone, or a seek back. It cancels the owed commits, which would otherwise undo it.
+is a deliberate move of a group: a reset, a clone, or a seek back. It cancels the owed commits, which would otherwise undo it. The verdict
+`Rewind` of `offset_rule` is something else: the broker's own correction, which cancels nothing.
 
 Under elections, `on_change` also writes each change into the commit log, as an `OffsetEntry` or a `BeganEntry`. A method that returns
 `Steps` is a generator, which yields to let other clients run. The table may change at each yield.

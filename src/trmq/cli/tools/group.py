@@ -34,7 +34,8 @@ def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format 
 
 def _for_people(row: dict[str, Any]) -> dict[str, Any]:
     """The row with its age in words, and without the keys that a table shows otherwise."""
-    shown = {("oldest" if key == "age_ms" else key): value for key, value in row.items() if key not in ("stuck", "findings")}
+    headings = {"age_ms": "oldest", "retries": "max retries"}
+    shown = {headings.get(key, key): value for key, value in row.items() if key not in ("stuck", "findings")}
     return shown | {"oldest": None if row["age_ms"] is None else duration(row["age_ms"])}
 
 

@@ -7,7 +7,7 @@ import attrs
 
 @attrs.define
 class BrokerSession:
-    """It ends with the connection. A restart of the broker or a change of its role ends that, so nothing here outlives them."""
+    """It ends with the connection, and so with a restart of the broker."""
 
     introduced: frozenset[str] = frozenset()
     """The consumer groups that the broker knows from heartbeats."""
@@ -19,4 +19,4 @@ class BrokerSession:
     hands_over: bool = False
     """The broker has refused a send because it hands over to a new master. Answers to earlier sends may still come."""
     stands_in: bool = False
-    """The broker is a slave that serves pops for its missing master."""
+    """The broker is a slave that serves pops for its missing master. A change of its role ends the connection."""

@@ -76,7 +76,7 @@ class RetentionPolicy:
         return True
 
     def needed_by_new_slaves(self) -> int:
-        """Asked before each removal, because a slave may have connected during the round. It must not wait."""
+        """Asked before each removal that is not forced, because a slave may have connected during the round. It must not wait."""
         return BEYOND_THE_LOG if self._slaves is None else self._slaves.needed_by_new_slaves()
 
     async def on_removed(self, start: int, unexpired: int) -> None:
