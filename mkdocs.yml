@@ -91,9 +91,13 @@ nav:
       - 教程: zh/tutorial.md
       - zh/concepts.md
       - zh/client.md
+      - zh/java.md
       - zh/grpc.md
       - zh/deploy.md
+      - zh/moving.md
       - zh/operate.md
+      - zh/diagnose.md
       - zh/guarantees.md
       - zh/from-apache.md
+      - zh/security.md
       - zh/glossary.md
