@@ -18,8 +18,8 @@ It takes the highest term as its own, and gives no vote in that term. It takes t
 reached the floor, it does not campaign, and votes only for a log that has reached it. A new group starts in the same way, so its first
 leader has the best log of all.
 
-* Guaranteed: one leader per term, and every leader has all committed records, if one member at a time is without its data, and each
-  member that an election waits for returns within `COMPARE_S`.
+* Guaranteed, if one member at a time is without its data: one leader per term. Every leader also has all committed records, unless the
+  wait for all votes after a reboot runs out (`COMPARE_S`).
 * The price: the first election of a group needs all members. A wiped member takes part again only when all others are reachable.
 * Not guaranteed: a record survives if all members that had it lose their disks. A member that returns with an *old copy* of its state, or
   with its vote but without its log, is not detected: remove its vote too. A wiped member must be given the current list of members.

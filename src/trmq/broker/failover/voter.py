@@ -8,8 +8,8 @@ broker can win each vote and still commit nothing, for example if its HA port is
 `Voter` makes it step down, and keeps it from taking the role back at once.
 
 A *transfer* is Raft's leadership transfer: a working leader asks a follower to campaign. A leader begins one at an operator's command, when
-it is unfit itself, for the *preferred* voter (preferredLeaderId), or for a voter with *older records*: one whose log begins earlier,
-because the leader joined late or has deleted more.
+it is unfit itself, for the *preferred* voter (preferredLeaderId), or for a voter with *older records*: one whose log begins earlier
+than the leader's did at its election.
 
 The driver repeats: wait for `Failover.wake` or the election's deadline, `tick`, save the vote, send the messages, and `act` unless the
 term has changed meanwhile.

@@ -70,7 +70,8 @@ class Facts(NamedTuple):
     change_ms: int
     """A consumer that subscribed at this time or later knows only the present history. 0 if there is no such time."""
     log_diverged: bool
-    """A promotion or a lost tail may have taken messages that consumers have read. A restarted or empty master only suspects that."""
+    """A promotion or a power cut may have taken messages that consumers have read. A slave learns that from its master. False on a master
+    that only suspects a loss, because it has restarted or began empty."""
     took_over: bool
     """This broker became the master with such a log, and knows where its own records begin."""
     deleted_here: bool

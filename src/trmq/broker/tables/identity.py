@@ -67,9 +67,10 @@ class Identity(Body):
     """Demoted: this was a master's store, then another broker was the master, and this store has not followed it yet."""
     catches_up: bool = False
     """In a group that elects its master: an unclean stop may have taken records, and the broker may not have copied them again. Only a
-    clean stop after catching up clears it. So after an earlier stop, no election takes this log for complete."""
+    clean stop after catching up clears it. So a clean stop before that does not make the log count as complete."""
     log_id: str = ""
-    """The id of the store in which this log began, if that is another one. A slave takes it from its master, and names it when it joins."""
+    """The id of the store in which this log began, if that is another one. In a manual group, a slave that copies the whole log takes it
+    from its master, and names it when it joins."""
 
     @property
     def was_master(self) -> bool:
