@@ -27,7 +27,7 @@ from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import RETRY_TOPIC_BYTES_MAX
 from trmq.runtime.signals import Signal, paced
 from trmq.wire.bodies import encode_body
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, is_unknown_request
 from trmq.wire.keeping import KeepLeases, KeptBody, Lent
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import real_topic
@@ -242,7 +242,7 @@ class Keeper:
             try:
                 yield from links.request(topic, broker, RequestCode.TRMQ_KEEP_LEASES, fields, encode_body(body))
             except RemoteRefused as error:
-                if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+                if not is_unknown_request(error.code, error.remark):
                     raise
                 # Apache's broker, or an older trmq. Only the connection remembers that, so an upgraded broker is asked again.
                 conn.states[LinkState].can_keep_leases = False

@@ -19,7 +19,7 @@ from trmq.errors import RemoteRefused
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import BrokerStatsData
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.names import is_system_group
 from trmq.wire.retention import NO_RULE, RetentionRule
 from trmq.wire.topic_numbers import TopicNumbers, TopicNumbersPage
@@ -59,7 +59,7 @@ async def _of_group(ask: Ask, group: str, topics: Sequence[str], fields: Mapping
     except RemoteRefused as error:
         if error.code == ResponseCode.TOPIC_NOT_EXIST:
             return Shares({})
-        if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+        if not is_unknown_request(error.code, error.remark):
             raise
     found: dict[str, dict[str, Any]] = {}
 

@@ -304,3 +304,13 @@ class ResponseCode(IntEnum):
     LITE_SUBSCRIPTION_QUOTA_EXCEEDED = 2018
     USER_NOT_EXIST = 3001
     POLICY_NOT_EXIST = 3002
+
+
+def is_unknown_request(code: int, remark: str | None) -> bool:
+    """Whether this answer to one of trmq's own requests says that the server does not have the request.
+
+    With authorization, Apache 5.5.1 refuses such a request before it looks for a handler, even that of a super user.
+    """
+    if code == ResponseCode.NO_PERMISSION:
+        return (remark or "").startswith("authorization context is empty")
+    return code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED

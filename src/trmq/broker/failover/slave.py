@@ -33,7 +33,7 @@ from trmq.replica.slave import Slave
 from trmq.replica.slave_session import CannotFollow, MasterAddress, NewCopyNeeded
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import EpochEntryCache
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
 
@@ -72,7 +72,7 @@ class ElectedJoining(Joining):
             self._asked = conn, assignment.epoch
             self._common = await self._common_end() if self._broker.store.max_phy else None
             answer = await self._ask_to_join()
-            self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+            self.apache = is_unknown_request(answer.code, answer.remark)
             if self.apache:
                 master = await self._elected_apache_master()
             else:

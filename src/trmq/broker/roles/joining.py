@@ -26,7 +26,7 @@ from trmq.log.follower import Follower
 from trmq.remoting import Connection, RemotingClient, parse_address
 from trmq.replica.quorum import EVERYTHING
 from trmq.replica.slave_session import CannotFollow, MasterAddress, NewCopyNeeded, TruncationNeeded
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
 
@@ -85,7 +85,7 @@ class Joining:
             if not registered and (not broker.config.dials_tls or parse_address(ha)[0] in broker.config.ha_trusted_ips):
                 return self._unchecked_master(ha)
             raise CannotFollow(f"the master at {self.master} does not answer: {error}") from None
-        self.apache = answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+        self.apache = is_unknown_request(answer.code, answer.remark)
         master = await (self._apache_master(ha) if self.apache else self._joined_master(ha, answer))
         self._compared = conn
         return master

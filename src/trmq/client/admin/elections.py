@@ -17,7 +17,7 @@ from trmq.route.controller_client import ASK_S, ControllerClient
 from trmq.runtime.nursery import first_cause
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import BrokerReplicasInfo, EpochEntryCache, ReplicasInfo
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, is_unknown_request
 from trmq.wire.headers.controller import ChangeControllers, CleanBrokerData, GetControllerMetadataResponse
 
 from .role_change import CHANGE_S, until_role
@@ -77,7 +77,7 @@ class Elections:
             with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
                 await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
         except RemoteRefused as error:
-            if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+            if not is_unknown_request(error.code, error.remark):
                 raise
             raise ConfigError(f"the master at {master} is Apache's, and cannot hand over: ask the controller (trmq ha elect)") from None
         await until_role(self._instance, slave, "SYNC_MASTER", 0)

@@ -13,7 +13,7 @@ from trmq.client.values.messages import Received
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import MessageQueue
 from trmq.wire.bodies import decode_body
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, is_unknown_request
 from trmq.wire.fate import MessageFate
 from trmq.wire.waiting import Kind, WaitingCounts, WaitingList
 
@@ -86,7 +86,7 @@ class Inquiries:
         told.by_slave.extend(result.by_slave)
         told.answers.update({name: decode_body(answer.body, body) for name, answer in result.answers.items()})
         for name, error in result.failures.items():
-            if isinstance(error, RemoteRefused) and error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+            if isinstance(error, RemoteRefused) and is_unknown_request(error.code, error.remark):
                 told.apache.append(name)
             else:
                 told.failures[name] = error

@@ -8,10 +8,10 @@ from typing import Any
 from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Received
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, RemoteRefused
 from trmq.message import RETRY_PREFIX, WAIT
 from trmq.wire import fastjson
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.lite import BIND_TOPIC
 
 TO_ORIGIN = "resend to the original topic (to_origin, --to-origin)"
@@ -32,9 +32,12 @@ async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str
     broker = {name: route.brokers[name]}
 
     async def ask(code: int, fields: Mapping[str, str]) -> dict[str, Any]:
-        answers = await groups.ask(
-            broker, code, fields, nothing=(ResponseCode.CONSUMER_NOT_ONLINE, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
-        )
+        try:
+            answers = await groups.ask(broker, code, fields, nothing=(ResponseCode.CONSUMER_NOT_ONLINE,))
+        except RemoteRefused as error:
+            if not is_unknown_request(error.code, error.remark):
+                raise
+            return {}
         found: dict[str, Any] = fastjson.loads(answers[name].body) if answers else {}
         return found
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
 from trmq.errors import RemoteRefused, TrmqError
-from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.codes import RequestCode, is_unknown_request
 from trmq.wire.retention import PurgeTopicResponse
 
 from .results import QueueStats
@@ -24,7 +24,7 @@ async def purge(instance: Instance, topic: str, masters: Mapping[str, str]) -> i
             answer = await instance.ask(address, RequestCode.TRMQ_PURGE_TOPIC, {"topic": topic}, timeout=PURGE_S)
         except TrmqError as error:
             so_far = f"; only {', '.join(done)} purged {topic}" if done else ""
-            if isinstance(error, RemoteRefused) and error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+            if isinstance(error, RemoteRefused) and is_unknown_request(error.code, error.remark):
                 remedy = "reset its consumer groups to the end, or delete it"
                 problem = f"broker group {name} runs Apache RocketMQ or an older trmq, which cannot purge a topic: {remedy}{so_far}"
                 raise RemoteRefused(error.code, problem) from None
