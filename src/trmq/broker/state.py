@@ -161,7 +161,8 @@ class BrokerState:
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
         self.lost_tail = LostTail(host.disk)
-        self.use_handlers(RoleHandlers({}, accepts_sends=False))
+        self.handlers: dict[int, Handler] = {}
+        self.accepts_sends = False
         self.use_config(config)
         self._make_tables(config)
         self._make_services(config)
@@ -372,28 +373,28 @@ class BrokerState:
         """A UNIQ_KEY for a message that came without one."""
         return self._unique_keys.next(self.host.wall_ms())
 
-    def put(self, request: PutRequest) -> Put:
+    def put(self, draft: PutRequest) -> Put:
         """Append a message, or what a put hook makes of it. `commit` writes it; a handler leaves that to its port.
 
         Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a hook.
         """
-        return self.put_as_it_is(self.put_hooks.apply(request))
+        return self.put_as_it_is(self.put_hooks.apply(draft))
 
-    def put_as_it_is(self, request: PutRequest) -> Put:
+    def put_as_it_is(self, draft: PutRequest) -> Put:
         """`put` for a message that has passed the put hooks."""
-        stored = encode_properties(request.properties)
+        stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the message's properties have {len(stored)} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
-        content = request.topic, request.queue_id, request.body, stored, request.flag, request.sys_flag
-        born = self.now_ms() if request.born_ms is None else request.born_ms, request.born_host or self.store.config.store_host
-        indexed = tags_code(request.properties.get(TAGS)), index_keys(request.properties)
-        put = self.store.append(*content, *born, request.reconsume_times, *indexed, request.prepared_offset, request.again)
-        if request.again and LOST_SECTOR in stored:  # only Apache's broker accepts such a message
+        content = draft.topic, draft.queue_id, draft.body, stored, draft.flag, draft.sys_flag
+        born = self.now_ms() if draft.born_ms is None else draft.born_ms, draft.born_host or self.store.config.store_host
+        indexed = tags_code(draft.properties.get(TAGS)), index_keys(draft.properties)
+        put = self.store.append(*content, *born, draft.reconsume_times, *indexed, draft.prepared_offset, draft.again)
+        if draft.again and LOST_SECTOR in stored:  # only Apache's broker accepts such a message
             self.store_service.durability.looks_torn_below = put.phy_offset + put.size
-        self.stats.put(request.topic, inner_count(request.sys_flag, put.queue_offset, stored) or 1, put.size)
-        if request.topic.startswith(DLQ_PREFIX):
-            origin = request.properties.get(RETRY_TOPIC, "")
-            self.stats.dead_letter(request.topic.removeprefix(DLQ_PREFIX), origin if origin in self.topics else request.topic)
+        self.stats.put(draft.topic, inner_count(draft.sys_flag, put.queue_offset, stored) or 1, put.size)
+        if draft.topic.startswith(DLQ_PREFIX):
+            origin = draft.properties.get(RETRY_TOPIC, "")
+            self.stats.dead_letter(draft.topic.removeprefix(DLQ_PREFIX), origin if origin in self.topics else draft.topic)
         return put
 
     def put_encoded(self, message: Encoded) -> Put:
@@ -405,8 +406,9 @@ class BrokerState:
         """Write all appended records. Raises `DiskFull`: then none is stored."""
         await self.batcher.commit()
 
-    async def note_role(self, *, demoted: bool = False, changed: bool = False) -> None:
-        """Save the current role in the store; see `save_identity`."""
+    async def note_role(self, *, demoted: bool = False, changed: bool = False, stands_back: bool = False) -> None:
+        """Save the current role in the store; see `save_identity`. `stands_back` is the name that `demoted` had in 0.1.0."""
+        demoted = demoted or stands_back
         self.identity = await save_identity(self.host, self.identity, self.config, self.metadata, demoted=demoted, changed=changed)
 
     # --- callbacks of the store, the tables and the services
