@@ -10,14 +10,13 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trmq.cli.base.options import NameServer
+from trmq.cli.base.retention_time import SECONDS
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.common.plain_text import inert
 from trmq.errors import ConfigError, TrmqError
 from trmq.survey.changes import topic_settings
 from trmq.wire.limits import RATES
-
-UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def _rate(text: str) -> int | None:
@@ -32,7 +31,7 @@ def _seconds(text: str) -> float:
     found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd])", text)
     if found is None or not float(found[1]):
         raise ConfigError(f"--for {text!r} is not a duration: give a number above 0 with the unit s, m, h or d, such as 10m")
-    return float(found[1]) * UNITS_S[found[2]]
+    return float(found[1]) * SECONDS[found[2]]
 
 
 def _say_rate(who: str, verb: str, rate: int | None, brokers: Sequence[str]) -> None:
