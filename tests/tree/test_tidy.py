@@ -148,6 +148,7 @@ MACHINE_ALLOWED = {
     "faces": {"os", "threading"},  # the thread of a synchronous client, and the process that owns it
     "kernel.py": {"os"},  # the variable that switches it off
     "host.py": {"random"},  # for a type annotation
+    "log/index/slots.py": {"mmap"},  # only memory, without a file
     "structuring.py": {"uuid"},  # for the type
     "tls": {"os", "tempfile"},  # OpenSSL reads certificates from the machine's own files
     "sim": {"random"},  # seeded only

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PySet};
+use pyo3::types::{PyByteArray, PyBytes, PyInt, PyMemoryView};
 
 use crate::key_index;
 use crate::properties::Names;
@@ -13,7 +13,10 @@ type Bytes<'py> = Bound<'py, PyBytes>;
 type QueueUnits<'py> = (Bytes<'py>, i32, i64, i64, i64, Bytes<'py>);
 type Walked<'py> = (i64, i64, Vec<u32>, Vec<QueueUnits<'py>>, Bytes<'py>);
 
-const PAGE_SLOTS: u32 = 1024;
+/// As in `trmq.log.index.slots`.
+const PAGE_SLOTS: usize = 1024;
+const ABSENT: u8 = 0;
+const DIRTY: u8 = 2;
 
 #[pyfunction]
 pub fn sound_end(data: &[u8], base: i64, room: i64, checked_from: i64, phy: i64) -> i64 {
@@ -53,26 +56,33 @@ pub fn link_keys<'py>(
     keys: &[u8],
     first: i32,
     begin_ms: i64,
-    slots: NonZeroU32,
-    pages: Bound<'py, PyDict>,
-    dirty: Bound<'py, PySet>,
+    values: Bound<'py, PyMemoryView>,
+    states: Bound<'py, PyByteArray>,
     load: Bound<'py, PyAny>,
 ) -> PyResult<(Bytes<'py>, usize)> {
-    let find = |key: key_index::Key| {
-        let slot = key.hash % slots;
-        let number = (slot / PAGE_SLOTS).into_pyobject(pages.py())?;
-        let page = pages.get_item(&number)?.map_or_else(|| load.call1((&number,)), Ok)?;
-        dirty.add(number)?;
-        Ok((page, slot % PAGE_SLOTS))
-    };
+    let (py, count) = (load.py(), NonZeroU32::try_from(u32::try_from(values.len()?)?)?);
+    let slots: Vec<_> = key_index::unpack(keys).map(|key| (key.hash % count) as usize).collect();
     // No slot changes before all pages are loaded.
-    let places: Vec<_> = key_index::unpack(keys).map(find).collect::<PyResult<_>>()?;
-    let mut previous = Vec::with_capacity(places.len());
-    for ((page, at), index) in places.iter().zip(first..i32::MAX) {
-        let at = at.into_pyobject(pages.py())?;
-        previous.push(page.get_item(&at)?.extract()?);
-        page.set_item(at, index)?;
+    let mut known = states.to_vec();
+    for page in slots.iter().map(|slot| slot / PAGE_SLOTS) {
+        if let Some(state) = known.get_mut(page).filter(|state| **state != DIRTY) {
+            if *state == ABSENT {
+                load.call1((page,))?;
+            }
+            *state = DIRTY;
+            states.set_item(page, DIRTY)?;
+        }
+    }
+    // Nearly each slot misses the processor's cache. In a loop that only reads, several of these misses overlap.
+    let slots: Vec<_> = slots.into_iter().map(|slot| PyInt::new(py, slot)).collect();
+    for slot in &slots {
+        values.get_item(slot)?;
+    }
+    let mut previous = Vec::with_capacity(slots.len());
+    for (slot, index) in slots.iter().zip(first..i32::MAX) {
+        previous.push(values.get_item(slot)?.extract()?);
+        values.set_item(slot, index)?;
     }
     let used = previous.iter().filter(|index| **index == 0).count();
-    Ok((PyBytes::new(pages.py(), &key_index::entries(keys, begin_ms, &previous)), used))
+    Ok((PyBytes::new(py, &key_index::entries(keys, begin_ms, &previous)), used))
 }

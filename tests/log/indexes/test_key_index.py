@@ -284,7 +284,7 @@ def test_only_the_newest_file_keeps_its_slots_in_memory():
     for i in range(1000):
         index.put("T", [f"k{i}"], i, BEGIN)
     settle(index)
-    assert [bool(file._pages) for file in index._files] == [False, True]
+    assert [file._slots.has_loaded for file in index._files] == [False, True]
     assert not index.dirty
     assert find(index, "k7") == [7]
 
@@ -410,7 +410,7 @@ def test_a_file_that_becomes_full_while_it_is_written_back_keeps_its_keys(given_
         assert find(index, "a") == [100]
         list(steps)
     settle(index)
-    assert not index._files[0]._pages
+    assert not index._files[0]._slots.has_loaded
     assert [find(index_on(disk, entries=3), key) for key in "abc"] == [[100], [100], [200]]
 
 

@@ -11,8 +11,9 @@ from trmq.host import Disk, File
 from trmq.log.base.dispatch import UNINDEXED
 from trmq.log.base.index_files import CorruptIndex, FileCache
 from trmq.log.check.report import CheckReport
-from trmq.log.index.index_file import ENTRY_SIZE, HEADER_SIZE, PAGE_SLOTS, IndexFile
+from trmq.log.index.index_file import ENTRY_SIZE, HEADER_SIZE, IndexFile
 from trmq.log.index.key_index import INDEX_ENTRIES, INDEX_SLOTS
+from trmq.log.index.slots import PAGE_SLOTS
 from trmq.message import TRANSACTION_MASK, java_hash
 
 REBUILD = "remove the index folder to have it built again from the log"
@@ -91,8 +92,8 @@ class IndexCheck:
         wanted = code if code < 0x80000000 else 0
         self._keys_left -= 1
         slot = wanted % file.slots
-        page = file._pages.get(slot >> 10)
-        index = page[slot & 1023] if page is not None else file._slot_on_disk(slot)
+        if (index := file._slots.get(slot)) is None:
+            index = file._slot_on_disk(slot)
         while index > 0 and self._steps_left > 0:
             self._steps_left -= 1
             entry_hash, at, _, prev = file.entry(index)
@@ -175,7 +176,7 @@ class IndexCheck:
     def _check_slots(self, file: IndexFile) -> None:
         used = 0
         for number in range((file.slots + PAGE_SLOTS - 1) // PAGE_SLOTS):
-            page = file._pages.get(number)
+            page = file._slots.page(number)
             if page is None:
                 if not any(file._page_bytes(number)):
                     continue

@@ -30,7 +30,8 @@ from typing import NamedTuple
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
-from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk, slots_to_disk
+from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk
+from trmq.log.index.slots import ABSENT, CLEAN, DIRTY, PAGE_SLOTS, Slots
 
 HEADER = struct.Struct(">qqqqii")
 HEADER_SIZE = 40
@@ -39,7 +40,6 @@ ENTRY_SIZE = 20
 PACKED_KEY = struct.Struct(">iqq")
 """Key hash, log offset and store time, as the kernel gives them."""
 PACKED_TIME = struct.Struct(">12xq")
-PAGE_SLOTS = 1024
 WALK_MAX = 256
 """Entries of a chain that one step reads."""
 LOAD_SLOTS = 256 * PAGE_SLOTS
@@ -79,8 +79,7 @@ class IndexFile:
         self.count = 1
         self._files = files
         self._entries_at = HEADER_SIZE + slots * 4
-        self._pages: dict[int, array[int]] = {}
-        self._dirty: set[int] = set()  # pages that differ from the file
+        self._slots = Slots(slots)
         self._pending = bytearray()  # entries [_written, count)
         self._written = 1
         self._saved = 1  # next index of the header on disk
@@ -96,7 +95,8 @@ class IndexFile:
 
     @property
     def dirty(self) -> bool:
-        return bool(self._pending or self._dirty or self._saved != self.count or self._repair or (self._left and self._pages))
+        has_changes = self._pending or self._saved != self.count or self._repair or self._slots.has_dirty
+        return bool(has_changes or (self._left and self._slots.has_loaded))
 
     @property
     def room(self) -> int:
@@ -118,7 +118,7 @@ class IndexFile:
         if index == 1:
             _, self.begin_phy, self.begin_ms = entries[0]
         begin_ms, last_ms, seconds = self.begin_ms, -1, 0
-        slots, pages, pending, dirty, used = self.slots, self._pages, self._pending, self._dirty, 0
+        slots, values, states, pending, used = self.slots, self._slots.values, self._slots.states, self._pending, 0
         for key_hash, phy, store_ms in entries:
             if store_ms != last_ms:
                 # Apache measures a file's first entry from the end of the previous file; here it gets 0
@@ -128,17 +128,15 @@ class IndexFile:
                 last_ms = store_ms
             slot = key_hash % slots
             number = slot >> 10
-            page = pages.get(number)
-            if page is None:
+            if states[number] != DIRTY:
                 try:
-                    page = self._page(number)
+                    self._load_page(number)
                 except LogError:
                     self._take_back(before)
                     raise
-            at = slot & 1023
-            prev = page[at]
-            page[at] = index
-            dirty.add(number)
+                states[number] = DIRTY
+            prev = values[slot]
+            values[slot] = index
             pending += _pack(key_hash, phy, seconds, prev)
             if not prev:
                 used += 1
@@ -151,7 +149,7 @@ class IndexFile:
     def _put_packed(self, keys: bytes) -> None:
         if self.count == 1:
             _, self.begin_phy, self.begin_ms = PACKED_KEY.unpack_from(keys)
-        entries, used = kernel.native.link_keys(keys, self.count, self.begin_ms, self.slots, self._pages, self._dirty, self._page)
+        entries, used = kernel.native.link_keys(keys, self.count, self.begin_ms, self._slots.values, self._slots.states, self._load_page)
         self._pending += entries
         self.count += len(entries) // ENTRY_SIZE
         self.slots_used += used
@@ -160,8 +158,7 @@ class IndexFile:
     def _take_back(self, before: int) -> None:
         """Undo the pending entries from byte `before` on, and restore their slots."""
         for key_hash, _, _, prev in reversed(list(ENTRY.iter_unpack(self._pending[before:]))):
-            slot = key_hash % self.slots
-            self._pages[slot >> 10][slot & 1023] = prev
+            self._slots.values[key_hash % self.slots] = prev
         del self._pending[before:]
 
     # --- look up
@@ -185,9 +182,8 @@ class IndexFile:
 
     def _walk(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
         slot = key_hash % self.slots
-        page = self._pages.get(slot >> 10)
-        index, walked = -1 if page is None else page[slot & 1023], 0
-        while index < 0:
+        index, walked = self._slots.get(slot), 0
+        while index is None:
             try:
                 index = self._slot_on_disk(slot)
             except NotInMemory as missing:
@@ -224,9 +220,8 @@ class IndexFile:
             count = min(LOAD_SLOTS, self.slots - at)
             yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
             for number in range(at // PAGE_SLOTS, (at + count + PAGE_SLOTS - 1) // PAGE_SLOTS):
-                if number not in self._pages:
-                    with suppress(Unreadable):  # a put that needs this page begins a new file
-                        self._page(number)
+                with suppress(Unreadable):  # a put that needs this page begins a new file
+                    self._load_page(number)
 
     def leave(self) -> None:
         """End the puts to this file. Its slots stay in memory until a `write_back` has made them durable."""
@@ -267,7 +262,7 @@ class IndexFile:
         if not clean:
             changed, self.slots_used = self._settle(self.entries_max, verify=True)
             if changed:
-                self._repair = self._header(), self._copies(changed)
+                self._repair = self._header(), self._slots.for_disk(changed)
 
     def save_again(self) -> None:
         """Have the next `write_back` make the header durable before any entry is overwritten: it may only be in the page cache."""
@@ -304,12 +299,12 @@ class IndexFile:
         changed, self.slots_used = self._settle(limit)
         if count >= self._written:  # the file needs no change
             del self._pending[(count - self._written) * ENTRY_SIZE :]
-            self._dirty |= changed
+            self._slots.mark(changed, DIRTY)
             return
         self._pending.clear()
         self._written = count
-        self._dirty.clear()
-        self._repair = self._header(), self._copies(set(self._pages))
+        self._slots.mark(loaded := self._slots.loaded(), CLEAN)
+        self._repair = self._header(), self._slots.for_disk(loaded)
 
     def shrink(self, phy: int) -> None:
         """Drop up to `WALK_MAX` of the last entries from log offset `phy` on, but never the first one. Unlike `truncate`, it touches only
@@ -320,14 +315,13 @@ class IndexFile:
         self.count, self._left = count, False
         self._generation += 1
         for slot, head in heads.items():
-            self._pages[slot >> 10][slot & 1023] = head
-            self._dirty.add(slot >> 10)
+            self._slots.values[slot], self._slots.states[slot >> 10] = head, DIRTY
             self.slots_used -= not head
         del self._pending[max(0, count - self._written) * ENTRY_SIZE :]
         if count < self._written:
             self._written = count
-            self._repair = self._header(), (self._repair[1] if self._repair else {}) | self._copies(self._dirty)
-            self._dirty.clear()
+            self._slots.mark(dirty := self._slots.dirty(), CLEAN)
+            self._repair = self._header(), (self._repair[1] if self._repair else {}) | self._slots.for_disk(dirty)
 
     def _heads_without_tail(self, phy: int) -> tuple[int, dict[int, int]]:
         """The next index and the changed slots after one `shrink`. An entry's `prev` is what its slot held before."""
@@ -335,8 +329,8 @@ class IndexFile:
         heads: dict[int, int] = {}
         while count > max(2, self.count - WALK_MAX) and (entry := self.entry(count - 1)).phy >= phy:
             count, slot = count - 1, entry[0] % self.slots
-            page = self._pages.get(slot >> 10) or self._page(slot >> 10)
-            if heads.get(slot, page[slot & 1023]) != count or not 0 <= entry[3] < count:
+            self._load_page(slot >> 10)
+            if heads.get(slot, self._slots.values[slot]) != count or not 0 <= entry[3] < count:
                 raise CorruptIndex(f"{self.path}: entry {count} is not the head of its chain; {REMEDY}")
             heads[slot] = entry[3]
         if not heads:
@@ -357,7 +351,7 @@ class IndexFile:
             size = min((limit - floor) * ENTRY_SIZE, NEAR_BYTES)
             self._near = floor, bytes(self._file().read_at(self._entries_at + floor * ENTRY_SIZE, size))
         for number in range((self.slots + PAGE_SLOTS - 1) // PAGE_SLOTS):
-            page = self._pages.get(number)
+            page = self._slots.page(number)
             if page is None:
                 raw = self._page_bytes(number)
                 if raw == empty:
@@ -371,7 +365,7 @@ class IndexFile:
                         if resolved != index:
                             page[at] = resolved
                             changed.add(number)
-                            self._pages[number] = page
+                            self._slots.keep(number, page)
                             used -= not resolved
             used += len(taken)
         self._near = 0, b""
@@ -421,26 +415,26 @@ class IndexFile:
 
     def _write_back(self, generation: int) -> Generator[File | None, None, None]:
         yield from self.write_repair()
-        count, header, numbers = self.count, self._header(), sorted(self._dirty)
+        count, header, numbers = self.count, self._header(), self._slots.dirty()
         pages: dict[int, bytes] = {}
         try:
             for at in range(0, len(numbers), WRITE_PAGES):
                 if at:
                     yield None
-                some = set(numbers[at : at + WRITE_PAGES])
-                pages |= self._copies(some)
-                self._dirty -= some
+                some = numbers[at : at + WRITE_PAGES]
+                pages |= self._slots.for_disk(some)
+                self._slots.mark(some, CLEAN)
             yield from self._write_entries()  # also entries put meanwhile: the copied slots may point to them
             yield from self._write_slots(pages)
             self._file().write_at(0, header)
             yield self._file()
             self._saved = count
             pages = {}
-            if self._left:
-                self._forget_pages()
+            if self._left and not self._slots.has_dirty:
+                self._slots = Slots(self.slots)  # this frees their memory
         finally:
             if generation == self._generation:
-                self._dirty.update(pages)  # the write-back did not finish
+                self._slots.mark(pages, DIRTY)  # the write-back did not finish
 
     def _write_entries(self) -> Iterator[File | None]:
         """Write the pending entries, with pauses, then yield the file."""
@@ -453,9 +447,6 @@ class IndexFile:
         del self._pending[:size]
         yield self._file()
 
-    def _copies(self, numbers: set[int]) -> dict[int, bytes]:
-        return {number: slots_to_disk(self._pages[number]) for number in sorted(numbers)}
-
     def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:
         """Write pages with pauses, adjacent ones with one call. Then yield the file."""
         numbers = list(pages)
@@ -467,10 +458,6 @@ class IndexFile:
 
     def _header(self) -> bytes:
         return HEADER.pack(self.begin_ms, self.end_ms, self.begin_phy, self.end_phy, self.slots_used, self.count)
-
-    def _forget_pages(self) -> None:
-        """Drop the clean pages from memory."""
-        self._pages = {number: page for number, page in self._pages.items() if number in self._dirty}
 
     # --- pages
 
@@ -489,14 +476,17 @@ class IndexFile:
     def _read_page(self, number: int) -> array[int]:
         return slots_from_disk(self._page_bytes(number))
 
-    def _page(self, number: int) -> array[int]:
-        page = self._pages[number] = self._read_page(number)
+    def _load_page(self, number: int) -> None:
+        """Does nothing if it is loaded."""
+        if self._slots.states[number] != ABSENT:
+            return
+        page = self._read_page(number)
         if number not in self._checked:
             self._checked.add(number)
             if page != _EMPTY_PAGE and (max(page) >= self.count or min(page) < 0):
                 for at, index in enumerate(page):
                     page[at] = index if 0 <= index < self.count else 0  # Apache also treats a damaged slot as empty
-        return page
+        self._slots.keep(number, page)
 
     def _slot_on_disk(self, slot: int) -> int:
         """Read a slot without caching its page. An impossible value counts as empty, as in Apache."""

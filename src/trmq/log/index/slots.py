@@ -1,0 +1,71 @@
+"""`Slots`: the hash table of one index file in memory.
+
+Keys hit the slots at random, so nearly each put misses the processor's cache. All slots lie in one block of memory: a put then has a single
+miss. The system gives memory only to the pages that are loaded.
+"""
+
+from __future__ import annotations
+
+import mmap
+from array import array
+from collections.abc import Iterable
+
+from trmq.log.base.index_files import slots_to_disk
+
+PAGE_SLOTS = 1024
+ABSENT, CLEAN, DIRTY = 0, 1, 2
+"""The states of a page: only in the file, equal to the file, or changed. The kernel knows these numbers."""
+
+
+class Slots:
+    """`values` has all slots, but only those of a loaded page are valid. `states` has the state of each page."""
+
+    __slots__ = ("states", "values")
+
+    def __init__(self, count: int) -> None:
+        self.values = memoryview(mmap.mmap(-1, count * 4, access=mmap.ACCESS_COPY)).cast("i")
+        self.states = bytearray((count + PAGE_SLOTS - 1) // PAGE_SLOTS)
+
+    @property
+    def has_loaded(self) -> bool:
+        return CLEAN in self.states or self.has_dirty
+
+    @property
+    def has_dirty(self) -> bool:
+        return DIRTY in self.states
+
+    def loaded(self) -> list[int]:
+        return [number for number, state in enumerate(self.states) if state != ABSENT]
+
+    def dirty(self) -> list[int]:
+        return [number for number, state in enumerate(self.states) if state == DIRTY]
+
+    def mark(self, numbers: Iterable[int], state: int) -> None:
+        """These pages must be loaded."""
+        for number in numbers:
+            self.states[number] = state
+
+    def get(self, slot: int) -> int | None:
+        """None if its page is not loaded."""
+        return None if self.states[slot // PAGE_SLOTS] == ABSENT else self.values[slot]
+
+    def page(self, number: int) -> array[int] | None:
+        """A copy, or None if it is not loaded."""
+        return None if self.states[number] == ABSENT else self._copy(number)
+
+    def keep(self, number: int, page: array[int]) -> None:
+        """Load or replace a page. A dirty one stays dirty."""
+        self._view(number)[:] = page
+        self.states[number] = max(self.states[number], CLEAN)
+
+    def for_disk(self, numbers: Iterable[int]) -> dict[int, bytes]:
+        """Copies of loaded pages, as the file has them."""
+        return {number: slots_to_disk(self._copy(number)) for number in sorted(numbers)}
+
+    def _view(self, number: int) -> memoryview:
+        return self.values[number * PAGE_SLOTS : (number + 1) * PAGE_SLOTS]
+
+    def _copy(self, number: int) -> array[int]:
+        page = array("i")
+        page.frombytes(self._view(number).cast("B"))
+        return page
