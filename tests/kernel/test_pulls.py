@@ -15,7 +15,7 @@ from broker.secured import ROOT, SECURED, member, user
 from kernel.frames import FORMS, LETTERS, ODD_NUMBERS, batch, damaged, fields, frame, mostly, ordinary, pull, pull_fields
 from kernel.paths import RawPeer, needs_kernel
 from kernel.stories import codes, request, same_on_both, topic_frame
-from trmq.broker.server import pull_runs
+from trmq.broker.server import pull_runs, runs
 from trmq.log.commitlog import blocks
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.signature import signature, signed_values
@@ -50,9 +50,9 @@ def answered(monkeypatch):
     """For each answer of the kernel: its next offset, less its messages. Without a filter, that is the offset of the pull."""
     offsets, record = [], pull_runs.PullRuns._record
 
-    def counted(runs, delivered):
+    def counted(self, delivered):
         offsets.extend(next_offset - messages for _, next_offset, messages, _ in delivered)
-        record(runs, delivered)
+        record(self, delivered)
 
     monkeypatch.setattr(pull_runs.PullRuns, "_record", counted)
     return offsets
@@ -252,3 +252,12 @@ def test_any_pulls(seed, answered):
 
     check()
     assert len(answered) > len(examples) / 2, "the pulls hardly reach the kernel"
+
+
+def test_the_kernel_leaves_a_backlog_alone_until_its_consumer_has_caught_up(monkeypatch, answered):
+    looks, take = count(), pull_runs.PullRuns.take
+    monkeypatch.setattr(pull_runs.PullRuns, "take", lambda *arguments: (next(looks), take(*arguments))[1])
+    backlog = [pull(0)] * 2 * runs.MISSES_MAX  # this message is older than the recent writes
+    same_on_both({}, writes, [*backlog, pull(1), send(1), pull(2), send(2)])
+    assert next(looks) == runs.MISSES_MAX + 1
+    assert answered == [2]

@@ -30,7 +30,7 @@ from trmq.wire.signature import FOR_BROKER
 
 from .declined import not_supported
 from .gate import Gate, admin_codes
-from .pull_runs import PullRuns
+from .pull_runs import PULL_CODES, PullRuns
 from .refusals import refuse_leaving
 from .requests import REQUESTS
 from .runs import Runs
@@ -65,6 +65,8 @@ class MainPort:
         except DiskFull as error:
             broker.disk_full.refused(error)
             raise
+        if answer is None and command.code in PULL_CODES and self.runs is not None:
+            self.runs.note_held(conn)
         return _later(command, answer) if type(answer) in _UNFINISHED else answer
 
     def disk_failed(self, error: DiskFailed) -> None:

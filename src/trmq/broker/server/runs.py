@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from trmq import kernel
 from trmq.broker.base.settings import remoting_limits
@@ -14,6 +15,18 @@ from .pull_runs import PULL_CODES, PullRuns
 from .send_runs import END_TRANSACTION, SEND_CODES, SendRuns, rare_properties
 
 RUN_CODES = SEND_CODES | PULL_CODES | {END_TRANSACTION}
+MISSES_MAX = 16
+"""After the kernel has left this many pulls in a row to the handler, it no longer looks at those of the connection. A consumer with a
+backlog would pay for both paths."""
+
+
+class Misses:
+    """Of one connection."""
+
+    __slots__ = ("count",)
+
+    def __init__(self) -> None:
+        self.count = 0
 
 
 class Runs:
@@ -23,11 +36,23 @@ class Runs:
         """Without `pulls`, the port leaves all pulls to its handler."""
         limits = remoting_limits(broker.config)
         sizes = limits.frame_bytes_max, limits.header_bytes_max
-        self.cut = kernel.native.SendCutter(*sizes, *rare_properties(broker), cuts_pulls=pulls is not None).cut
+        cutter = partial(kernel.native.SendCutter, *sizes, *rare_properties(broker))
+        self.cut, self._cut_only_sends = cutter(cuts_pulls=pulls is not None).cut, cutter(cuts_pulls=False).cut
         self._sends, self._pulls = SendRuns(broker), pulls
 
     def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | Sequence[Deferred] | None:
         """See `Connection.take_run`. `permits` says whether the user may send the request with this number."""
-        if self._pulls is not None and type(run.frames) is kernel.native.Pulls:
-            return self._pulls.take(conn, run, permits)
-        return self._sends.take(conn, run, permits)
+        if self._pulls is None or type(run.frames) is not kernel.native.Pulls:
+            return self._sends.take(conn, run, permits)
+        first, misses = run.at, conn.state_of(Misses)
+        answers = self._pulls.take(conn, run, permits)
+        misses.count = 0 if run.at > first else misses.count + 1
+        if misses.count == MISSES_MAX:
+            conn.decoder.cut_run = self._cut_only_sends
+        return answers
+
+    def note_held(self, conn: Connection) -> None:
+        """The handler holds a pull of this connection. So its consumer has caught up, and the kernel may know its next pulls."""
+        conn.state_of(Misses).count = 0
+        if conn.decoder.cut_run is self._cut_only_sends:
+            conn.decoder.cut_run = self.cut
