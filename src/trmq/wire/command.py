@@ -223,12 +223,11 @@ def fields_of(header: Header | Mapping[str, str] | None) -> dict[str, str]:
         return {}
     if not isinstance(header, Header):
         return dict(header)
-    found = {}
-    for attribute, wire_name in header_fields(type(header)):
-        value = getattr(header, attribute)
-        if value is not None:
-            found[wire_name] = str(value).lower() if isinstance(value, bool) else str(value)
-    return found
+    return {
+        wire_name: "true" if value is True else "false" if value is False else str(value)
+        for wire_name, value in zip(header.__struct_encode_fields__, msgspec.structs.astuple(header), strict=True)
+        if value is not None
+    }
 
 
 def _frame(header: bytes, serialize: int, body: Buffer) -> bytes:

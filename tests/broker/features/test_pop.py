@@ -13,6 +13,7 @@ from trio.testing import MockClock
 from broker.harness import Client, bodies, running
 from broker.popping import STALE, Popped, ack, ask, change, fill, pop, seen
 from patching import costly_items
+from trmq.broker.handlers.consume.ack import ENTRIES_A_RECORD
 from trmq.broker.pop import search
 from trmq.broker.write.batcher import WriteBatcher
 from trmq.common.record import decode_records
@@ -92,6 +93,21 @@ async def test_a_batch_acks_its_valid_handles(autojump_clock: MockClock) -> None
         assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, b'{"acks":[]}')).code == STALE
         await trio.sleep(11)
         assert seen(await pop(client)) == [(1, 1), (7, 1), (9, 1)]
+
+
+@pytest.mark.parametrize(("entries", "records"), [(3, 1), (ENTRIES_A_RECORD + 1, 2)])
+async def test_the_entries_of_a_batch_share_their_records_and_outlast_a_restart(autojump_clock, entries, records):
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, entries + 1)
+        handles = [(await pop(client, maxMsgNums=1))[0].handle for _ in range(entries + 1)]
+        acks = [{"c": "g", "t": "T", "so": handle.offset, "pt": handle.pop_ms, "b": "AQ=="} for handle in handles[1:]]
+        before = lab.broker.pops.journal.end
+        assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": acks}).encode())).code == 0
+        assert lab.broker.pops.journal.end - before == records
+    async with running(lab.world) as lab:
+        await trio.sleep(11)
+        assert seen(await pop(await lab.client())) == [(0, 1)]
 
 
 async def test_a_batch_that_ends_with_stale_entries_waits_in_the_order_of_the_log(autojump_clock, monkeypatch):

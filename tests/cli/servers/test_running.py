@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from client.lab import running
-from trmq.cli.servers.garbage import GARBAGE, OLD_AFTER_S, YOUNG_EVERY_S, collect_old, collect_young, keep_survivors, settle_memory
+from trmq.cli.servers.garbage import OLD_AFTER_S, YOUNG_EVERY_S, collect_old, collect_young, keep_survivors, settle_memory
 
 
 async def test_the_collector_looks_at_what_stays_once(autojump_clock: object) -> None:
@@ -34,7 +34,7 @@ async def test_the_collector_looks_at_what_stays_once(autojump_clock: object) ->
 async def test_a_slave_frees_the_frozen_cycles_of_past_roles(autojump_clock: object) -> None:
     async with running() as lab:
         broker = lab.brokers["a"]
-        first = weakref.ref(broker.role.master)
+        first, usual = weakref.ref(broker.role.master), gc.get_threshold()
         try:
             settle_memory()
             lab.nursery.start_soon(collect_old, broker.rounds.began, lambda: broker.is_slave)
@@ -48,5 +48,5 @@ async def test_a_slave_frees_the_frozen_cycles_of_past_roles(autojump_clock: obj
             assert first() is None
         finally:
             gc.callbacks.remove(keep_survivors)
-            gc.set_threshold(*GARBAGE)
+            gc.set_threshold(*usual)
             gc.unfreeze()

@@ -86,6 +86,8 @@ class Search:
         failure: Exception | None = None
         if self._terms.attempt:
             places = sorted(places, key=lambda place: not self._repeated(self._pops.table.get(place)))
+        else:
+            places = self._pops.with_news(places)
         for place in places:
             try:
                 if (queue := self._store.find_queue(place.topic, place.queue_id)) is not None:
@@ -112,10 +114,7 @@ class Search:
 
     def _read(self, place: Place, queue: Queue) -> None:
         pops, terms, end = self._pops, self._terms, queue.index.max_offset
-        known = pops.table.get(place)
-        if known is not None and known.next == end and not (known.due or terms.attempt) and pops.is_unmoved(known, queue):
-            return  # most queues of a consumer that keeps up
-        if known is None and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
+        if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
             return
         progress = pops.progress(place, queue) or self._begin(place, queue)
         if progress is None or (pops.stands_in and progress.floor < queue.index.min_offset):

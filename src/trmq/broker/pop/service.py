@@ -146,6 +146,19 @@ class Pops(Feature):
             return False
         return (stored := offsets.table.get(known.name)) is not None and stored.get(queue_id) == known.committed
 
+    def with_news(self, places: Iterable[Place]) -> list[Place]:
+        """Those in which a search may find something. A consumer that keeps up has nothing to get from most of its queues."""
+        table, opened_queue, is_unmoved = self.table, self.store.opened_queue, self.is_unmoved
+        return [
+            place
+            for place in places
+            if (known := table.get(place)) is None
+            or known.due
+            or (queue := opened_queue(place[1:])) is None
+            or known.next != queue.index.max_offset
+            or not is_unmoved(known, queue)
+        ]
+
     def progress(self, place: Place, queue: Queue) -> Progress | None:
         """None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record that it was
         moved."""

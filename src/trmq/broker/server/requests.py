@@ -8,7 +8,7 @@ Source: `BrokerController#registerProcessor`, `DefaultAuthorizationContextBuilde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Literal, NamedTuple
 
 from trmq.broker.handlers.admin import (
@@ -34,7 +34,7 @@ from trmq.broker.handlers.consume import ack, assignment, client, keeping, lite,
 from trmq.broker.handlers.produce import reply, send, sendback, timer, transaction
 from trmq.broker.state import BrokerState, Handler
 from trmq.errors import RemoteProtocolError
-from trmq.remoting import Connection, HandlerSteps, Job
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
@@ -94,6 +94,7 @@ from trmq.wire.waiting import GetWaiting
 from .change_details import with_audit
 
 SMALL_TABLE_MAX = 1_000
+SMALL_BODY_BYTES = 4 << 10
 
 
 class Request(NamedTuple):
@@ -106,9 +107,10 @@ class Request(NamedTuple):
     action: Literal["Pub", "Sub", "Create", "Update", "Delete", "Get", "List"]
     resource: Literal["topic", "group", "both", "cluster", "super", "anyone"]
     """With `action` the permission, in the words of Apache's ACL 2.0; `both` is topic and group. See `server/rules.py`."""
-    pace: Literal["now", "steps", "table"] = "steps"
+    pace: Literal["now", "small", "steps", "table"] = "steps"
     """`now`: the handler is cheap for every input, and runs at once. `steps`: the body's size is limited, and other connections get their
-    turn after it. `table`: also waits for its turn first if tables are large, since it copies a table's keys."""
+    turn after it. `table`: also waits for its turn first if tables are large, since it copies a table's keys. `small`: as `steps`, but
+    with a small body its first step runs at once. It is for frequent requests, whose turn would cost more than their work."""
     port: Literal["main", "both"] = "both"
     """`main`: not on the VIP port, where no send may queue behind a slow pull."""
 
@@ -133,9 +135,9 @@ TABLE = (
     Request(Code.NOTIFICATION, Notification, pop.notification, "master", "Sub", "both", "now"),
     Request(Code.POLLING_INFO, PollingInfo, pop.polling_info, "master", "Sub", "both"),
     Request(Code.ACK_MESSAGE, AckMessage, ack.ack_message, "master", "Sub", "both", "now"),
-    Request(Code.BATCH_ACK_MESSAGE, None, ack.batch_ack, "master", "Sub", "both"),
+    Request(Code.BATCH_ACK_MESSAGE, None, ack.batch_ack, "master", "Sub", "both", "small"),
     Request(Code.CHANGE_MESSAGE_INVISIBLETIME, ChangeInvisibleTime, ack.change_invisible_time, "master", "Sub", "both", "now"),
-    Request(Code.TRMQ_KEEP_LEASES, KeepLeases, keeping.keep_leases, "master", "Sub", "group"),
+    Request(Code.TRMQ_KEEP_LEASES, KeepLeases, keeping.keep_leases, "master", "Sub", "group", "small"),
     Request(Code.LITE_SUBSCRIPTION_CTL, None, lite.control, "master", "Sub", "both"),
     Request(Code.POP_LITE_MESSAGE, PopLiteMessage, lite.pop_lite, "master", "Sub", "both", "now"),
     Request(Code.GET_BROKER_LITE_INFO, None, lite_admin.broker_info, "any", "Get", "cluster", "table"),
@@ -245,7 +247,9 @@ def handlers(refusal: Callable[[Request], Handler] | None = None) -> dict[int, H
         handler = refusal(request) if refusal is not None and request.role == "master" else request.handler
         if is_change(request) or code == Code.RESUME_CHECK_HALF_MESSAGE:  # that needs only Pub, but only operators send it
             handler = with_audit(handler, request.header)
-        table[code] = handler if request.pace == "now" else in_steps(handler, copies_table=request.pace == "table")
+        if request.pace != "now":
+            handler = in_steps(handler, copies_table=request.pace == "table")
+        table[code] = _begun_if_small(handler) if request.pace == "small" else handler
     return table
 
 
@@ -273,3 +277,24 @@ def in_steps(handler: Handler, *, copies_table: bool) -> Handler:
         return answer
 
     return steps
+
+
+def _begun_if_small(in_steps: Handler) -> Handler:
+    """Wrap a handler that works in steps, so that a small request needs no turn if it has only one step."""
+
+    def begin(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+        steps = in_steps(broker, conn, command)
+        if len(command.body) > SMALL_BODY_BYTES or not isinstance(steps, Generator):
+            return steps
+        try:
+            return _later_steps(next(steps), steps)
+        except StopIteration as end:
+            answer: Answer = end.value
+            return answer
+
+    return begin
+
+
+def _later_steps(first_wait: Callable[[], Awaitable[object]] | None, steps: HandlerSteps) -> HandlerSteps:
+    yield first_wait
+    return (yield from steps)

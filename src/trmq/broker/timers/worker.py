@@ -38,6 +38,7 @@ BATCH_MAX, BATCH_BYTES = 128, 256 << 10
 ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
 """A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
 OWED_RETRY_S = 10.0
+OLDEST_FRESH_S = 1.0
 
 
 @attrs.define
@@ -78,7 +79,7 @@ class Worker:
         """Timers below this log offset are rolled at once, because the disk is filling up."""
         self._oldest = -1, 0, 0
         """The queue offset, log offset and store time of the record at the floor."""
-        self._retry_at = 0.0
+        self._retry_at = self._look_again_at = 0.0
 
     async def step(self, known_at: float) -> float:
         """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
@@ -215,7 +216,10 @@ class Worker:
         if not len(pending):
             return inf
         if self._oldest[0] < pending.progress.floor:
-            self._oldest = await self._look_at(pending.floor())
+            # Each delivery moves the floor. A later record is not rolled sooner, unless a clock was corrected, so the look can wait.
+            if now < self._look_again_at and self._rolls_in_s(*self._oldest) > OLDEST_FRESH_S:
+                return self._look_again_at
+            self._oldest, self._look_again_at = await self._look_at(pending.floor()), now + OLDEST_FRESH_S
         if (wait_s := self._rolls_in_s(*self._oldest)) > 0:
             return now + wait_s
         messages, size, last, timers = [], 0, None, pending.is_timer()

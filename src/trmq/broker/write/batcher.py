@@ -92,7 +92,8 @@ class WriteBatcher:
 
     def commit_soon(self) -> None:
         """Write all appended records with the next group. Nobody learns the result."""
-        self._gathered.append(Outcome())
+        if not self._gathered:
+            self._gathered.append(Outcome())
         self._wake()
 
     async def commit(self) -> None:

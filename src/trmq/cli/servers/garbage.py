@@ -11,7 +11,9 @@ import trio
 
 from trmq.runtime.signals import Signal
 
-GARBAGE = gc.get_threshold()
+GARBAGE = 3_000, 1, 2
+"""The collector's thresholds. Python's first one, 700, is below the objects of the requests in work, and examines them in vain. The others
+are low, so that each collection stays short."""
 GARBAGE_AT_START = 100_000
 """The collector's threshold while the broker loads its store."""
 YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.1
@@ -40,7 +42,7 @@ def settle_memory() -> None:
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(*GARBAGE[:2], 2)  # frequent full collections keep each one short
+    gc.set_threshold(*GARBAGE)
     if keep_survivors not in gc.callbacks:
         gc.callbacks.append(keep_survivors)
     try:

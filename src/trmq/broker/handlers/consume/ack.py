@@ -37,6 +37,7 @@ from trmq.wire.retry_policy import as_reason
 from .lite import ack_lite, change_lite
 from .pop import changed_invisible_ms, check_invisible_time, leases_max
 
+ENTRIES_A_RECORD = 32
 _NOT_ZERO = re.compile(rb"[^\0]")
 
 
@@ -93,10 +94,10 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
     acks = (yield from decode_in_steps(command.body, BatchAckBody)).acks
     if not acks:
         raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
-    end: int | None = 0
-    stale, pace = 0, Pace()
+    gathered, stale, pace = GatheredAcks(broker), 0, Pace()
     for one in acks:
-        if pace.due():
+        if pace.due() or gathered.is_full:
+            gathered.apply()
             broker.pops.commit_soon()
             yield
         place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)
@@ -104,19 +105,48 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
             _check_unordered(broker, one.revive_qid)
             offsets, progress = _offsets(one), current_progress(broker, place)
         except Exception:
+            gathered.apply()
             broker.pops.commit_soon()  # a refusal does not commit the records of the earlier entries
             raise
         valid = [] if progress is None else _valid(progress, offsets, one)
         stale += len(offsets) - len(valid)
         if progress is not None and valid:
-            written = _record(broker, _finished(place, valid))
-            end = None if end is None else written
-            _finish(broker, progress, valid, one.revive_qid)
-    if end and not valid:  # the response must wait for a record of its own step: an earlier one is out of order, or was refused
-        end = _record(broker, [])
+            gathered.entries.append((progress, valid, one.revive_qid))
+    if gathered.end and not gathered.entries:
+        # The response must wait for a record of its own step: an earlier one is out of order, or was refused.
+        gathered.end = _record(broker, [])
+    gathered.apply()
+    end = gathered.end
     remark = f"{stale} handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
     frame = encode_response(command, ResponseCode.NO_MESSAGE if stale else ResponseCode.SUCCESS, remark=remark)
     return frame if end == 0 else _answer(broker, command, frame, end)
+
+
+class GatheredAcks:
+    """The valid entries of a batch. Those of one step share a record of the journal."""
+
+    __slots__ = ("_broker", "end", "entries")
+
+    def __init__(self, broker: BrokerState) -> None:
+        self._broker = broker
+        self.entries: list[tuple[Progress, list[int], int]] = []
+        """Not yet applied: the offsets in one queue, and the `revive_qid` of their handle."""
+        self.end: int | None = 0
+        """Of the last record. 0 before the first, and None if one was not written."""
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.entries) >= ENTRIES_A_RECORD
+
+    def apply(self) -> None:
+        """Raises `WouldBlock`, and has then changed nothing."""
+        if not self.entries:
+            return
+        written = _record(self._broker, [one for progress, offsets, _ in self.entries for one in _finished(progress.place, offsets)])
+        self.end = None if self.end is None else written
+        for entry in self.entries:
+            _finish(self._broker, *entry)
+        self.entries = []
 
 
 def _offsets(ack: BatchAck) -> list[int]:

@@ -8,7 +8,8 @@ Source: ref:features#3.1, #3.5; `PopMessageProcessor`, `NotificationProcessor`, 
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Sequence
+from functools import lru_cache, partial
 from itertools import islice
 
 import attrs
@@ -56,6 +57,8 @@ QUEUES_MAX = 1_024
 """The most queues that one request looks through."""
 QUEUE_LEASES_MAX = 50_000
 """Of one group in one queue."""
+REMEMBERED_QUEUES_MAX = 32
+"""Making the places of a topic costs more than looking through them. Those of larger topics would take too much memory."""
 NOTHING = "NO_MESSAGE_IN_QUEUE"
 
 
@@ -121,6 +124,13 @@ def _invalid(complaint: str) -> RemoteProtocolError:
     return RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
 
 
+def _places_of(group: str, topic: str, queue_count: int) -> tuple[Place, ...]:
+    return tuple([Place(group, topic, queue_id) for queue_id in range(queue_count)])
+
+
+_remembered_places = lru_cache(maxsize=4096)(_places_of)
+
+
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
     start = partial(waits_for_the_disk(lambda *_: poll.start(conn)), poll.broker, conn, command)
 
@@ -183,31 +193,30 @@ class Poll:
         attempt, holder = (header.attempt_id or "") if orderly else "", header.trmq_holder or 0
         return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly, attempt, holder)
 
-    def _queue_ids(self, config: TopicConfig) -> list[int]:
+    def _own_places(self, config: TopicConfig) -> Sequence[Place]:
         """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority."""
         broker, header, count = self.broker, self.header, config.read_queue_nums
         if header.queue_id >= 0:
-            return [header.queue_id]
+            return [Place(header.consumer_group, header.topic, header.queue_id)]
         if count > QUEUES_MAX:
             raise _invalid(f"topic {header.topic} has more than {QUEUES_MAX} queues: name one in queueId")
+        places = (_remembered_places if count <= REMEMBERED_QUEUES_MAX else _places_of)(header.consumer_group, header.topic, count)
         if config.attributes.get("message.type") == "PRIORITY" and not header.order:
             factor = broker.groups.table[header.consumer_group].attributes.get("priority.factor", "")
             if not factor.isdecimal() or len(factor) > 2 or broker.host.random.randrange(100) < int(factor):
-                return sorted(range(count), reverse=broker.config.priority_order_asc)
+                return places[::-1] if broker.config.priority_order_asc else places
         first = broker.host.random.randrange(count)
-        return [*range(first, count), *range(first)]
+        return places[first:] + places[:first]
 
     def _places(self) -> list[Place]:
         """A retry topic that Apache's broker has left comes first."""
         broker, group, topic = self.broker, self.header.consumer_group, self.header.topic
-        retries = [] if self.header.order else [real_topic(topic, group, flag) for flag in (RETRY_V1, RETRY_V2)]
-        left = [
-            Place(group, name, queue_id)
-            for name in retries
-            if name in broker.topics
-            for queue_id in islice(broker.offsets.queues_of(group, name), QUEUES_MAX)
-        ]
-        return left + [Place(group, topic, queue_id) for queue_id in self._queue_ids(broker.topics.table[topic])]
+        topics, places = broker.topics.table, list[Place]()
+        for flag in () if self.header.order else (RETRY_V1, RETRY_V2):
+            if (name := real_topic(topic, group, flag)) in topics:
+                places += [Place(group, name, queue_id) for queue_id in islice(broker.offsets.queues_of(group, name), QUEUES_MAX)]
+        places += self._own_places(topics[topic])
+        return places
 
     def search(self, terms: Terms) -> Search:
         self.broker.pops.check()
