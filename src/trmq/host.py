@@ -257,6 +257,14 @@ def close_and_take(listener: trio.abc.Listener[trio.abc.Stream]) -> list[trio.ab
     return take()
 
 
+def rest_switch(stream: trio.abc.Stream) -> Callable[[bool], None]:
+    """A function that says whether the stream *rests*: nothing that it may bring now is urgent. The host may then notice its input a
+    fraction of a second late, together with that of other such streams, because waking up costs more than a small request."""
+    while (below := getattr(stream, "below", None)) is not None:  # TLS, or a balancer's header
+        stream = below
+    return getattr(stream, "set_resting", lambda resting: None)
+
+
 def reported(disk: Disk, path: str, error: Unreadable) -> Unreadable:
     """A disk raises the result of this for each failed read."""
     if disk.on_unreadable is not None:

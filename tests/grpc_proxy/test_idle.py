@@ -2,10 +2,12 @@
 
 from collections import Counter
 
+import pytest
 import trio
 
 from grpc_proxy.rig import bodies, consumer_settings, running
 from trmq.broker.server.ports import MainPort
+from trmq.grpc import http2
 from trmq.grpc import schema as pb
 from trmq.grpc.session import IDLE_AFTER_S, TICK_S
 from trmq.wire.codes import RequestCode
@@ -22,7 +24,7 @@ async def test_only_an_idle_push_consumers_receive_is_held_as_long_as_it_allows(
         consumer = rig.client()
         assert await held_for(consumer) == 5
         await trio.sleep(IDLE_AFTER_S)
-        assert await held_for(consumer) == 20
+        assert await held_for(consumer) in (19, 20)
         await rig.client("producer").send("T", b"x")
         assert bodies(await consumer.receive("T", "g", invisible=None, wait=20)) == [b"x"]
         assert await held_for(consumer) == 5
@@ -48,6 +50,7 @@ async def test_idle_consumers_stay_in_their_group_with_few_requests(autojump_clo
         monkeypatch.setattr(MainPort, "handle", counted)
         await trio.sleep(300)
         assert 5 * 8 <= asked[RequestCode.HEART_BEAT] <= 5 * 11
+        assert 5 * 15 <= asked[RequestCode.TRMQ_KEEP_LEASES] <= 5 * 31
         assert asked[RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG] <= 2 * 16
         broker = rig.cluster._nodes[await rig.cluster.master()].server
         assert len(broker.clients.consumers["g"].members) == 5
@@ -72,3 +75,52 @@ async def test_a_consumer_that_starts_gets_the_newest_settings_of_its_group(auto
         await rig.admin.create_group("g", consumeMessageOrderly=True)
         stream = await rig.client("new").telemetry(consumer_settings("g"))
         assert (await stream.read(pb.TelemetryCommand)).settings.subscription.fifo
+
+
+@pytest.fixture
+def rests(monkeypatch):
+    """What the endpoint tells the host about its connections."""
+    told = []
+    monkeypatch.setattr(http2, "rest_switch", lambda stream: told.append)
+    return told
+
+
+async def test_a_connection_rests_only_while_all_receives_of_its_idle_consumer_are_open(autojump_clock, seed, rests):
+    async def receive(topic):
+        got.extend(bodies(await consumer.receive(topic, "g", invisible=None, wait=20)))
+
+    async with running(seed) as rig:
+        await rig.admin.create_topic("U")
+        consumer, producer, got = rig.client(), rig.client("producer"), []
+        await held_for(consumer)
+        assert rests == [], "it may have been given messages a moment ago"
+        await trio.sleep(IDLE_AFTER_S)
+        rig.nursery.start_soon(receive, "T")
+        await trio.sleep(TICK_S + 1)
+        assert rests == [True]
+        await consumer.receive("U", "g", invisible=None, wait=0.2)
+        assert rests == [True, False], "the next receive of U must not wait"
+        rig.nursery.start_soon(receive, "U")
+        await trio.sleep(0.5)
+        assert rests[2:] == [True]
+        await producer.send("T", b"x")
+        await trio.sleep(0.5)
+        rig.nursery.start_soon(receive, "T")
+        await trio.sleep(0.5)
+        assert (got, rests[3:]) == ([b"x"], [False])
+
+
+async def test_a_connection_that_clients_share_never_rests(autojump_clock, seed, rests):
+    """A balancer may put a producer's sends on the connection of an idle consumer."""
+    async with running(seed) as rig:
+        consumer, producer = rig.client(), rig.client("producer", alive=False)
+        await held_for(consumer)
+        await trio.sleep(IDLE_AFTER_S)
+        rig.nursery.start_soon(held_for, consumer)
+        await trio.sleep(1)
+        producer.wire = consumer.wire
+        await producer.call("QueryRoute", topic="T")
+        assert rests == [True, False]
+        await trio.sleep(20)
+        await held_for(consumer)
+        assert True not in rests[1:]

@@ -1,6 +1,7 @@
 """A push consumer's lease belongs to the client: it lasts while the client lives, whichever endpoint gets its calls."""
 
 from functools import partial
+from itertools import count
 
 import pytest
 import trio
@@ -300,3 +301,21 @@ async def test_an_abandoned_receive_does_not_take_the_messages_of_its_repetition
         (job,) = await second.receive("Jobs", "g", invisible=None, attempt_id="same")
         assert await comes_again(rival, 5) == []
         await second.ack("g", job)
+
+
+async def test_an_idle_consumers_lease_outlasts_each_single_report_that_fails(autojump_clock, seed, monkeypatch):
+    """Its job is long, so it counts as idle, and its reports are rare."""
+    reports, keep = count(), keeping.Keeping
+
+    def refuse_each_second(*arguments):
+        if next(reports) % 2:
+            raise RemoteProtocolError("try again", ResponseCode.SYSTEM_BUSY)
+        return keep(*arguments)
+
+    async with running(seed) as rig:
+        worker, rival, _ = await one_job(rig)
+        rig.nursery.start_soon(heartbeats, worker)
+        assert await comes_again(rival, JOB_S) == []
+        monkeypatch.setattr(keeping, "Keeping", refuse_each_second)
+        assert await comes_again(rival, 2 * JOB_S) == []
+        assert next(reports) > 10

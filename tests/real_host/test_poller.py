@@ -12,6 +12,7 @@ import pytest
 import trio
 import trio.testing
 
+from trmq.host import rest_switch
 from trmq.real_host import RealHost, RealStream, poller
 from trmq.real_host import stream as real_stream
 from trmq.real_host.poller import current_poller
@@ -117,3 +118,30 @@ async def test_a_busy_peer_takes_the_place_of_one_that_has_fallen_silent(tmp_pat
             while read < len(large):
                 read += len(await trio.to_thread.run_sync(peers[0].recv, 1 << 20))
         assert sorted(found) == [b"a", b"b", b"c"]
+
+
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="only Linux lets the host choose whom it wakes")
+async def test_resting_streams_are_read_together_and_one_that_ends_its_rest_at_once(tmp_path, mock_clock):
+    host, heard = RealHost(tmp_path), []
+    (listener,) = await host.listen(("127.0.0.1", 0))
+
+    async def read(stream):
+        heard.append(await stream.receive_some())
+
+    async with listener, AsyncExitStack() as stack, trio.open_nursery() as nursery:
+        peers = [stack.enter_context(socket.create_connection(host.bound(listener))) for _ in range(2 * poller.WOKEN_MAX + 2)]
+        streams = [await stack.enter_async_context(await listener.accept()) for _ in peers]
+        for stream in streams:
+            rest_switch(stream)(True)
+            nursery.start_soon(read, stream)
+        await trio.testing.wait_all_tasks_blocked()
+        for number, peer in enumerate(peers):
+            peer.sendall(b"%d" % number)
+        await trio.testing.wait_all_tasks_blocked()
+        assert heard == []
+        rest_switch(streams[1])(False)
+        await trio.testing.wait_all_tasks_blocked()
+        assert heard == [b"1"]
+        mock_clock.jump(poller.REST_S)
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(heard) == len(peers)

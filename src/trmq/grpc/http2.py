@@ -22,7 +22,7 @@ import ngh2
 import trio
 
 from trmq import kernel
-from trmq.host import Address, Host
+from trmq.host import Address, Buffer, Host, rest_switch
 from trmq.remoting import Budget
 from trmq.remoting.budget import LARGE_FRAME_BYTES
 from trmq.remoting.connection import CHUNK_BYTES, OVER_BUDGET
@@ -159,6 +159,15 @@ class Channel:
         self._arrived: dict[Callable[[Requests], None], Requests] = defaultdict(list)
         self._call_bytes, self._counted, self._blocked = 0, False, False
         self._to_write, self._room, self._scope = Signal(), Broadcast(), trio.CancelScope()
+        self._is_reading = False
+        """The reader is taking the events of a read. It sees to the write of what they queue."""
+        self._unsent: Buffer = b""
+        """What the transport has not taken, while it is `_blocked`."""
+        self._set_resting = rest_switch(stream)
+        self._rest_has_ended = False
+        self._first_client: bytes | None = None
+        self._is_shared = False
+        """Calls of several clients have come on it."""
 
     async def run(self, idle_s: float) -> None:
         """Serve until either side ends the connection. The caller closes the stream."""
@@ -217,6 +226,12 @@ class Channel:
 
     give_up = close_soon
 
+    def rest(self, resting: bool) -> None:
+        """Say whether the calls that its client may begin now can wait a moment (`host.rest_switch`). Those of other clients cannot, so
+        a connection that is shared, as a balancer's may be, never rests."""
+        self._rest_has_ended = not resting
+        self._set_resting(resting and not self._is_shared)
+
     # --- an orderly stop (RFC 9113, 6.8)
 
     @property
@@ -245,11 +260,16 @@ class Channel:
         while data := await self._stream.receive_some(READ_BYTES):
             self.now, before = trio.current_time(), self.requests
             self._h2.receive_data(data)
+            self._is_reading = True
             self._take_events()
-            self._account()
-            for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 and self.requests > before else 0):
-                await trio.lowlevel.checkpoint()
-            self._flush()  # only now, so that the answer to a ping shares the write of the responses
+            self._is_reading = False
+            if self.requests > before:
+                self._account()
+                for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
+                    await trio.lowlevel.checkpoint()
+                self._flush()  # only now, so that the answer to a ping shares the write of the responses
+            else:  # no further response is near, so a switch to the writing task would gather nothing
+                self._write_now()
             while self._blocked or self.request_bytes > WINDOW_BYTES:
                 await self._room.wait()
 
@@ -289,6 +309,11 @@ class Channel:
         path, timeout, metadata, size = self._read_headers(fields)
         if self._calls:
             self._multiplexed = True
+        if self._first_client is None:
+            self._first_client = metadata[0]
+        elif metadata[0] != self._first_client and not self._is_shared:
+            self._is_shared = True
+            self.rest(False)
         method = self._methods.get(path) or (self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN)
         call = self._calls[number] = Call(self, number, method, metadata, CALL_BYTES + size)
         self._call_bytes += call.size
@@ -406,7 +431,7 @@ class Channel:
 
     def _flush(self) -> None:
         """All that is queued in this round of the event loop leaves in one write."""
-        if self.closed:  # the work of its calls goes on
+        if self.closed or self._is_reading:  # after its end, the work of its calls goes on
             return
         if self._blocked:
             self._account()
@@ -416,19 +441,31 @@ class Channel:
     async def _write(self) -> None:
         while True:
             await self._to_write.wait()
-            if data := self._h2.data_to_send(CHUNK_BYTES):
-                sent = self._host.send_now(self._stream, data)
-                if sent < len(data):
-                    self._blocked = True
-                    self._account()
-                    await self._stream.send_all(memoryview(data)[sent:])
-                    self._blocked, self.now = False, trio.current_time()
-                    self._room.notify_all()
+            if self._rest_has_ended:
+                # The reader goes first: the client may have cancelled a receive meanwhile. Its messages would else count as arrived.
+                self._rest_has_ended = False
+                await trio.lowlevel.checkpoint()
+            if self._blocked:
+                await self._stream.send_all(self._unsent)
+                self._blocked, self._unsent, self.now = False, b"", trio.current_time()
+                self._room.notify_all()
                 self._budget.renew(self)
-                if len(data) >= CHUNK_BYTES:
-                    self._to_write.set()
+            self._write_now()
+
+    def _write_now(self) -> None:
+        """Write without waiting. The writing task goes on with what is left."""
+        if not self._blocked and (data := self._h2.data_to_send(CHUNK_BYTES)):
+            sent = self._host.send_now(self._stream, data)
+            if sent < len(data):
+                self._blocked, self._unsent = True, memoryview(data)[sent:]
+            else:
+                self._budget.renew(self)
+            if self._blocked or len(data) >= CHUNK_BYTES:
+                self._to_write.set()
+        # The events of a write say that a response has left, or that the connection has ended with it. Both must wait for its last byte.
+        if not self._blocked:
             self._take_events()
-            self._account()
+        self._account()
 
     def _account(self) -> None:
         held = self._call_bytes + self.request_bytes + self._h2.queued_body_size()

@@ -28,12 +28,12 @@ from trmq.message import RETRY_TOPIC_BYTES_MAX
 from trmq.runtime.signals import Signal, paced
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, is_unknown_request
-from trmq.wire.keeping import KeepLeases, KeptBody, Lent
+from trmq.wire.keeping import ALIVE_MS, KeepLeases, KeptBody, Lent
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import real_topic
 
 from .flow import Flow, gather, ignoring_errors, run
-from .leases import Lease, Leases, PushReceive
+from .leases import RENEW_BEFORE_S, Lease, Leases, PushReceive
 from .links import Links, LinkState
 from .status import ITEMS_MAX
 from .topics import Topics
@@ -81,6 +81,8 @@ class Keeper:
         self._unreported: dict[PushReceive, None] = {}
         """The receives whose confirmation, or its withdrawal, is still to be sent."""
         self._liveness_is_due = False
+        self._renew_at = 0.0
+        """From this time of Trio on, the last liveness report that all brokers have taken ends soon."""
         self._has_work = Signal()
 
     @property
@@ -119,12 +121,18 @@ class Keeper:
         self._unreported[receive] = None
         self._has_work.set()
 
-    def tick(self) -> None:
+    def tick(self, *, is_idle: bool = False) -> None:
         """Ask for a liveness report. Call it at intervals well below `ALIVE_MS`.
 
         A report is sent also if the client has made no call since the last one: a new master has none of the earlier reports.
+        An idle consumer's report is renewed only shortly before it ends. That is still well within the time that a new master allows.
         """
-        if self._may_have_leases and self._leases.alive_ms():
+        if not self._may_have_leases or not self._leases.alive_ms():
+            return
+        if is_idle and not self._denied:
+            if trio.current_time() >= self._renew_at:
+                run(ignoring_errors(self._report_liveness(leaves=False)))
+        else:
             self._liveness_is_due = True
             self._has_work.set()
 
@@ -230,7 +238,10 @@ class Keeper:
         send = partial(self._send, group)
         body = KeptBody(denied=denied, leaves=leaves)
         brokers = {broker: topic.name for topic in topics for broker in topic.brokers}
+        began, alive_s = trio.current_time(), self._leases.alive_ms() / 1000
         yield from gather([send(topic, broker, body) for broker, topic in brokers.items()])
+        # A new master waits for `ALIVE_MS`, also for a client that counts as alive for longer.
+        self._renew_at = began + min(alive_s, ALIVE_MS / 1000) - RENEW_BEFORE_S
 
     def _send(self, group: str, topic: str, broker: str, body: KeptBody) -> Flow[bool]:
         """Send TRMQ_KEEP_LEASES once, without a retry. Returns whether this broker keeps leases."""

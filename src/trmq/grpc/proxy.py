@@ -83,6 +83,7 @@ class Proxy:
             shared = Shared(config, instance, tasks, topics, access, self._host_for, self.meter)
             self.service, self.health = Service(shared, max(1, self._budget.connections_max // 2)), Health(instance, self._stop)
             nursery.start_soon(instance.run)
+            nursery.start_soon(shared.ticker.run)
             nursery.start_soon(self.health.watch_name_servers)
             nursery.start_soon(self._accept, listeners, Admission(self._port_host, self._budget, address[1]), nursery)
             task_status.started(address)

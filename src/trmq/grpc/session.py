@@ -38,19 +38,18 @@ from . import schema as pb
 from .access import Access, User
 from .broker_requests import BrokerRequests
 from .flow import Flow, Tasks, ignoring_errors, run
-from .http2 import Call
+from .http2 import Call, Channel
 from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
 from .links import Caller, Links
 from .meter import Meter
 from .status import check_count
+from .ticker import Ticker
 from .topics import Topics
 
 T = TypeVar("T")
 TICK_S = 5.0
 """At each tick a session renews leases, and probes its brokers with a heartbeat."""
-TICK_GRID_S = 0.25
-"""The ticks of many sessions fall on the same moments, because waking up costs more than a tick."""
 GROUP_FRESH_S = 5.0
 """How long the sessions share a broker's answer about a group."""
 IDLE_AFTER_S = 60.0
@@ -80,12 +79,27 @@ class Shared:
     access: Access
     host_for: Callable[[Address], Host]
     meter: Meter = attrs.Factory(Meter)
+    ticker: Ticker = attrs.Factory(Ticker)
     groups: dict[tuple[str, str], KnownGroup] = attrs.Factory(dict)
     """By broker group and name."""
 
     def forget_old_groups(self) -> None:
         now = trio.current_time()
         self.groups = {key: known for key, known in self.groups.items() if now < known.fresh_until}
+
+
+@attrs.define(eq=False)
+class Chores:
+    """What a session's task is woken for. Its parts refer to this and not to the session, which would be a reference cycle."""
+
+    due: Signal = attrs.Factory(Signal)
+    has_news: bool = False
+    """The brokers must hear of a change, or there is a new connection or route."""
+    must_probe: bool = False
+
+    def note_change(self) -> None:
+        self.has_news = True
+        self.due.set()
 
 
 class Session:
@@ -111,14 +125,17 @@ class Session:
         self._at_work, self._work_ended = 0, Broadcast()
         self.receiving: set[Call] = set()
         """The receives that may have a pop at a broker."""
+        self._receives_usual = 0
+        """The most that were open at once since the last tick."""
+        self._resting: Channel | None = None
         self.got_message_at = self._probed_at = self.heard
-        self._changed = Signal()
+        self._chores = Chores()
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
         host, credentials = shared.host_for(call.channel.peer), config.inner_credentials
         self.requests = BrokerRequests(self)
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)
-        self.links = Links(instance, shared.tasks, remoting, self._changed.set)
+        self.links = Links(instance, shared.tasks, remoting, self._chores.note_change)
         self.leases = Leases(self.links)
         self.leases.alive_until = self.heard + self._alive_s
         self.keeper = Keeper(holder_of(user, self.client_id), shared.topics, self.links, self.leases)
@@ -135,7 +152,7 @@ class Session:
             check_count(len(self.subscriptions) + (known is None), "subscriptions, with the client's earlier ones")
             tags, version = list(split_tags(text) or ()) if kind == TAG else [], self.shared.instance.host.wall_ms()
             known = self.subscriptions[topic] = SubscriptionData(topic, text, tags, list(map(tags_code, tags)), version, kind)
-            self._changed.set()
+            self._chores.note_change()
         return known
 
     def require_sub(self, call: Call, user: User, topic: str, group: str) -> None:
@@ -155,7 +172,7 @@ class Session:
         if topic not in self.transactional:
             check_count(len(self.transactional) + 1, "topics, with the client's earlier ones")
             self.transactional[topic] = None
-            self._changed.set()
+            self._chores.note_change()
 
     def work(self, flow: Flow[T]) -> Flow[T]:
         """For a flow that has messages in its hands, or may get some. The session and a stop of the endpoint wait for its end."""
@@ -166,13 +183,29 @@ class Session:
             self._at_work -= 1
             self._work_ended.notify_all()
 
+    def begin_receive(self, call: Call) -> None:
+        """An idle consumer asks for its routes and queues, and sends heartbeats. While all its receives are open, no message waits for
+        these calls, and its connection rests."""
+        self.receiving.add(call)
+        self._receives_usual = max(self._receives_usual, len(self.receiving))
+        if self._resting is None and len(self.receiving) == self._receives_usual and self.is_idle:
+            self._resting = call.channel
+            call.channel.rest(True)
+
+    def end_receive(self, call: Call) -> None:
+        """The client's next call may be an ack, or its next receive."""
+        self.receiving.remove(call)
+        if self._resting is not None:
+            self._resting.rest(False)
+            self._resting = None
+
     @property
     def is_idle(self) -> bool:
         return bool(self.keeper.is_push_consumer) and not self.transactional and trio.current_time() >= self.got_message_at + IDLE_AFTER_S
 
     def leave(self) -> None:
         self.leaving = True
-        self._changed.set()
+        self._chores.note_change()
 
     def group_config(self, caller: Caller, topic: str, broker: str, group: str, *, fresh: bool = False) -> Flow[SubscriptionGroupConfig]:
         if (known := self.shared.groups.get((broker, group))) is None or fresh or trio.current_time() >= known.fresh_until:
@@ -187,10 +220,14 @@ class Session:
 
     async def run(self) -> None:
         """Returns when the client has gone. Then call `aclose`."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.keeper.run)
-            await self._follow_client()
-            nursery.cancel_scope.cancel()
+        self.shared.ticker.call_at(trio.current_time() + TICK_S, self._tick)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.keeper.run)
+                await self._follow_client()
+                nursery.cancel_scope.cancel()
+        finally:
+            self.shared.ticker.cancel(self._tick)
 
     @property
     def _listens(self) -> bool:
@@ -202,37 +239,45 @@ class Session:
         return self.leaving or (not self._listens and not self._at_work and now > self.heard + silence_max)
 
     async def _follow_client(self) -> None:
-        tick = self.heard + TICK_S
         while True:
-            has_news = False
-            with trio.move_on_at(tick):
-                await self._changed.wait()
-                has_news = True
+            await self._chores.due.wait()
+            if self._chores.has_news:
                 await trio.sleep(LAST_ANSWERS_S)  # this also joins changes
             now = trio.current_time()
-            self.leases.alive_until = self.heard + self._alive_s
-            if self._is_gone(now):
+            if not self._follows_on(now):
                 return
-            self.links.drop_replaced()
-            is_probe = False
-            if now >= tick:
-                is_probe, tick = self._tick(tick), (now + TICK_S) // TICK_GRID_S * TICK_GRID_S
+            is_probe, has_news = self._chores.must_probe, self._chores.has_news
+            self._chores.must_probe = self._chores.has_news = False
             if is_probe or has_news:
                 await self._heartbeat(is_probe=is_probe)
             async for key in paced(list(self.leases.tracked)):
                 self.leases.renew(key, now)
 
-    def _tick(self, due: float) -> bool:
-        """Returns whether the brokers are to be probed."""
+    def _follows_on(self, now: float) -> bool:
+        """Take note of the client's last call and of new masters. False if the client has gone."""
+        self.leases.alive_until = self.heard + self._alive_s
+        if self._is_gone(now):
+            return False
+        self.links.drop_replaced()
+        return True
+
+    def _tick(self, due: float) -> None:
+        """The ticker calls this. It wakes the session's task only if that has work, which is rare for an idle consumer."""
+        now, is_idle = trio.current_time(), self.is_idle
+        self.shared.ticker.call_at(now + TICK_S, self._tick)
+        if not self._follows_on(now):
+            self._chores.due.set()
+            return
         self.links.drop_silent()
-        self.keeper.tick()
+        self.keeper.tick(is_idle=is_idle)
+        self._receives_usual = len(self.receiving)
         if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts
             self.keeper.end_held_pops()
-        interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if self.is_idle else 0
-        if due < self._probed_at + interval_s:
-            return False
-        self._probed_at = due
-        return True
+        interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if is_idle else 0
+        if due >= self._probed_at + interval_s:
+            self._probed_at, self._chores.must_probe = due, True
+        if self._chores.must_probe or self.leases.tracked:
+            self._chores.due.set()
 
     async def _heartbeat(self, *, is_probe: bool) -> None:
         consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []

@@ -3,11 +3,14 @@
 Trio wakes all readable connections in the same round. If 8,000 clients send or disconnect at once, that round takes a second and delays
 every producer. So only a few busy connections wait in Trio directly. The others wait in a second `epoll`, and one task wakes some of
 them in each round.
+
+Connections that rest (`host.rest_switch`) wait in a third `epoll`, whose task gathers their events before it wakes them.
 """
 
 from __future__ import annotations
 
 import select
+from functools import partial
 
 import trio
 
@@ -19,6 +22,8 @@ SMALL = 16
 """While fewer connections wait, peers that send large amounts also count as busy. They are too few to displace others."""
 WOKEN_MAX = 32
 """Connections that the second `epoll` wakes in one round."""
+REST_S = 0.25
+"""The input of a resting connection is noticed at most this much later."""
 _current: trio.lowlevel.RunVar[FairPoller] = trio.lowlevel.RunVar("trmq.poller")
 
 
@@ -30,12 +35,11 @@ class FairPoller:
         """The descriptors that wait in Trio directly, each with its start time. The oldest is first."""
         self._evicted: set[int] = set()
         self._sending: set[int] = set()
-        self._waiting: dict[int, trio.lowlevel.Task] = {}
-        self._epoll: select.epoll | None = None
+        self._others, self._resting = Waiters(0.0), Waiters(REST_S)
 
     @property
     def is_small(self) -> bool:
-        return len(self._busy) + len(self._waiting) < SMALL
+        return len(self._busy) + len(self._others) + len(self._resting) < SMALL
 
     async def readable(self, fd: int, busy_at: float = 0.0) -> None:
         """Like `trio.lowlevel.wait_readable`, but may return early. `busy_at` is `time.monotonic()` for a busy peer, otherwise 0."""
@@ -50,16 +54,15 @@ class FairPoller:
                 self._busy.pop(fd, None)
                 self._evicted.discard(fd)
             return
-        if fd in self._waiting:
-            raise trio.BusyResourceError("another task is already reading from this stream")
-        self._watch(fd)
-        self._waiting[fd] = trio.lowlevel.current_task()
+        await self._others.wait(fd)
 
-        def abort(_: object) -> trio.lowlevel.Abort:
-            del self._waiting[fd]
-            return trio.lowlevel.Abort.SUCCEEDED
+    async def readable_at_rest(self, fd: int) -> None:
+        """Like `readable`, but up to `REST_S` later."""
+        await (self._resting.wait(fd) if hasattr(select, "epoll") else self.readable(fd))
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+    def end_rest(self, fd: int) -> None:
+        """Let `readable_at_rest` return now."""
+        self._resting.wake(fd)
 
     async def writable(self, fd: int) -> None:
         """Like `trio.lowlevel.wait_writable`."""
@@ -82,29 +85,59 @@ class FairPoller:
 
     def closing(self, fd: int) -> None:
         """Call this before closing `fd`. It wakes the task that waits for it."""
-        task = self._waiting.pop(fd, None)
-        if task is not None:
+        self._others.wake(fd)
+        self._resting.wake(fd)
+
+
+class Waiters:
+    """The tasks that wait in one `epoll`. After its first event, further ones are gathered for `gather_s`."""
+
+    def __init__(self, gather_s: float) -> None:
+        self._gather_s = gather_s
+        self._tasks: dict[int, trio.lowlevel.Task] = {}
+        self._epoll: select.epoll | None = None
+
+    def __len__(self) -> int:
+        return len(self._tasks)
+
+    async def wait(self, fd: int) -> None:
+        """It may return early, after an event that an earlier wait has asked for."""
+        if fd in self._tasks:
+            raise trio.BusyResourceError("another task is already reading from this stream")
+        self._watch(fd)
+        self._tasks[fd] = trio.lowlevel.current_task()
+        await trio.lowlevel.wait_task_rescheduled(partial(self._abort, fd))
+
+    def _abort(self, fd: int, _: object) -> trio.lowlevel.Abort:
+        del self._tasks[fd]
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    def wake(self, fd: int) -> None:
+        if (task := self._tasks.pop(fd, None)) is not None:
             trio.lowlevel.reschedule(task)
 
     def _watch(self, fd: int) -> None:
         """Ask `epoll` to report the next event of `fd`, once."""
         if self._epoll is None:
             self._epoll = select.epoll()
-            trio.lowlevel.spawn_system_task(self._wake, self._epoll)
+            trio.lowlevel.spawn_system_task(self._run, self._epoll)
         once = select.EPOLLIN | select.EPOLLONESHOT
         try:
             self._epoll.modify(fd, once)
         except FileNotFoundError:  # not registered yet; closing a descriptor unregisters it
             self._epoll.register(fd, once)
 
-    async def _wake(self, epoll: select.epoll) -> None:
+    async def _run(self, epoll: select.epoll) -> None:
         with epoll:
+            has_more = False
             while True:
                 await trio.lowlevel.wait_readable(epoll.fileno())
-                for fd, _ in epoll.poll(0, WOKEN_MAX):
-                    task = self._waiting.pop(fd, None)
-                    if task is not None:
-                        trio.lowlevel.reschedule(task)
+                if self._gather_s and not has_more:
+                    await trio.sleep(self._gather_s)
+                events = epoll.poll(0, WOKEN_MAX)
+                has_more = len(events) == WOKEN_MAX
+                for fd, _ in events:
+                    self.wake(fd)
 
 
 def current_poller() -> FairPoller:

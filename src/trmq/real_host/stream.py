@@ -40,6 +40,7 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._waits_since = 0.0
         self._sending = False
         self._ended = False
+        self._resting = False
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         size_max = 65536 if max_bytes is None else operator.index(max_bytes)
@@ -52,7 +53,10 @@ class RealStream(trio.abc.HalfCloseableStream):
             busy = now - self._waits_since < BUSY_S and (self._read_size == READ_SIZE_MIN or self._poller.is_small)
             self._waits_since = now
             try:
-                await self._poller.readable(self._fd, now if busy else 0.0)
+                if self._resting:
+                    await self._poller.readable_at_rest(self._fd)
+                else:
+                    await self._poller.readable(self._fd, now if busy else 0.0)
                 size = self._read_size
                 data = os.read(self._fd, size if size < size_max else size_max)
                 if len(data) == size and size < READ_SIZE_MAX:
@@ -66,6 +70,12 @@ class RealStream(trio.abc.HalfCloseableStream):
                 if self._fd < 0:
                     await self._closed()
                 raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
+
+    def set_resting(self, resting: bool) -> None:
+        """See `host.rest_switch`. A rest begins with the next read."""
+        self._resting = resting
+        if not resting:
+            self._poller.end_rest(self._fd)
 
     def send_now(self, data: Buffer) -> int:
         """Send without waiting, and return the number of bytes sent. Raises `trio.BrokenResourceError`."""

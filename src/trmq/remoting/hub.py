@@ -68,7 +68,9 @@ class Hub:
     def connection(self, stream: trio.abc.Stream, local: Address, peer: Address) -> Connection:
         """A connection that shares this hub. A `ConnectionReader` must run for it."""
         decoder = FrameDecoder(self.limits.frame_bytes_max, self.limits.header_bytes_max, DECODED_AT_ONCE)
-        return Connection(stream, local, peer, decoder, self.host, self.limits, self.budget, self.nursery, self.mark)
+        # A write inside this process is no system call, so gathering frames would save less than the switch to the hub's task costs.
+        flush_soon = Connection.flush_now if getattr(stream, "is_in_process", False) else self.mark
+        return Connection(stream, local, peer, decoder, self.host, self.limits, self.budget, self.nursery, flush_soon)
 
     async def take_steps(self, steps: HandlerSteps, code: int) -> Answer:
         """Run all steps of a handler and return its answer. Other tasks run after each step. After the first step, one request per code is
@@ -184,12 +186,16 @@ class Hub:
                     await trio.lowlevel.checkpoint()
 
     async def _reap(self) -> None:
-        """Close idle and stalled connections. Eight scans per timeout cost less than a deadline that moves with each message."""
-        limits = self.limits
+        """Close idle and stalled connections. Eight scans per timeout cost less than a deadline that moves with each message.
+
+        Without an incomplete frame, two scans per frame timeout are enough to see the next in time. A gRPC endpoint has a hub for each
+        client.
+        """
+        limits, has_partial = self.limits, False
         while True:
-            await trio.sleep(min(limits.idle_timeout, limits.frame_timeout) / 8)
+            await trio.sleep(min(limits.idle_timeout / 8, limits.frame_timeout / (8 if has_partial else 2)))
             now = trio.current_time()
-            ended = 0
+            ended, has_partial = 0, False
             for conn in list(self.connections):
                 if ended == ENDS_AT_ONCE:  # ten thousand connections may time out together
                     ended = 0
@@ -200,6 +206,7 @@ class Hub:
                 elif now - conn.idle_since >= limits.idle_timeout:
                     conn.close_soon(f"idle for {limits.idle_timeout:g} s", logging.INFO)  # this is normal, so no warning
                     ended += 1
+                has_partial = has_partial or bool(conn.partial_since)
                 if conn.partial_since and now - conn.partial_since >= limits.frame_timeout:
                     conn.close_soon(f"a frame was not complete after {limits.frame_timeout:g} s")
                     ended += 1

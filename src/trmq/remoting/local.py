@@ -18,6 +18,7 @@ class Pipe(trio.abc.Stream):
     """One end of a connection."""
 
     other: Pipe
+    is_in_process = True
 
     def __init__(self, local: Address, peer: Address) -> None:
         self.ends = local, peer
@@ -107,6 +108,9 @@ class _LocalHost:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._below, name)
+
+    def wall_ms(self) -> int:
+        return self._below.wall_ms()  # each delivery asks, and `__getattr__` is slow
 
     async def connect(self, address: Address) -> trio.abc.Stream:
         return self._port.connect(self._client) if address == self.bound(self._port) else await self._below.connect(address)

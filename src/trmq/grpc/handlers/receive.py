@@ -43,6 +43,7 @@ from trmq.grpc.receipts import Receipt
 from trmq.grpc.schema import Code, MessageType, ms_of
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused
+from trmq.grpc.ticker import on_grid
 from trmq.grpc.topics import Topic
 from trmq.message import COMPRESSED, DLQ_PREFIX
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -86,11 +87,11 @@ def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMess
     """Write the messages to `call`, and return the last response of its stream."""
     if len(session.leases.tracked) >= TRACKED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {TRACKED_MAX} messages: finish some first")
-    session.receiving.add(call)
+    session.begin_receive(call)
     try:
         found = yield from Search(session, call, topic, request).run()
     finally:
-        session.receiving.remove(call)
+        session.end_receive(call)
     if found is None:
         return NOTHING
     receive, popped = found
@@ -127,9 +128,12 @@ class Search:
         # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
         has_timeout = request.HasField("long_polling_timeout")
         wait_s = ms_of(request.long_polling_timeout) / 1000 if has_timeout else call.deadline - now - session.request_timeout_s
-        longest_s = BUSY_WAIT_S if request.auto_renew and not session.is_idle else WAIT_MAX_S
+        is_idle = request.auto_renew and session.is_idle
+        longest_s = BUSY_WAIT_S if request.auto_renew and not is_idle else WAIT_MAX_S
         self._until = min(now + min(wait_s, longest_s), call.deadline - DEADLINE_MARGIN_S)
         """When the long polling ends, in Trio's time."""
+        if is_idle and self._until > now + BUSY_WAIT_S:  # the receives of many idle consumers then end, and come again, together
+            self._until = on_grid(self._until)
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:
         """Return the first answer that has messages, with the `Receive` that popped them. None if the time ends without any."""
