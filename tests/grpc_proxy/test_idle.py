@@ -124,3 +124,54 @@ async def test_a_connection_that_clients_share_never_rests(autojump_clock, seed,
         await trio.sleep(20)
         await held_for(consumer)
         assert True not in rests[1:]
+
+
+async def test_no_receive_comes_on_a_resting_connection(autojump_clock, seed, rests):
+    """The receives of an idle consumer end together, and a tick may fall before the next ones."""
+
+    async def receive(topic, turnaround_s):
+        while True:
+            await consumer.receive(topic, "g", invisible=None, wait=20)
+            await trio.sleep(turnaround_s)
+            found.append(rests[-1:] == [True])
+
+    async with running(seed) as rig:
+        await rig.admin.create_topic("U")
+        consumer, found = rig.client(), []
+        rig.nursery.start_soon(receive, "T", 0.01)
+        rig.nursery.start_soon(receive, "U", 0.05)
+        await trio.sleep(IDLE_AFTER_S + 400)
+        assert rests.count(True) > 15
+        assert not any(found)
+
+
+async def test_a_receive_that_is_cancelled_during_a_rest_gives_its_message_back(autojump_clock, seed, monkeypatch):
+    def switch(stream):
+        """The simulated host has no rest. This one lasts until it is ended."""
+        receive_some, rest = stream.receive_some, [trio.Event()]
+        rest[0].set()
+
+        async def after_the_rest(size):
+            data = await receive_some(size)
+            if not rest[0].is_set():
+                await rest[0].wait()
+            return data
+
+        def set_resting(resting):
+            rest[0].set()
+            rest[0] = trio.Event() if resting else rest[0]
+
+        stream.receive_some = after_the_rest
+        return set_resting
+
+    monkeypatch.setattr(http2, "rest_switch", switch)
+    async with running(seed) as rig:
+        consumer, other = rig.client(), rig.client("other")
+        await held_for(consumer)
+        await trio.sleep(IDLE_AFTER_S)
+        with trio.move_on_after(1):
+            await held_for(consumer)
+        await trio.sleep(0.05)
+        await other.send("T", b"x")
+        (message,) = await other.receive("T", "g", wait=2)
+        assert message.system_properties.delivery_attempt == 1

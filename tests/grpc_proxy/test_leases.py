@@ -1,7 +1,6 @@
 """A push consumer's lease belongs to the client: it lasts while the client lives, whichever endpoint gets its calls."""
 
 from functools import partial
-from itertools import count
 
 import pytest
 import trio
@@ -303,19 +302,44 @@ async def test_an_abandoned_receive_does_not_take_the_messages_of_its_repetition
         await second.ack("g", job)
 
 
-async def test_an_idle_consumers_lease_outlasts_each_single_report_that_fails(autojump_clock, seed, monkeypatch):
-    """Its job is long, so it counts as idle, and its reports are rare."""
-    reports, keep = count(), keeping.Keeping
-
-    def refuse_each_second(*arguments):
-        if next(reports) % 2:
-            raise RemoteProtocolError("try again", ResponseCode.SYSTEM_BUSY)
-        return keep(*arguments)
-
+@pytest.mark.parametrize("phase_s", [0, 5, 10])
+async def test_an_idle_consumers_lease_outlasts_its_endpoint_and_a_lost_heartbeat(autojump_clock, seed, phase_s):
+    """Its job is so long that it counts as idle. Its reports must not become rare."""
     async with running(seed) as rig:
-        worker, rival, _ = await one_job(rig)
-        rig.nursery.start_soon(heartbeats, worker)
+        await rig.add_proxy("other")
+        worker, _, _ = await one_job(rig)
+        await trio.sleep(phase_s / 3)
+        for _ in range(8 + phase_s // 5):
+            await trio.sleep(10)
+            await worker.call("Heartbeat", group="g")
+        await trio.sleep(7)
+        await rig.restart("proxy")
+        await trio.sleep(13)
+        rig.nursery.start_soon(heartbeats, rig.client("worker", alive=False, at="other"))
+        assert await comes_again(rig.client("rival", at="other"), JOB_S) == []
+
+
+@pytest.mark.parametrize("phase_s", [0, 5, 10])
+async def test_an_endpoint_with_rare_reports_keeps_a_lease_from_another_endpoint(autojump_clock, seed, phase_s):
+    """That one has last heard from the client at the start of a long receive, so its confirmation counts only for a few seconds."""
+    async with running(seed) as rig:
+        await rig.add_proxy("other")
+        await rig.admin.create_topic("Jobs", queues=1)
+        here, there, rival = rig.client("worker", alive=False), rig.client("worker", alive=False, at="other"), rig.client("rival")
+        await here.receive("Jobs", "g", invisible=None)
+        rig.nursery.start_soon(heartbeats, here)
+        await trio.sleep(phase_s)
+        for _ in range(12):
+            await there.receive("Jobs", "g", invisible=None, wait=5)
+        await trio.sleep(2)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(there.receive, "Jobs", "g", invisible=None, wait=20))
+            await trio.sleep(19)
+            await rival.send("Jobs", b"job")
+        await trio.sleep(2)
+        await rig.restart("other")
+        broker = rig.cluster._nodes[await rig.cluster.master()].server
+        for _ in range(20):  # the reports of other holders make the broker forget old ones
+            broker.holders.heard("h", 1, trio.current_time(), 1)
+            await trio.sleep(1)
         assert await comes_again(rival, JOB_S) == []
-        monkeypatch.setattr(keeping, "Keeping", refuse_each_second)
-        assert await comes_again(rival, 2 * JOB_S) == []
-        assert next(reports) > 10

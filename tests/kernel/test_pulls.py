@@ -261,3 +261,9 @@ def test_the_kernel_leaves_a_backlog_alone_until_its_consumer_has_caught_up(monk
     same_on_both({}, writes, [*backlog, pull(1), send(1), pull(2), send(2)])
     assert next(looks) == runs.MISSES_MAX + 1
     assert answered == [2]
+
+
+def test_the_kernel_looks_again_at_a_consumer_that_is_never_held(monkeypatch, answered):
+    monkeypatch.setattr(runs, "RETRY_AFTER_PULLS", 2 * runs.MISSES_MAX)
+    same_on_both({}, writes, [*[pull(0)] * (2 * runs.MISSES_MAX + 1), send(1), pull(1)])
+    assert answered == [1]

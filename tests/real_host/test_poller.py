@@ -145,3 +145,24 @@ async def test_resting_streams_are_read_together_and_one_that_ends_its_rest_at_o
         mock_clock.jump(poller.REST_S)
         await trio.testing.wait_all_tasks_blocked()
         assert len(heard) == len(peers)
+
+
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="only Linux lets the host choose whom it wakes")
+async def test_a_large_input_rests_only_before_its_first_part(tmp_path, mock_clock):
+    host, parts = RealHost(tmp_path), []
+    (listener,) = await host.listen(("127.0.0.1", 0))
+
+    async def read(stream):
+        while True:
+            parts.append(await stream.receive_some(10_000))
+
+    with socket.create_connection(host.bound(listener)) as peer:
+        async with listener, await listener.accept() as stream, trio.open_nursery() as nursery:
+            rest_switch(stream)(True)
+            peer.sendall(bytes(30_000))
+            nursery.start_soon(read, stream)
+            await trio.testing.wait_all_tasks_blocked()
+            mock_clock.jump(poller.REST_S)
+            await trio.testing.wait_all_tasks_blocked()
+            assert sum(map(len, parts)) == 30_000
+            nursery.cancel_scope.cancel()

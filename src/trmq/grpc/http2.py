@@ -164,7 +164,6 @@ class Channel:
         self._unsent: Buffer = b""
         """What the transport has not taken, while it is `_blocked`."""
         self._set_resting = rest_switch(stream)
-        self._rest_has_ended = False
         self._first_client: bytes | None = None
         self._is_shared = False
         """Calls of several clients have come on it."""
@@ -229,7 +228,6 @@ class Channel:
     def rest(self, resting: bool) -> None:
         """Say whether the calls that its client may begin now can wait a moment (`host.rest_switch`). Those of other clients cannot, so
         a connection that is shared, as a balancer's may be, never rests."""
-        self._rest_has_ended = not resting
         self._set_resting(resting and not self._is_shared)
 
     # --- an orderly stop (RFC 9113, 6.8)
@@ -441,16 +439,16 @@ class Channel:
     async def _write(self) -> None:
         while True:
             await self._to_write.wait()
-            if self._rest_has_ended:
-                # The reader goes first: the client may have cancelled a receive meanwhile. Its messages would else count as arrived.
-                self._rest_has_ended = False
-                await trio.lowlevel.checkpoint()
             if self._blocked:
                 await self._stream.send_all(self._unsent)
                 self._blocked, self._unsent, self.now = False, b"", trio.current_time()
                 self._room.notify_all()
                 self._budget.renew(self)
-            self._write_now()
+                self._take_events()
+                self._account()
+                self._to_write.set()  # the next write waits for a round, so that the reader gets its turn while a backlog drains
+            else:
+                self._write_now()
 
     def _write_now(self) -> None:
         """Write without waiting. The writing task goes on with what is left."""

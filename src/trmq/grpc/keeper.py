@@ -28,12 +28,13 @@ from trmq.message import RETRY_TOPIC_BYTES_MAX
 from trmq.runtime.signals import Signal, paced
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, is_unknown_request
-from trmq.wire.keeping import ALIVE_MS, KeepLeases, KeptBody, Lent
+from trmq.wire.command import Command
+from trmq.wire.keeping import HOLDS_NOTHING, KeepLeases, KeptBody, Lent
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import real_topic
 
 from .flow import Flow, gather, ignoring_errors, run
-from .leases import RENEW_BEFORE_S, Lease, Leases, PushReceive
+from .leases import Lease, Leases, PushReceive
 from .links import Links, LinkState
 from .status import ITEMS_MAX
 from .topics import Topics
@@ -43,6 +44,9 @@ CONFIRM_DELAY_S = 1.0
 CONFIRM_RETRY_S = 120.0
 """A failed confirmation is retried until this long after its receive began. By then the long polling (at most 60 s) and the first
 invisible time (30 s) have ended, so there is no lease left to confirm."""
+WITHOUT_LEASES_S = 12.0
+"""The pause after a liveness report of an idle consumer for which no broker keeps a lease. It may get one through another endpoint at any
+time. The next report, and a retry, come within that lease's first invisible time."""
 RECEIVES_PER_REQUEST = 64
 """Bounds the size of one confirmation, and so the broker's work for it."""
 
@@ -81,8 +85,8 @@ class Keeper:
         self._unreported: dict[PushReceive, None] = {}
         """The receives whose confirmation, or its withdrawal, is still to be sent."""
         self._liveness_is_due = False
-        self._renew_at = 0.0
-        """From this time of Trio on, the last liveness report that all brokers have taken ends soon."""
+        self._pauses_until = 0.0
+        """In Trio's time; see `WITHOUT_LEASES_S`."""
         self._has_work = Signal()
 
     @property
@@ -125,16 +129,14 @@ class Keeper:
         """Ask for a liveness report. Call it at intervals well below `ALIVE_MS`.
 
         A report is sent also if the client has made no call since the last one: a new master has none of the earlier reports.
-        An idle consumer's report is renewed only shortly before it ends. That is still well within the time that a new master allows.
         """
         if not self._may_have_leases or not self._leases.alive_ms():
             return
-        if is_idle and not self._denied:
-            if trio.current_time() >= self._renew_at:
-                run(ignoring_errors(self._report_liveness(leaves=False)))
-        else:
+        if not is_idle or self._denied:
             self._liveness_is_due = True
             self._has_work.set()
+        elif trio.current_time() >= self._pauses_until:  # there is no confirmation to wait for
+            run(ignoring_errors(self._report_liveness(leaves=False)))
 
     def end_held_pops(self) -> None:
         """Make the brokers answer this client's long-polling pops now: the endpoint is stopping, or the client has cancelled a receive.
@@ -212,7 +214,7 @@ class Keeper:
                 receive.confirmed = _by_pop(self._unconfirmed(receive))
                 body.arrived += receive.confirmed
         try:
-            keeps = yield from self._send(receives[0].group, receives[0].topic, receives[0].broker, body)
+            keeps = (yield from self._send(receives[0].group, receives[0].topic, receives[0].broker, body)) is not None
         except TrmqError:
             # The master has died or is cut off. Without another try the leases would end, and running jobs would be repeated.
             for receive in receives:
@@ -238,23 +240,24 @@ class Keeper:
         send = partial(self._send, group)
         body = KeptBody(denied=denied, leaves=leaves)
         brokers = {broker: topic.name for topic in topics for broker in topic.brokers}
-        began, alive_s = trio.current_time(), self._leases.alive_ms() / 1000
-        yield from gather([send(topic, broker, body) for broker, topic in brokers.items()])
-        # A new master waits for `ALIVE_MS`, also for a client that counts as alive for longer.
-        self._renew_at = began + min(alive_s, ALIVE_MS / 1000) - RENEW_BEFORE_S
+        began = trio.current_time()
+        answers = yield from gather([send(topic, broker, body) for broker, topic in brokers.items()])
+        if all(answer is None or HOLDS_NOTHING in answer.ext for answer in answers):
+            self._pauses_until = began + WITHOUT_LEASES_S
 
-    def _send(self, group: str, topic: str, broker: str, body: KeptBody) -> Flow[bool]:
-        """Send TRMQ_KEEP_LEASES once, without a retry. Returns whether this broker keeps leases."""
+    def _send(self, group: str, topic: str, broker: str, body: KeptBody) -> Flow[Command | None]:
+        """Send TRMQ_KEEP_LEASES once, without a retry. Returns the answer, or None if this broker keeps no leases."""
         links = self._links
         address = links.consumer_address(topic, broker)
         conn = links.open_to(address) or (yield from links.connect_to(address, topic, broker))
-        if conn.states[LinkState].can_keep_leases:
-            fields = KeepLeases(group, self.holder, self._leases.alive_ms())
-            try:
-                yield from links.request(topic, broker, RequestCode.TRMQ_KEEP_LEASES, fields, encode_body(body))
-            except RemoteRefused as error:
-                if not is_unknown_request(error.code, error.remark):
-                    raise
-                # Apache's broker, or an older trmq. Only the connection remembers that, so an upgraded broker is asked again.
-                conn.states[LinkState].can_keep_leases = False
-        return conn.states[LinkState].can_keep_leases
+        if not conn.states[LinkState].can_keep_leases:
+            return None
+        fields = KeepLeases(group, self.holder, self._leases.alive_ms())
+        try:
+            return (yield from links.request(topic, broker, RequestCode.TRMQ_KEEP_LEASES, fields, encode_body(body)))
+        except RemoteRefused as error:
+            if not is_unknown_request(error.code, error.remark):
+                raise
+        # Apache's broker, or an older trmq. Only the connection remembers that, so an upgraded broker is asked again.
+        conn.states[LinkState].can_keep_leases = False
+        return None

@@ -125,8 +125,8 @@ class Session:
         self._at_work, self._work_ended = 0, Broadcast()
         self.receiving: set[Call] = set()
         """The receives that may have a pop at a broker."""
-        self._receives_usual = 0
-        """The most that were open at once since the last tick."""
+        self._receives_peak = self._receives_peak_before = 0
+        """The most that were open at once since the last tick, and in the interval before. A tick may fall between two receives."""
         self._resting: Channel | None = None
         self.got_message_at = self._probed_at = self.heard
         self._chores = Chores()
@@ -187,8 +187,9 @@ class Session:
         """An idle consumer asks for its routes and queues, and sends heartbeats. While all its receives are open, no message waits for
         these calls, and its connection rests."""
         self.receiving.add(call)
-        self._receives_usual = max(self._receives_usual, len(self.receiving))
-        if self._resting is None and len(self.receiving) == self._receives_usual and self.is_idle:
+        self._receives_peak = max(self._receives_peak, len(self.receiving))
+        are_all_open = len(self.receiving) >= max(self._receives_peak, self._receives_peak_before)
+        if are_all_open and self._resting is None and self.is_idle:
             self._resting = call.channel
             call.channel.rest(True)
 
@@ -270,7 +271,7 @@ class Session:
             return
         self.links.drop_silent()
         self.keeper.tick(is_idle=is_idle)
-        self._receives_usual = len(self.receiving)
+        self._receives_peak_before, self._receives_peak = self._receives_peak, len(self.receiving)
         if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts
             self.keeper.end_held_pops()
         interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if is_idle else 0

@@ -21,6 +21,8 @@ from .poller import BUSY_S, current_poller
 READ_SIZE_MIN, READ_SIZE_MAX = 16 * 1024, 256 * 1024
 """Limits of a stream's read size. It grows after a full read and shrinks after a small one. The C library maps and unmaps a large buffer
 each time, which costs as much as the read."""
+AT_REST_BYTES_MAX = 4 * 1024
+"""After a larger read, the next one does not rest. Else each part of a large input, such as a client's stack dump, would be late."""
 
 
 class RealStream(trio.abc.HalfCloseableStream):
@@ -40,7 +42,7 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._waits_since = 0.0
         self._sending = False
         self._ended = False
-        self._resting = False
+        self._resting = self._expects_more = False
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         size_max = 65536 if max_bytes is None else operator.index(max_bytes)
@@ -53,12 +55,13 @@ class RealStream(trio.abc.HalfCloseableStream):
             busy = now - self._waits_since < BUSY_S and (self._read_size == READ_SIZE_MIN or self._poller.is_small)
             self._waits_since = now
             try:
-                if self._resting:
+                if self._resting and not self._expects_more:
                     await self._poller.readable_at_rest(self._fd)
                 else:
                     await self._poller.readable(self._fd, now if busy else 0.0)
                 size = self._read_size
                 data = os.read(self._fd, size if size < size_max else size_max)
+                self._expects_more = len(data) > AT_REST_BYTES_MAX
                 if len(data) == size and size < READ_SIZE_MAX:
                     self._read_size = size * 4
                 elif len(data) * 16 < size and size > READ_SIZE_MIN:

@@ -22,7 +22,7 @@ class Pipe(trio.abc.Stream):
 
     def __init__(self, local: Address, peer: Address) -> None:
         self.ends = local, peer
-        self._unread, self._closed = b"", False
+        self._unread, self._closed = bytearray(), False
         self._filled, self._drained = Broadcast(), Broadcast()
 
     def send_now(self, data: Buffer) -> int:
@@ -49,16 +49,17 @@ class Pipe(trio.abc.Stream):
             await trio.lowlevel.checkpoint()
         while not (self._unread or self._closed):
             await self._filled.wait()
-        data = self._unread[:max_bytes]
-        self._unread = self._unread[len(data) :]
+        data = bytes(self._unread[:max_bytes])
+        del self._unread[: len(data)]
         self._drained.notify_all()
         return data
 
     def close(self, *, reset: bool = False) -> None:
-        self._unread = b""
+        self._unread.clear()
         for end in () if self._closed else (self, self.other):
             del end.other
-            end._unread = b"" if reset else end._unread
+            if reset:
+                end._unread.clear()
             end._closed = True
             end._filled.notify_all()
             end._drained.notify_all()

@@ -11,6 +11,8 @@ ALIVE_MS, ALIVE_MS_MAX = 30_000, 300_000
 """How long a client counts as alive after its last call: as a rule, and at most."""
 KEPT_MS_MAX = 3 * 3_600_000
 """A lease ends this long after its pop, also if its holder lives. The limit is that of Apache's proxy."""
+HOLDS_NOTHING = "trmqHoldsNothing"
+"""A field of the answer: the broker keeps no lease for this holder."""
 
 
 class KeepLeases(Header):

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from broker.harness import Client, bodies, running
 from broker.popping import STALE, Popped, ack, ask, change, fill, pop, seen
 from patching import costly_items
-from trmq.broker.handlers.consume.ack import ENTRIES_A_RECORD
+from trmq.broker.handlers.consume.ack import OFFSETS_A_RECORD
 from trmq.broker.pop import search
 from trmq.broker.write.batcher import WriteBatcher
 from trmq.common.record import decode_records
@@ -95,7 +95,7 @@ async def test_a_batch_acks_its_valid_handles(autojump_clock: MockClock) -> None
         assert seen(await pop(client)) == [(1, 1), (7, 1), (9, 1)]
 
 
-@pytest.mark.parametrize(("entries", "records"), [(3, 1), (ENTRIES_A_RECORD + 1, 2)])
+@pytest.mark.parametrize(("entries", "records"), [(3, 1), (OFFSETS_A_RECORD + 1, 2)])
 async def test_the_entries_of_a_batch_share_their_records_and_outlast_a_restart(autojump_clock, entries, records):
     async with running() as lab:
         client = await lab.client()
@@ -108,6 +108,17 @@ async def test_the_entries_of_a_batch_share_their_records_and_outlast_a_restart(
     async with running(lab.world) as lab:
         await trio.sleep(11)
         assert seen(await pop(await lab.client())) == [(0, 1)]
+
+
+async def test_a_batch_may_have_the_former_handle_of_a_message_that_it_finishes(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        (former,) = await pop(client)
+        await trio.sleep(11)
+        (newer,) = await pop(client)
+        acks = [{"c": "g", "t": "T", "pt": one.handle.pop_ms, "b": "AQ=="} for one in (newer, former)]
+        assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": acks}).encode())).code == 0
 
 
 async def test_a_batch_that_ends_with_stale_entries_waits_in_the_order_of_the_log(autojump_clock, monkeypatch):
@@ -143,6 +154,7 @@ async def test_a_batch_with_an_illegal_entry_leaves_no_record_uncommitted(autoju
             await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": [valid, valid | {"so": -1}]}).encode())
         ).code == 29
         await trio.sleep(5)
+        assert lab.broker.offsets.query("g", "T", 0) == 1, "the valid entry takes effect"
         now_ms = lab.broker.now_ms()
         await fill(client, 1)
         assert (lab.broker.store.store_time("T", 0, 1) or 0) >= now_ms

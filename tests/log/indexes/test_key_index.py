@@ -284,7 +284,7 @@ def test_only_the_newest_file_keeps_its_slots_in_memory():
     for i in range(1000):
         index.put("T", [f"k{i}"], i, BEGIN)
     settle(index)
-    assert [file._slots.has_loaded for file in index._files] == [False, True]
+    assert ["values" in vars(file._slots) for file in index._files] == [False, True]
     assert not index.dirty
     assert find(index, "k7") == [7]
 

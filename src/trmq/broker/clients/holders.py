@@ -13,11 +13,15 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
+from collections.abc import Container
 
 from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX
 
 FORGOTTEN_A_CALL = 2
 """More than a call adds, so the table shrinks to the holders that live."""
+REMEMBERED_S = ALIVE_MS / 1000
+"""How long a holder stays known after its last sign of life has ended. The endpoint of its confirmation may not have heard from it for a
+while, and another one reports it only now and then."""
 
 
 class Holders:
@@ -25,23 +29,25 @@ class Holders:
 
     def __init__(self) -> None:
         self._alive_until: OrderedDict[tuple[str, int], float] = OrderedDict()
+        self._inherited: Container[tuple[str, int]] = ()
         self._inherited_until = -math.inf
         self.log_may_lack_acks = False
         """This master's log may have lost its end, as after a power cut. It then keeps no lease of its journal: if the lost part had
         the ack, the holder has dropped the message, and an orderly queue would stand still for hours."""
 
-    def inherit(self, now: float) -> None:
+    def inherit(self, now: float, in_journal: Container[tuple[str, int]]) -> None:
         """A new master has heard from no endpoint yet. For one lifetime, all holders in its journal count as alive."""
-        self._inherited_until = now + ALIVE_MS / 1000
+        self._inherited, self._inherited_until = in_journal, now + ALIVE_MS / 1000
 
     def may_hold(self, group: str, holder: int, now: float) -> bool:
-        return (group, holder) in self._alive_until or now < self._inherited_until
+        key = group, holder
+        return key in self._alive_until or (now < self._inherited_until and key in self._inherited)
 
     def heard(self, group: str, holder: int, now: float, alive_ms: int) -> None:
         """Another endpoint may have heard from it later than this one."""
         table, key = self._alive_until, (group, holder)
         for _ in range(FORGOTTEN_A_CALL):
-            if table and next(iter(table.values())) < now:
+            if table and next(iter(table.values())) < now - REMEMBERED_S:
                 table.popitem(last=False)
         table[key] = max(table.pop(key, -math.inf), now + alive_ms / 1000)
 

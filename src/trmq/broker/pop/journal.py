@@ -163,6 +163,8 @@ class Replay:
         self._store, self._offsets, self._deleted, self._keeps, self._on_slave = store, offsets, deleted, keeps, on_slave
         self._now, self._now_ms = trio.current_time(), now_ms()
         self.dropped_kept = False
+        self.holders: set[tuple[str, int]] = set()
+        """Each group and holder that a lease of the journal names."""
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
 
@@ -221,6 +223,8 @@ class Replay:
             leases.pop(offset, None)
         passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
         for lent in one.lent:
+            if lent.holder:
+                self.holders.add((place.group, lent.holder))
             self.dropped_kept |= lent.kept and not self._keeps(lent)
             lease = lent.lease(self._now + (lent.left_ms - passed_ms) / 1000, may_be_kept=self._keeps(lent))
             leases.update(dict.fromkeys(lent.offsets, lease))

@@ -340,7 +340,7 @@ class Pops(Feature):
             await trio.lowlevel.checkpoint()
         if replay.dropped_kept:  # else a second restart would read them as kept again
             self._urgent.set()
-        self.broker.holders.inherit(trio.current_time())
+        self.broker.holders.inherit(trio.current_time(), replay.holders)
         self._serving, self._lowered = True, None
         self._loaded.set()
 

@@ -65,8 +65,8 @@ class MainPort:
         except DiskFull as error:
             broker.disk_full.refused(error)
             raise
-        if answer is None and command.code in PULL_CODES and self.runs is not None:
-            self.runs.note_held(conn)
+        if command.code in PULL_CODES and self.runs is not None:
+            self.runs.note_handled(conn, is_held=answer is None)
         return _later(command, answer) if type(answer) in _UNFINISHED else answer
 
     def disk_failed(self, error: DiskFailed) -> None:

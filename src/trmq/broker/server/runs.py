@@ -18,10 +18,12 @@ RUN_CODES = SEND_CODES | PULL_CODES | {END_TRANSACTION}
 MISSES_MAX = 16
 """After the kernel has left this many pulls in a row to the handler, it no longer looks at those of the connection. A consumer with a
 backlog would pay for both paths."""
+RETRY_AFTER_PULLS = 1024
+"""It looks again when the handler holds a pull, or has answered this many. A busy consumer may keep up without ever being held."""
 
 
 class Misses:
-    """Of one connection."""
+    """The pulls of one connection that the handler has taken in a row."""
 
     __slots__ = ("count",)
 
@@ -47,12 +49,16 @@ class Runs:
         first, misses = run.at, conn.state_of(Misses)
         answers = self._pulls.take(conn, run, permits)
         misses.count = 0 if run.at > first else misses.count + 1
-        if misses.count == MISSES_MAX:
+        if misses.count >= MISSES_MAX:
             conn.decoder.cut_run = self._cut_only_sends
         return answers
 
-    def note_held(self, conn: Connection) -> None:
-        """The handler holds a pull of this connection. So its consumer has caught up, and the kernel may know its next pulls."""
-        conn.state_of(Misses).count = 0
-        if conn.decoder.cut_run is self._cut_only_sends:
-            conn.decoder.cut_run = self.cut
+    def note_handled(self, conn: Connection, *, is_held: bool) -> None:
+        """The handler has taken a pull of this connection."""
+        misses, is_left_alone = conn.state_of(Misses), conn.decoder.cut_run is self._cut_only_sends
+        if is_held or misses.count >= RETRY_AFTER_PULLS:
+            misses.count = 0
+            if is_left_alone:
+                conn.decoder.cut_run = self.cut
+        elif is_left_alone:
+            misses.count += 1

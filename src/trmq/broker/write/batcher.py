@@ -92,8 +92,7 @@ class WriteBatcher:
 
     def commit_soon(self) -> None:
         """Write all appended records with the next group. Nobody learns the result."""
-        if not self._gathered:
-            self._gathered.append(Outcome())
+        self._gathered.append(Outcome())
         self._wake()
 
     async def commit(self) -> None:

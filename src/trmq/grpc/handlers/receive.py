@@ -95,6 +95,9 @@ def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMess
     if found is None:
         return NOTHING
     receive, popped = found
+    if session.is_idle:
+        # Its connection may have rested until now. The reader goes first, because the client may have cancelled this call meanwhile.
+        yield from session.shared.tasks.wait(trio.lowlevel.checkpoint, (session, "read"))
     session.got_message_at = trio.current_time()
     # An operator may have revoked the user's right during the long polling. The check at the start of the call is too old.
     try:

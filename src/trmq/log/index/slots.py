@@ -1,7 +1,7 @@
 """`Slots`: the hash table of one index file in memory.
 
 Keys hit the slots at random, so nearly each put misses the processor's cache. All slots lie in one block of memory: a put then has a single
-miss. The system gives memory only to the pages that are loaded.
+miss. The system provides that memory only as it is used.
 """
 
 from __future__ import annotations
@@ -9,22 +9,26 @@ from __future__ import annotations
 import mmap
 from array import array
 from collections.abc import Iterable
+from functools import cached_property
 
 from trmq.log.base.index_files import slots_to_disk
 
 PAGE_SLOTS = 1024
 ABSENT, CLEAN, DIRTY = 0, 1, 2
-"""The states of a page: only in the file, equal to the file, or changed. The kernel knows these numbers."""
+"""The states of a page: only in the file, loaded, or changed and not yet copied for a write. The kernel knows these numbers."""
 
 
 class Slots:
     """`values` has all slots, but only those of a loaded page are valid. `states` has the state of each page."""
 
-    __slots__ = ("states", "values")
-
     def __init__(self, count: int) -> None:
-        self.values = memoryview(mmap.mmap(-1, count * 4, access=mmap.ACCESS_COPY)).cast("i")
+        self._count = count
         self.states = bytearray((count + PAGE_SLOTS - 1) // PAGE_SLOTS)
+
+    @cached_property
+    def values(self) -> memoryview:
+        """Made at the first use, because a store may have hundreds of old files."""
+        return memoryview(mmap.mmap(-1, self._count * 4, access=mmap.ACCESS_COPY)).cast("i")
 
     @property
     def has_loaded(self) -> bool:
@@ -41,8 +45,8 @@ class Slots:
         return [number for number, state in enumerate(self.states) if state == DIRTY]
 
     def mark(self, numbers: Iterable[int], state: int) -> None:
-        """These pages must be loaded."""
         for number in numbers:
+            assert self.states[number] != ABSENT, "its zeros would be written to the file"
             self.states[number] = state
 
     def get(self, slot: int) -> int | None:

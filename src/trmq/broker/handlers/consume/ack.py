@@ -37,7 +37,8 @@ from trmq.wire.retry_policy import as_reason
 from .lite import ack_lite, change_lite
 from .pop import changed_invisible_ms, check_invisible_time, leases_max
 
-ENTRIES_A_RECORD = 32
+OFFSETS_A_RECORD = 32
+"""A record of the journal takes no further entry of a batch when it has this many offsets."""
 _NOT_ZERO = re.compile(rb"[^\0]")
 
 
@@ -96,7 +97,7 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
         raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
     gathered, stale, pace = GatheredAcks(broker), 0, Pace()
     for one in acks:
-        if pace.due() or gathered.is_full:
+        if pace.due():
             gathered.apply()
             broker.pops.commit_soon()
             yield
@@ -108,11 +109,9 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
             gathered.apply()
             broker.pops.commit_soon()  # a refusal does not commit the records of the earlier entries
             raise
-        valid = [] if progress is None else _valid(progress, offsets, one)
+        valid = [] if progress is None else gathered.add(progress, offsets, one)
         stale += len(offsets) - len(valid)
-        if progress is not None and valid:
-            gathered.entries.append((progress, valid, one.revive_qid))
-    if gathered.end and not gathered.entries:
+    if gathered.end and not valid and not gathered.entries:
         # The response must wait for a record of its own step: an earlier one is out of order, or was refused.
         gathered.end = _record(broker, [])
     gathered.apply()
@@ -123,20 +122,30 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
 
 
 class GatheredAcks:
-    """The valid entries of a batch. Those of one step share a record of the journal."""
+    """The valid entries of a batch. Neighbours share a record of the journal."""
 
-    __slots__ = ("_broker", "end", "entries")
+    __slots__ = ("_broker", "_offset_count", "end", "entries")
 
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
         self.entries: list[tuple[Progress, list[int], int]] = []
         """Not yet applied: the offsets in one queue, and the `revive_qid` of their handle."""
+        self._offset_count = 0
         self.end: int | None = 0
         """Of the last record. 0 before the first, and None if one was not written."""
 
-    @property
-    def is_full(self) -> bool:
-        return len(self.entries) >= ENTRIES_A_RECORD
+    def add(self, progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
+        """Returns the valid offsets. Raises like `apply`."""
+        valid = _valid(progress, offsets, ack)
+        if len(valid) < len(offsets) and self.entries:  # an earlier entry may finish the message under its newer handle
+            self.apply()
+            valid = _valid(progress, offsets, ack)
+        if valid:
+            self.entries.append((progress, valid, ack.revive_qid))
+            self._offset_count += len(valid)
+        if self._offset_count >= OFFSETS_A_RECORD:
+            self.apply()
+        return valid
 
     def apply(self) -> None:
         """Raises `WouldBlock`, and has then changed nothing."""
@@ -146,7 +155,7 @@ class GatheredAcks:
         self.end = None if self.end is None else written
         for entry in self.entries:
             _finish(self._broker, *entry)
-        self.entries = []
+        self.entries, self._offset_count = [], 0
 
 
 def _offsets(ack: BatchAck) -> list[int]:

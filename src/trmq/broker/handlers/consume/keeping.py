@@ -21,7 +21,7 @@ from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.keeping import ALIVE_MS_MAX, KeepLeases, KeptBody, Lent
+from trmq.wire.keeping import ALIVE_MS_MAX, HOLDS_NOTHING, KeepLeases, KeptBody, Lent
 from trmq.wire.names import TOPIC_LENGTH_MAX
 from trmq.wire.pop import MESSAGES_MAX, asked_topic
 
@@ -49,7 +49,7 @@ def keep_leases(broker: BrokerState, conn: Connection, command: Command) -> Hand
             yield from patiently(partial(keeping.mark, lent, kept=kept))
     if (body.leaves or body.denied) and keeping.may_hold():
         yield from keeping.give_back(None if body.leaves else frozenset(body.denied))
-    return encode_response(command, ResponseCode.SUCCESS)
+    return encode_response(command, ResponseCode.SUCCESS, None if keeping.may_hold() else {HOLDS_NOTHING: "true"})
 
 
 def _note_for_operators(broker: BrokerState, conn: Connection, header: KeepLeases, denied: list[str]) -> None:

@@ -57,8 +57,8 @@ QUEUES_MAX = 1_024
 """The most queues that one request looks through."""
 QUEUE_LEASES_MAX = 50_000
 """Of one group in one queue."""
-REMEMBERED_QUEUES_MAX = 32
-"""Making the places of a topic costs more than looking through them. Those of larger topics would take too much memory."""
+REMEMBERED_TOPICS_MAX, REMEMBERED_QUEUES_MAX = 2048, 32
+"""Making the places of a topic costs more than looking through them. Within these limits, they take at most 6 MB."""
 NOTHING = "NO_MESSAGE_IN_QUEUE"
 
 
@@ -128,7 +128,7 @@ def _places_of(group: str, topic: str, queue_count: int) -> tuple[Place, ...]:
     return tuple([Place(group, topic, queue_id) for queue_id in range(queue_count)])
 
 
-_remembered_places = lru_cache(maxsize=4096)(_places_of)
+_remembered_places = lru_cache(maxsize=REMEMBERED_TOPICS_MAX)(_places_of)
 
 
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
