@@ -138,8 +138,8 @@ async def test_no_receive_comes_on_a_resting_connection(autojump_clock, seed, re
     async with running(seed) as rig:
         await rig.admin.create_topic("U")
         consumer, found = rig.client(), []
-        rig.nursery.start_soon(receive, "T", 0.01)
-        rig.nursery.start_soon(receive, "U", 0.05)
+        rig.nursery.start_soon(receive, "T", 0.001)
+        rig.nursery.start_soon(receive, "U", 0.002)
         await trio.sleep(IDLE_AFTER_S + 400)
         assert rests.count(True) > 15
         assert not any(found)
@@ -148,6 +148,7 @@ async def test_no_receive_comes_on_a_resting_connection(autojump_clock, seed, re
 async def test_a_receive_that_is_cancelled_during_a_rest_gives_its_message_back(autojump_clock, seed, monkeypatch):
     def switch(stream):
         """The simulated host has no rest. This one lasts until it is ended."""
+        stream = stream.below
         receive_some, rest = stream.receive_some, [trio.Event()]
         rest[0].set()
 

@@ -9,6 +9,8 @@ from grpc_proxy.rig import bodies, consumer_settings, refused, running
 from trmq.broker.handlers.consume import keeping
 from trmq.errors import ConnectionLost, RemoteProtocolError
 from trmq.grpc import schema as pb
+from trmq.grpc.keeper import Keeper
+from trmq.grpc.session import IDLE_AFTER_S
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.keeping import KEPT_MS_MAX
@@ -343,3 +345,30 @@ async def test_an_endpoint_with_rare_reports_keeps_a_lease_from_another_endpoint
             broker.holders.heard("h", 1, trio.current_time(), 1)
             await trio.sleep(1)
         assert await comes_again(rival, JOB_S) == []
+
+
+async def test_reports_stay_frequent_while_one_broker_has_a_lease_that_can_be_confirmed(autojump_clock, seed, monkeypatch):
+    """The endpoint of its receive may be cut off for a while. Its late confirmation then counts for hardly any time."""
+    reports, report = [], Keeper._report_liveness
+    monkeypatch.setattr(Keeper, "_report_liveness", lambda keeper, **more: (reports.append(keeper), report(keeper, **more))[1])
+    monkeypatch.setattr(Keeper, "queue_report", lambda keeper, receive: None)
+    async with running(seed, groups=2) as rig:
+        await rig.add_proxy("other")
+        here, there = rig.client("worker", alive=False), rig.client("worker", alive=False, at="other")
+        await here.receive("T", "g", invisible=None)
+        (keeper,) = [session.keeper for session in rig.proxy.service.sessions.values()]
+        rig.nursery.start_soon(heartbeats, here)
+        await trio.sleep(IDLE_AFTER_S + 15)
+        reports.clear()
+        await trio.sleep(30)
+        assert reports.count(keeper) == 2
+        await rig.client("producer").send("T", b"job")
+        found = [
+            await there.receive("T", "g", invisible=None, wait=0, broker=name)
+            for name in rig.proxy.service._shared.topics.known["T"].brokers
+        ]
+        assert sorted(map(len, found)) == [0, 1]
+        await trio.sleep(15)
+        reports.clear()
+        await trio.sleep(15)
+        assert reports.count(keeper) == 3

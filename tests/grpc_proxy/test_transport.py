@@ -1,5 +1,6 @@
 """Bad input ends one stream, and limits refuse quickly."""
 
+import ngh2
 import pytest
 import trio
 
@@ -7,8 +8,8 @@ from grpc_proxy.rig import bodies, refused, running
 from trmq.broker.server.ports import MainPort
 from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
-from trmq.grpc.http2 import framed
-from trmq.remoting import parse_address
+from trmq.grpc.http2 import Channel, Method, framed
+from trmq.remoting import Budget, parse_address
 from trmq_lab.grpc_client import GrpcClient
 
 EMPTY = bytes(5)
@@ -120,3 +121,40 @@ async def test_a_name_server_tells_where_a_grpc_client_must_go(autojump_clock, s
         with pytest.raises(ConnectionLost):
             await client.call("Heartbeat")
         assert "needs the port of `trmq serve --grpc-port`" in caplog.text
+
+
+async def test_calls_are_read_while_a_large_response_drains_over_a_slow_link(autojump_clock):
+    class SlowLink:
+        """It stands in for the stream and its host."""
+
+        async def receive_some(self, size):
+            return await incoming.receive()
+
+        def send_now(self, stream, data):
+            return min(len(data), 32 << 10)
+
+        async def send_all(self, data):
+            await trio.sleep(1)
+            writes.append(data)
+
+    def call(path):
+        number = client.send_request([(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"x"), (b":path", path)])
+        client.send_data(number, EMPTY, end_stream=True)
+        outgoing.send_nowait(client.data_to_send())
+
+    (outgoing, incoming), link, writes, writes_before = trio.open_memory_channel(9), SlowLink(), [], []
+    large = Method(lambda requests: requests[0][0].put_framed(bytes(16 << 20)), 9)
+    small = Method(lambda requests: writes_before.append(len(writes)), 9)
+    channel = Channel(link, {b"/large": large, b"/small": small}, Budget(), link, ("a", 1), ("b", 2))
+    client = ngh2.Connection(ngh2.Role.CLIENT)
+    client.initiate_connection({ngh2.Setting.INITIAL_WINDOW_SIZE: 32 << 20})
+    client.set_local_window_size(32 << 20)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(channel.run, 1000)
+        for path in b"/large", b"/small", b"/small":
+            call(path)
+            await trio.sleep(1.5)
+        await trio.sleep(100)
+        nursery.cancel_scope.cancel()
+    assert len(writes_before) == 2
+    assert writes_before[-1] < len(writes) // 2

@@ -12,7 +12,7 @@ ALIVE_MS, ALIVE_MS_MAX = 30_000, 300_000
 KEPT_MS_MAX = 3 * 3_600_000
 """A lease ends this long after its pop, also if its holder lives. The limit is that of Apache's proxy."""
 HOLDS_NOTHING = "trmqHoldsNothing"
-"""A field of the answer: the broker keeps no lease for this holder."""
+"""A field of the answer: this holder has no lease that the broker keeps, or that can still be confirmed."""
 
 
 class KeepLeases(Header):

@@ -110,6 +110,17 @@ async def test_the_entries_of_a_batch_share_their_records_and_outlast_a_restart(
         assert seen(await pop(await lab.client())) == [(0, 1)]
 
 
+async def test_a_record_of_acks_is_bounded_by_its_offsets(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 64)
+        firsts = [(await pop(client))[0].handle for _ in range(2)]
+        acks = [{"c": "g", "t": "T", "so": first.offset, "pt": first.pop_ms, "b": "/////w=="} for first in firsts]
+        before = lab.broker.pops.journal.end
+        assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": acks}).encode())).code == 0
+        assert lab.broker.pops.journal.end - before == 2
+
+
 async def test_a_batch_may_have_the_former_handle_of_a_message_that_it_finishes(autojump_clock):
     async with running() as lab:
         client = await lab.client()

@@ -20,8 +20,8 @@ from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX
 FORGOTTEN_A_CALL = 2
 """More than a call adds, so the table shrinks to the holders that live."""
 REMEMBERED_S = ALIVE_MS / 1000
-"""How long a holder stays known after its last sign of life has ended. The endpoint of its confirmation may not have heard from it for a
-while, and another one reports it only now and then."""
+"""How long a holder stays known after a pop, and after its last sign of life has ended. The endpoint of its confirmation may not have
+heard from it for a while, and another one reports it only now and then."""
 
 
 class Holders:
@@ -29,6 +29,8 @@ class Holders:
 
     def __init__(self) -> None:
         self._alive_until: OrderedDict[tuple[str, int], float] = OrderedDict()
+        self._lent_at: OrderedDict[tuple[str, int], float] = OrderedDict()
+        """The last pop of each holder, while its leases may still be confirmed."""
         self._inherited: Container[tuple[str, int]] = ()
         self._inherited_until = -math.inf
         self.log_may_lack_acks = False
@@ -43,15 +45,29 @@ class Holders:
         key = group, holder
         return key in self._alive_until or (now < self._inherited_until and key in self._inherited)
 
+    def holds_nothing(self, group: str, holder: int, now: float) -> bool:
+        """Whether it has no lease that is kept or may still become so. A holder that has had a kept one counts while it lives."""
+        return not self.may_hold(group, holder, now) and self._lent_at.get((group, holder), -math.inf) < now - REMEMBERED_S
+
+    def lent(self, group: str, holder: int, now: float) -> None:
+        """A pop has made leases for it."""
+        _forget_old(self._lent_at, now)
+        self._lent_at[group, holder] = now
+        self._lent_at.move_to_end((group, holder))
+
     def heard(self, group: str, holder: int, now: float, alive_ms: int) -> None:
         """Another endpoint may have heard from it later than this one."""
         table, key = self._alive_until, (group, holder)
-        for _ in range(FORGOTTEN_A_CALL):
-            if table and next(iter(table.values())) < now - REMEMBERED_S:
-                table.popitem(last=False)
+        _forget_old(table, now)
         table[key] = max(table.pop(key, -math.inf), now + alive_ms / 1000)
 
     def kept_until(self, group: str, now_ms: int, holder: int, pop_ms: int) -> float:
         if now_ms > pop_ms + KEPT_MS_MAX:
             return -math.inf
         return max(self._inherited_until, self._alive_until.get((group, holder), -math.inf))
+
+
+def _forget_old(times: OrderedDict[tuple[str, int], float], now: float) -> None:
+    for _ in range(FORGOTTEN_A_CALL):
+        if times and next(iter(times.values())) < now - REMEMBERED_S:
+            times.popitem(last=False)

@@ -121,6 +121,8 @@ class LiteSearch:
             before = loan.leases[offset].counted if offset in loan.leases else 0
             until = trio.current_time() + self.invisible_ms / 1000
             lite.lend(loan, (offset,), Lease(self.pop_ms, until, before + 1, "", holder=self.holder))
+            if self.holder:
+                lite.broker.holders.lent(place.group, self.holder, trio.current_time())
             loan.next = max(loan.next, offset + 1)
             self.records.append(record)
             self.before.append(before)

@@ -197,6 +197,8 @@ class Search:
         pops, now, spans = self._pops, trio.current_time(), list[Span]()
         attempt = self._terms.attempt if self._terms.orderly else None
         first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, attempt, holder=self._terms.holder, lender=pops.lender)
+        if first.holder:
+            pops.broker.holders.lent(self.taken[0].progress.place.group, first.holder, now)
         for found in self.taken:
             progress, new = found.progress, []
             for offset, before in zip(found.offsets, found.before, strict=True):

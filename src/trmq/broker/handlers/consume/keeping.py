@@ -49,7 +49,8 @@ def keep_leases(broker: BrokerState, conn: Connection, command: Command) -> Hand
             yield from patiently(partial(keeping.mark, lent, kept=kept))
     if (body.leaves or body.denied) and keeping.may_hold():
         yield from keeping.give_back(None if body.leaves else frozenset(body.denied))
-    return encode_response(command, ResponseCode.SUCCESS, None if keeping.may_hold() else {HOLDS_NOTHING: "true"})
+    holds_nothing = broker.holders.holds_nothing(header.consumer_group, header.holder, trio.current_time())
+    return encode_response(command, ResponseCode.SUCCESS, {HOLDS_NOTHING: "true"} if holds_nothing else None)
 
 
 def _note_for_operators(broker: BrokerState, conn: Connection, header: KeepLeases, denied: list[str]) -> None:
