@@ -1,5 +1,6 @@
 """The functions of the kernel. See `trmq.kernel`."""
 
+from array import array
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
@@ -199,11 +200,16 @@ def sound_end(data: bytes, base: int, room: int, checked_from: int, phy: int) ->
     """The end of the whole, undamaged records from `phy` on. `data` begins at log offset `base`, and no record ends after `room`. Bodies
     below `checked_from` are compared with their CRC. It may stop before any record."""
 
-def link_keys(
+def link_slots(
     keys: bytes, first: int, begin_ms: int, values: memoryview, states: bytearray, load: Callable[[int], None]
 ) -> tuple[bytes, int]:
     """Point the slots at the packed keys, which get the entries from `first` on. Returns these entries, and how many slots were empty.
     `values` and `states` are those of a `Slots`, and `load` gets each absent page. If it raises, no slot has changed."""
+
+def link_keys(
+    keys: bytes, first: int, begin_ms: int, slots: int, pages: dict[int, array[int]], dirty: set[int], load: Callable[[int], array[int]]
+) -> tuple[bytes, int]:
+    """`link_slots` for pages that are arrays of their own. Only a release's promise keeps it."""
 
 class Program:
     """An SQL92 expression, from `Selector.steps`. It is immutable."""

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyByteArray, PyBytes, PyInt, PyMemoryView};
+use pyo3::types::{PyByteArray, PyBytes, PyDict, PyInt, PyMemoryView, PySet};
 
 use crate::key_index;
 use crate::properties::Names;
@@ -52,7 +52,7 @@ impl Walker {
 }
 
 #[pyfunction]
-pub fn link_keys<'py>(
+pub fn link_slots<'py>(
     keys: &[u8],
     first: i32,
     begin_ms: i64,
@@ -85,4 +85,34 @@ pub fn link_keys<'py>(
     }
     let used = previous.iter().filter(|index| **index == 0).count();
     Ok((PyBytes::new(py, &key_index::entries(keys, begin_ms, &previous)), used))
+}
+
+/// A release has offered it. The broker uses `link_slots`.
+#[pyfunction]
+pub fn link_keys<'py>(
+    keys: &[u8],
+    first: i32,
+    begin_ms: i64,
+    slots: NonZeroU32,
+    pages: Bound<'py, PyDict>,
+    dirty: Bound<'py, PySet>,
+    load: Bound<'py, PyAny>,
+) -> PyResult<(Bytes<'py>, usize)> {
+    let find = |key: key_index::Key| {
+        let slot = (key.hash % slots) as usize;
+        let number = (slot / PAGE_SLOTS).into_pyobject(pages.py())?;
+        let page = pages.get_item(&number)?.map_or_else(|| load.call1((&number,)), Ok)?;
+        dirty.add(number)?;
+        Ok((page, slot % PAGE_SLOTS))
+    };
+    // No slot changes before all pages are loaded.
+    let places: Vec<_> = key_index::unpack(keys).map(find).collect::<PyResult<_>>()?;
+    let mut previous = Vec::with_capacity(places.len());
+    for ((page, at), index) in places.iter().zip(first..i32::MAX) {
+        let at = at.into_pyobject(pages.py())?;
+        previous.push(page.get_item(&at)?.extract()?);
+        page.set_item(at, index)?;
+    }
+    let used = previous.iter().filter(|index| **index == 0).count();
+    Ok((PyBytes::new(pages.py(), &key_index::entries(keys, begin_ms, &previous)), used))
 }

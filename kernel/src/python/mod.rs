@@ -26,6 +26,7 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<grpc::GrpcTranslator>()?;
     module.add_class::<log::Walker>()?;
     module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
+    module.add_function(wrap_pyfunction!(log::link_slots, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
     select::register(module)?;
     Ok(())

@@ -149,7 +149,7 @@ class IndexFile:
     def _put_packed(self, keys: bytes) -> None:
         if self.count == 1:
             _, self.begin_phy, self.begin_ms = PACKED_KEY.unpack_from(keys)
-        entries, used = kernel.native.link_keys(keys, self.count, self.begin_ms, self._slots.values, self._slots.states, self._load_page)
+        entries, used = kernel.native.link_slots(keys, self.count, self.begin_ms, self._slots.values, self._slots.states, self._load_page)
         self._pending += entries
         self.count += len(entries) // ENTRY_SIZE
         self.slots_used += used
