@@ -56,6 +56,9 @@ IDLE_AFTER_S = 60.0
 """A push consumer is idle when it has got no message for this long."""
 IDLE_PROBE_S = 30.0
 """An idle one probes only at this interval. It has a receive open at each broker group, so a silent group delays no other."""
+LINK_TIMEOUT_S = 600.0
+"""For an idle connection to a broker, and for an incomplete answer. The probes find a silent broker much sooner, and shorter timeouts would
+only make each session check them more often."""
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
     same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP", "DOTNET")
@@ -132,6 +135,7 @@ class Session:
         self._chores = Chores()
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
+        limits = attrs.evolve(limits, idle_timeout=LINK_TIMEOUT_S, frame_timeout=LINK_TIMEOUT_S)
         host, credentials = shared.host_for(call.channel.peer), config.inner_credentials
         self.requests = BrokerRequests(self)
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)

@@ -186,16 +186,12 @@ class Hub:
                     await trio.lowlevel.checkpoint()
 
     async def _reap(self) -> None:
-        """Close idle and stalled connections. Eight scans per timeout cost less than a deadline that moves with each message.
-
-        Without an incomplete frame, two scans per frame timeout are enough to see the next in time. A gRPC endpoint has a hub for each
-        client.
-        """
-        limits, has_partial = self.limits, False
+        """Close idle and stalled connections. Eight scans per timeout cost less than a deadline that moves with each message."""
+        limits = self.limits
         while True:
-            await trio.sleep(min(limits.idle_timeout / 8, limits.frame_timeout / (8 if has_partial else 2)))
+            await trio.sleep(min(limits.idle_timeout, limits.frame_timeout) / 8)
             now = trio.current_time()
-            ended, has_partial = 0, False
+            ended = 0
             for conn in list(self.connections):
                 if ended == ENDS_AT_ONCE:  # ten thousand connections may time out together
                     ended = 0
@@ -206,7 +202,6 @@ class Hub:
                 elif now - conn.idle_since >= limits.idle_timeout:
                     conn.close_soon(f"idle for {limits.idle_timeout:g} s", logging.INFO)  # this is normal, so no warning
                     ended += 1
-                has_partial = has_partial or bool(conn.partial_since)
                 if conn.partial_since and now - conn.partial_since >= limits.frame_timeout:
                     conn.close_soon(f"a frame was not complete after {limits.frame_timeout:g} s")
                     ended += 1
