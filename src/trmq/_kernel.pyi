@@ -263,6 +263,9 @@ class SendAnswers:
 
 def cut_send_answers(data: bytes, at: int) -> SendAnswers | None: ...
 
+PopOfReceipt: TypeAlias = tuple[int, int, int, int, str, str, int]
+"""A `Handle` without its queue offset. The messages of one pop in one queue share it."""
+
 class GrpcTranslator:
     """Each method returns None for what it leaves to Python. A response is behind gRPC's flag and length."""
 
@@ -273,8 +276,8 @@ class GrpcTranslator:
     def sends(self, requests: Sequence[tuple[object, bytes]]) -> GrpcSends | None:
         """The first requests, as far as each has one valid message, and they agree on the topic and on having a message group."""
 
-    def ack(self, request: bytes) -> tuple[str, str, str, str, int, bytes] | None:
-        """Of a request with one entry: group, topic, receipt, the receipt before its queue offset, that offset, and the response OK."""
+    def ack(self, request: bytes) -> tuple[str, str, str, PopOfReceipt, int, bytes] | None:
+        """Of a request with one entry: group, topic, receipt, its pop, its queue offset, and the response OK."""
 
     def deliver(
         self, records: bytes, topic: bytes, receipts: dict[int, str], tags: Sequence[str], retries_max: int

@@ -70,12 +70,11 @@ def test_an_answer_to_a_send_gives_the_same_offset(seed):
 
 
 def test_an_ack_names_the_same_message(seed):
-    for data, (group, topic, receipt, start, offset, response) in taken(seed, ack_request, translator().ack):
+    for data, (group, topic, receipt, pop, offset, response) in taken(seed, ack_request, translator().ack):
         request = pb.AckMessageRequest.FromString(data)
         (entry,) = request.entries
         assert (group, topic, receipt) == (request.group.name, request.topic.name, entry.receipt_handle)
-        *handle, phy = receipt.split(" ")
-        assert (len(handle), " ".join(handle), str(int(phy))) == (8, f"{start} {offset}", phy)
+        assert receipt == str(Receipt(Handle(*pop, offset), int(receipt.rpartition(" ")[2])))
         (result,) = (answer := pb.AckMessageResponse.FromString(response[5:])).entries
         assert (answer.status, result.status, result.message_id, result.receipt_handle) == (OK, OK, entry.message_id, receipt)
 

@@ -8,6 +8,8 @@ use super::REQUEST_BYTES_MAX;
 use super::schema::{self, AckMessageRequest, AckMessageResponse, AckMessageResultEntry};
 use crate::bytes::need;
 
+const RECEIPT_PARTS: usize = 9;
+
 pub struct Ack {
     pub group: String,
     pub topic: String,
@@ -25,11 +27,14 @@ pub fn read(data: &[u8]) -> Option<Ack> {
     Some(Ack { group: request.group?.name, topic: request.topic?.name, receipt: entry.receipt_handle, response })
 }
 
-/// The start of a receipt that the messages of one pop in one queue share, and the message's queue offset. `None` for a lite topic.
-pub fn split(receipt: &str) -> Option<(&str, i64)> {
-    let (rest, phy) = receipt.rsplit_once(' ')?;
-    let (pop, offset) = rest.rsplit_once(' ')?;
-    need(pop.bytes().filter(|byte| *byte == b' ').count() == 6)?;
-    crate::json::long(phy.as_bytes())?;
-    Some((pop, crate::json::long(offset.as_bytes())?))
+/// The start offset, the pop time, the invisible time, the revive queue, the flag, the broker group and the queue id.
+pub type PopOfReceipt<'a> = (i64, i64, i64, i64, &'a str, &'a str, i64);
+
+/// What the messages of one pop in one queue share, and the message's queue offset. `None` for a lite topic.
+pub fn split(receipt: &str) -> Option<(PopOfReceipt<'_>, i64)> {
+    let parts: Vec<&str> = receipt.splitn(RECEIPT_PARTS, ' ').collect();
+    let [start, pop_ms, invisible_ms, revive_qid, flag, broker, queue_id, offset, phy] = parts.try_into().ok()?;
+    let number = |text: &str| crate::json::long(text.as_bytes());
+    number(phy)?;
+    Some(((number(start)?, number(pop_ms)?, number(invisible_ms)?, number(revive_qid)?, flag, broker, number(queue_id)?), number(offset)?))
 }

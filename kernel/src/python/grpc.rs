@@ -10,7 +10,7 @@ use crate::grpc::{Rules, ack, receive, send, stored};
 use crate::properties::Names;
 
 type Bytes<'py> = Bound<'py, PyBytes>;
-type Ack<'py> = (String, String, Bound<'py, PyString>, Bound<'py, PyString>, i64, Bytes<'py>);
+type Ack<'py> = (String, String, Bound<'py, PyString>, Bound<'py, PyTuple>, i64, Bytes<'py>);
 
 type Headers<'py> = (Bytes<'py>, Option<Bytes<'py>>, Bound<'py, PyTuple>, usize);
 
@@ -127,7 +127,7 @@ impl GrpcTranslator {
     fn ack<'py>(&self, py: Python<'py>, request: &[u8]) -> Option<Ack<'py>> {
         let ack = ack::read(request)?;
         let (pop, offset) = ack::split(&ack.receipt)?;
-        Some((ack.group, ack.topic, PyString::new(py, &ack.receipt), PyString::new(py, pop), offset, PyBytes::new(py, &ack.response)))
+        Some((ack.group, ack.topic, PyString::new(py, &ack.receipt), pop.into_pyobject(py).ok()?, offset, PyBytes::new(py, &ack.response)))
     }
 
     fn deliver<'py>(

@@ -39,6 +39,9 @@ READ_BYTES, ANSWER_ROUNDS = 48 << 10, 3
 client works on those responses during the next read. Else all its calls would travel together, and each side would wait for the other."""
 WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
+PING_GAP_S, PING_AHEAD_S = 0.25, 2.0
+"""A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
+`PING_AHEAD_S` before the deadline of one of them."""
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
@@ -110,12 +113,11 @@ class Call(msgspec.Struct, eq=False):
         return self.metadata[METADATA.index(name)].decode("utf-8", "replace")
 
     def put(self, *messages: Proto, last: bool = False) -> None:
-        if self.open:
-            self.channel.answer(self, b"".join(map(framed, messages)), _FINE if last else None)
+        self.put_framed(b"".join(map(framed, messages)), last=last)
 
-    def put_framed(self, data: bytes) -> None:
+    def put_framed(self, data: bytes, *, last: bool = False) -> None:
         if self.open:
-            self.channel.answer(self, data, None)
+            self.channel.answer(self, data, _FINE if last else None)
 
     def when_in_time(self, then: Callable[[], None]) -> None:
         """Call `then` if the client has read the response before its deadline. Its answer to a ping behind the response shows that.
@@ -140,6 +142,8 @@ Watch = tuple[float, Callable[[], None]]
 class Channel:
     """One connection of a client. `methods` are found by their path."""
 
+    _nursery: trio.Nursery
+
     def __init__(
         self, host: Host, methods: Mapping[bytes, Method], budget: Budget[Any], stream: trio.abc.Stream, local: Address, peer: Address
     ) -> None:
@@ -152,6 +156,8 @@ class Channel:
         self.watched: dict[int, Watch] = {}
         """By stream, until its response has left."""
         self._unpinged, self._pinged = deque[Watch](maxlen=STREAMS_MAX), list[Watch]()
+        self._ping_at, self._pings_later = -math.inf, False
+        """When the next ping for watched responses is due, and whether a task waits for that time."""
         self._host, self._stream, self._methods, self._budget = host, stream, methods, budget
         self._h2 = ngh2.Connection(ngh2.Role.SERVER, _OPTIONS)
         self._read_headers = kernel.native.HeaderReader(METADATA).read if kernel.compiled else read_headers
@@ -174,11 +180,11 @@ class Channel:
         self._h2.set_local_window_size(WINDOW_BYTES)
         try:
             with self._scope:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._write)
-                    nursery.start_soon(self._close_when_idle, idle_s)
+                async with trio.open_nursery() as self._nursery:
+                    self._nursery.start_soon(self._write)
+                    self._nursery.start_soon(self._close_when_idle, idle_s)
                     await self._read()
-                    nursery.cancel_scope.cancel()
+                    self._nursery.cancel_scope.cancel()
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         except* ngh2.NGH2Error as errors:
@@ -196,7 +202,7 @@ class Channel:
             for watches in self.watched, self._unpinged, self._pinged:  # they point back
                 watches.clear()
             self._budget.leave(self)
-            del self._h2  # with its buffers: a session may refer to this object for a while
+            del self._h2, self._nursery  # with their buffers: a session may refer to this object for a while
 
     def _take_end_for_answer(self) -> None:
         """Some peers end the connection as soon as they have read a response, and so answer no ping behind it. nginx does that: it has one
@@ -286,6 +292,8 @@ class Channel:
                     self._drop(call)
                 if self.watched and (watch := self.watched.pop(event.stream_id, None)) and not event.error_code:
                     self._unpinged.append(watch)
+                    if watch[0] < self._ping_at + PING_AHEAD_S:
+                        self._ping_at = -math.inf
             elif type(event) is ngh2.PingAcknowledged:
                 pinged, self._pinged = self._pinged, []
                 for deadline, then in pinged:
@@ -297,7 +305,7 @@ class Channel:
             elif type(event) is ngh2.ConnectionClosed:
                 self.close_soon(f"HTTP/2 has ended with code {event.error_code}", logging.WARNING if event.error_code else logging.DEBUG)
         if self._unpinged and not self._pinged:
-            self._ping()
+            self._ping_when_due()
         if self._arrived:
             arrived, self._arrived = self._arrived, defaultdict(list)
             for take, requests in arrived.items():
@@ -417,10 +425,25 @@ class Channel:
     def _after_ping(self, then: Callable[[], None]) -> None:
         """Call `then` when the peer has answered a ping that leaves from now on."""
         self._unpinged.append((math.inf, then))
+        self._ping_at = -math.inf
         if not self._pinged:
             self._ping()
 
+    def _ping_when_due(self) -> None:
+        if self.now >= self._ping_at:
+            self._ping()
+        elif not self._pings_later:
+            self._pings_later = True
+            self._nursery.start_soon(self._ping_later)
+
+    async def _ping_later(self) -> None:
+        await trio.sleep_until(self._ping_at)
+        self._pings_later = False
+        if self._unpinged and not self._pinged:
+            self._ping()
+
     def _ping(self) -> None:
+        self._ping_at = trio.current_time() + PING_GAP_S
         self._pinged += self._unpinged
         self._unpinged.clear()
         with suppress(ngh2.NGH2Error):  # the connection has ended

@@ -21,11 +21,11 @@ Source: ref:grpc#6.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
-import attrs
+import msgspec
 import trio
 
 from trmq.client.values.messages import Received, decode_intact
@@ -40,6 +40,7 @@ from trmq.wire.headers.pull import ViewMessage
 from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX, Lent
 from trmq.wire.pop import real_topic
+from trmq.wire.retry_policy import grpc_delay_ms
 
 from .flow import Flow, Resume, ignoring_errors, run
 from .http2 import STREAMS_MAX
@@ -70,8 +71,7 @@ _INVALID_RECEIPT_CODES = (
 """The refusals of a broker after which the same receipt can never succeed."""
 
 
-@attrs.define(eq=False)
-class PushReceive:
+class PushReceive(msgspec.Struct, eq=False):
     """One receive of a push consumer: its messages, and whether its response has reached the client."""
 
     group: str
@@ -81,13 +81,15 @@ class PushReceive:
     """The client's id for the receive. The client uses it again if it has got no messages. Empty if the client sends none."""
     began: float
     """When the receive began, in Trio's time."""
+    retry_policy: Mapping[str, Any]
+    """Of its group, at that time."""
     repeated: bool = False
     """The client has asked with this attempt id again, so it did not get the messages. This overrides `arrived`."""
     arrived: bool = False
     """The client has read the response before its deadline: it has answered a ping behind it, or has used one of its receipts."""
-    keys: list[tuple[str, str, str]] = attrs.Factory(list)
+    keys: list[tuple[str, str, str]] = []
     """The keys of its messages in `Leases.tracked`. A key stays here when its lease is removed there."""
-    confirmed: list[Lent] = attrs.Factory(list)
+    confirmed: list[Lent] = []
     """The messages of which the broker was told that they have arrived."""
     renewed_here: bool = False
     """Its broker has answered that it cannot keep leases, so this endpoint renews them."""
@@ -100,22 +102,33 @@ class PushReceive:
         return self.arrived and not self.repeated and now <= self.began + KEPT_MS_MAX / 1000
 
 
-@attrs.define(eq=False)
-class Lease:
+class Lease(msgspec.Struct, eq=False):
     """One delivered message. For a lease that is not tracked, the object is made from the client's receipt and serves one request."""
 
     group: str
     topic: str
-    receipt: Receipt
-    """The newest one. After a renewal it differs from the one that the client has."""
+    newest: Receipt | str
+    """Its newest receipt. It stays the text that the client has got until `receipt` is read: an ack that comes soon needs no more."""
     receive: PushReceive | None = None
     """None for a simple consumer, and for a lease that is known only from the client's receipt."""
     until: float = 0.0
     """When its invisible time ends, in Trio's time."""
-    retry_ms: int = 0
-    """The group's retry delay. A failed message stays invisible at least this long, also at a broker that does not know `trmq_retry`."""
+    retries: int = 0
     waiters: deque[Resume] | None = None
     """A lock. None if it is free. While a request about this lease is in flight: the flows that wait to send theirs."""
+
+    @property
+    def receipt(self) -> Receipt:
+        """After a renewal it differs from the one that the client has."""
+        if isinstance(self.newest, str):
+            self.newest = Receipt.parse(self.newest)
+        return self.newest
+
+    @property
+    def retry_ms(self) -> int:
+        """The group's retry delay, or 0 if it is unknown. A failed message stays invisible at least this long, also at a broker that does
+        not know `trmq_retry`."""
+        return 0 if self.receive is None else grpc_delay_ms(self.receive.retry_policy, self.retries)
 
 
 class Leases:
@@ -230,7 +243,7 @@ class Leases:
             ChangeInvisibleTimeResponse
         )
         handle = old._replace(start_offset=old.offset, pop_ms=new.pop_time, invisible_ms=new.invisible_time, revive_qid=new.revive_qid)
-        lease.receipt = lease.receipt._replace(handle=handle)
+        lease.newest = lease.receipt._replace(handle=handle)
         lease.until = trio.current_time() + invisible_ms / 1000
         return lease.receipt
 

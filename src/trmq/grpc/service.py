@@ -26,6 +26,7 @@ from .handlers.fast_paths import Run
 from .http2 import OTHER, Call, GrpcStatus, Method, Requests
 from .links import RETRY_PAUSE_S
 from .meter import cause_of
+from .receive_request import read_receive_request
 from .schema import Code
 from .session import Session, Shared
 from .status import OK, Refused, code_of, status_of
@@ -49,15 +50,25 @@ class Rpc(NamedTuple):
 
     name: str
     request: type[Proto]
-    handler: Callable[[Session, Call, Topic, Any], Flow[Proto]] | None = None
-    """None for a call about the session itself."""
+    handler: Callable[[Session, Call, Topic, Any], Flow[Proto | None]] | None = None
+    """It returns the last response, unless it has ended the call itself. None for a call about the session itself."""
     actions: tuple[str, ...] = SUB
     topic: Callable[[Any], str] = attrgetter("topic.name")
     fast_path: Callable[[Run], None] | None = None
+    group: Callable[[Any], str] = attrgetter("group.name")
+    read: Callable[[bytes], Any] | None = None
+    """For a handler that takes the request in another form. Raises `DecodeError`."""
 
 
 SEND = Rpc("SendMessage", pb.SendMessageRequest, produce.send_message, PUB, _topic_of_send, fast_paths.take_sends)
-RECEIVE = Rpc("ReceiveMessage", pb.ReceiveMessageRequest, receive.receive_message, SUB, attrgetter("message_queue.topic.name"))
+RECEIVE = Rpc(
+    "ReceiveMessage",
+    pb.ReceiveMessageRequest,
+    receive.receive_message,
+    topic=attrgetter("topic"),
+    group=attrgetter("group"),
+    read=read_receive_request,
+)
 CHANGE = Rpc("ChangeInvisibleDuration", pb.ChangeInvisibleDurationRequest, settle.change_invisible_duration)
 TELEMETRY, TERMINATION = Rpc("Telemetry", pb.TelemetryCommand), Rpc("NotifyClientTermination", pb.GroupRequest)
 TABLE = (
@@ -135,15 +146,15 @@ class Service:
         try:
             if rpc is CHANGE:  # its refusal repeats the receipt
                 request = rpc.request.FromString(data)
-            user = yield from shared.access.user_of(call)
-            request, data, session = request or rpc.request.FromString(data), b"", self._session(call, user)
+            user = shared.access.known_user(call) or (yield from shared.access.user_of(call))
+            request, data = request or (rpc.read or rpc.request.FromString)(data), b""
+            session = self._session(call, user)
             if rpc.handler is not None:
-                self._permit(rpc, session, call, user, name := rpc.topic(request), request.group.name if rpc.actions is SUB else "")
+                self._permit(rpc, session, call, user, name := rpc.topic(request), rpc.group(request) if rpc.actions is SUB else "")
                 topic = shared.topics.known.get(name) or (yield from shared.topics.get(name))
-                response: Any = yield from rpc.handler(session, call, topic, request)
-                if response.HasField("status"):  # a receive with messages has sent it before them
+                if (response := (yield from rpc.handler(session, call, topic, request))) is not None:
                     self._count(rpc, call, response)
-                call.put(response, last=True)
+                    call.put(response, last=True)
             elif rpc is TELEMETRY:
                 yield from telemetry.take_command(session, call, user, request)
             else:
@@ -191,7 +202,7 @@ class Service:
         await self.sessions.pop(key).aclose()
 
 
-def _refuse(rpc: Rpc, call: Call, request: Proto | None, error: Exception) -> None:
+def _refuse(rpc: Rpc, call: Call, request: object, error: Exception) -> None:
     if rpc is TELEMETRY:
         code = code_of(error)
         status = GrpcStatus.INVALID_ARGUMENT if code < Code.TOO_MANY_REQUESTS else GrpcStatus.UNAVAILABLE

@@ -185,7 +185,8 @@ class Session:
             return (yield from flow)
         finally:
             self._at_work -= 1
-            self._work_ended.notify_all()
+            if not self._at_work:
+                self._work_ended.notify_all()
 
     def begin_receive(self, call: Call) -> None:
         """An idle consumer asks for its routes and queues, and sends heartbeats. While all its receives are open, no message waits for

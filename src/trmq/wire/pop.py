@@ -78,6 +78,11 @@ class Handle(NamedTuple):
             raise RemoteProtocolError(f"extraInfo {text[:80]!r} is no handle: send the POP_CK of the popped message") from None
 
 
+def bit_field(bits: int) -> bytes:
+    """For `BatchAck.bits`."""
+    return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
+
+
 class BatchAck(Body):
     """Acks of one pop in one queue. Bit `i` of `bits`, counted from the low bit of the first byte, stands for `start_offset + i`."""
 
@@ -95,8 +100,7 @@ class BatchAck(Body):
 
     @classmethod
     def of(cls, group: str, topic: str, pop: Handle, bits: int) -> BatchAck:
-        packed = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
-        return cls(group, topic, packed, pop.flag, pop.start_offset, pop.queue_id, pop.revive_qid, pop.pop_ms, pop.invisible_ms)
+        return cls(group, topic, bit_field(bits), pop.flag, pop.start_offset, pop.queue_id, pop.revive_qid, pop.pop_ms, pop.invisible_ms)
 
 
 class BatchAckBody(Body):

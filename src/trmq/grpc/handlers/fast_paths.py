@@ -28,12 +28,12 @@ from trmq.wire.command import HEADER_END, Command
 from trmq.wire.frame import FrameRun
 from trmq.wire.hand_over import refusal_of
 from trmq.wire.headers.send import SendMessageResponse
-from trmq.wire.pop import ORDERLY, SPREAD_MAX, BatchAck, BatchAckBody, Handle
+from trmq.wire.pop import ORDERLY, SPREAD_MAX, BatchAck, BatchAckBody, bit_field
 
 from .produce import response_of
 
 if TYPE_CHECKING:
-    from trmq._kernel import GrpcSends
+    from trmq._kernel import GrpcSends, PopOfReceipt
 
 Serve = Callable[[Call, bytes], None]
 RUN_MAX = 64
@@ -149,7 +149,9 @@ class Acks:
         self._run, self._broker = run, broker
 
     def send(self, conn: Connection) -> None:
-        body = encode_body(BatchAckBody(self._broker, [pop.entry() for pop in self.pops]))
+        for pop in self.pops:
+            pop.entry.bits = bit_field(pop.bits)
+        body = encode_body(BatchAckBody(self._broker, [pop.entry for pop in self.pops]))
         conn.request_then(RequestCode.BATCH_ACK_MESSAGE, None, body, self._answered)
         conn.flush_now()
 
@@ -171,36 +173,36 @@ class Acks:
 class Pop:
     """The acks of one pop in one queue."""
 
-    def __init__(self, acks: Acks, group: str, topic: str, handle: Handle, strict: bool) -> None:
-        self.acks, self.start, self.bits = acks, handle.start_offset, 0
-        self._place, self._strict = (group, topic, handle), strict
-        acks.pops.append(self)
+    __slots__ = ("acks", "bits", "entry")
 
-    def entry(self) -> BatchAck:
-        entry = BatchAck.of(*self._place, self.bits)
-        entry.trmq_strict = self._strict
-        return entry
+    def __init__(self, acks: Acks, entry: BatchAck) -> None:
+        self.acks, self.entry = acks, entry
+        self.bits = 0
+        """They go into the entry when the batch is sent."""
+        acks.pops.append(self)
 
 
 def take_acks(run: Run) -> None:
     """Send the acks of a run as one batch for each broker, and give those that do not fit a batch to the ordinary handler."""
     read, tracked = translator().ack, run.session.leases.tracked
     batches: dict[Connection, Acks] = {}
-    pops: dict[tuple[str, str, object], Pop | None] = {}
+    pops: dict[tuple[str, str, PopOfReceipt], Pop | None] = {}
     for call, data in run.requests:
         if (ack := read(data)) is not None:
-            group, topic, receipt, start, offset, response = ack
-            lease = tracked.get((group, topic, receipt)) if tracked else None
-            key = group, topic, start if lease is None else lease.receipt.handle[:-1]
-            if key not in pops:
-                pops[key] = _pop_of(run, batches, group, topic, f"{start} {offset}", lease)
-            if (pop := pops[key]) is not None and 0 <= offset - pop.start <= SPREAD_MAX and (lease is None or lease.waiters is None):
-                pop.bits |= 1 << offset - pop.start
+            group, topic, receipt, named, offset, response = ack
+            lease = tracked.get(lease_key := (group, topic, receipt))
+            if lease is not None and not isinstance(lease.newest, str):  # a renewal may have given it a new receipt
+                named = lease.newest.handle[:-1]
+            if (key := (group, topic, named)) not in pops:
+                pops[key] = _pop_of(run, batches, group, topic, named, strict=lease is None)
+            pop, is_locked = pops[key], lease is not None and lease.waiters is not None
+            if pop is not None and not is_locked and 0 <= (bit := offset - pop.entry.start_offset) <= SPREAD_MAX:
+                pop.bits |= 1 << bit
                 pop.acks.requests.append((call, data))
                 pop.acks.responses.append(response)
                 if lease is not None:
                     lease.waiters = deque()
-                    pop.acks.leases.append(((group, topic, receipt), lease))
+                    pop.acks.leases.append((lease_key, lease))
                 continue
         run.serve(call, data)
     for conn, acks in batches.items():
@@ -210,16 +212,13 @@ def take_acks(run: Run) -> None:
         acks.pops.clear()
 
 
-def _pop_of(run: Run, batches: dict[Connection, Acks], group: str, topic: str, text: str, lease: Lease | None) -> Pop | None:
-    try:
-        handle = Handle.parse(text) if lease is None else lease.receipt.handle
-    except TrmqError:
-        return None
-    if handle.revive_qid == ORDERLY or run.topic(topic, group) is None:
+def _pop_of(run: Run, batches: dict[Connection, Acks], group: str, topic: str, named: PopOfReceipt, *, strict: bool) -> Pop | None:
+    start_offset, pop_ms, invisible_ms, revive_qid, flag, broker, queue_id = named
+    if revive_qid == ORDERLY or run.topic(topic, group) is None:
         return None
     links = run.session.links
-    if (conn := links.open_to(links.consumer_address(topic, handle.broker_name))) is None:
+    if (conn := links.open_to(links.consumer_address(topic, broker))) is None:
         return None
     if conn not in batches:
-        batches[conn] = Acks(run, handle.broker_name)
-    return Pop(batches[conn], group, topic, handle, lease is None)
+        batches[conn] = Acks(run, broker)
+    return Pop(batches[conn], BatchAck(group, topic, b"", flag, start_offset, queue_id, revive_qid, pop_ms, invisible_ms, strict))

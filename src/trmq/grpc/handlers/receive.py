@@ -24,7 +24,7 @@ import hashlib
 import logging
 import math
 from copy import copy
-from functools import partial
+from functools import lru_cache, partial
 
 import trio
 
@@ -40,7 +40,8 @@ from trmq.grpc.leases import LEASE_MS, TRACKED_MAX, Lease, PushReceive
 from trmq.grpc.links import DEADLINE_MARGIN_S, WAIT_MAX_S, Caller, InternalCaller, is_transient
 from trmq.grpc.messages import fill, translator
 from trmq.grpc.receipts import Receipt
-from trmq.grpc.schema import Code, MessageType, ms_of
+from trmq.grpc.receive_request import ReceiveRequest
+from trmq.grpc.schema import Code, MessageType
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused
 from trmq.grpc.ticker import on_grid
@@ -53,7 +54,6 @@ from trmq.wire.headers.pop import FROM_LAST, PopMessage, PopMessageResponse
 from trmq.wire.limits import CONSUME_RATE, TURN_WAIT_S
 from trmq.wire.lite import BIND_TOPIC, PopLiteMessage
 from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, PLAIN
-from trmq.wire.retry_policy import grpc_delay_ms
 
 from .lite import restore_subscriptions
 from .routes import ANY_QUEUE
@@ -78,13 +78,13 @@ _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCod
 """The refusals of a pop that only mean that there is no message."""
 
 
-def receive_message(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
+def receive_message(session: Session, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
     # A stop of the endpoint waits for this flow, so that it can give back what it has popped.
     return session.work(_receive(session, call, topic, request))
 
 
-def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> Flow[pb.ReceiveMessageResponse]:
-    """Write the messages to `call`, and return the last response of its stream."""
+def _receive(session: Session, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
+    """Write the messages to `call` and end it. If there are none, return the response that says so."""
     if len(session.leases.tracked) >= TRACKED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {TRACKED_MAX} messages: finish some first")
     session.begin_receive(call)
@@ -100,8 +100,9 @@ def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMess
         yield from session.shared.tasks.wait(trio.lowlevel.checkpoint, (session, "read"))
     session.got_message_at = trio.current_time()
     # An operator may have revoked the user's right during the long polling. The check at the start of the call is too old.
+    access = session.shared.access
     try:
-        session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group.name)
+        session.require_sub(call, access.known_user(call) or (yield from access.user_of(call)), topic.name, request.group)
     except TrmqError:
         receive.give_back(popped)
         raise
@@ -110,14 +111,20 @@ def _receive(session: Session, call: Call, topic: Topic, request: pb.ReceiveMess
         # The messages would else stay invisible for their whole time, and lose an attempt.
         receive.give_back(popped)
     elif receive.deliver_plain(popped) or (yield from receive.deliver(popped)):
-        return pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(session.shared.instance.host.wall_ms()))
+        return None
     return NOTHING
+
+
+@lru_cache(maxsize=1)
+def _last_response(now_ms: int) -> bytes:
+    """It follows the messages of a receive. The groups of a topic usually get a message in the same millisecond."""
+    return framed(pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(now_ms)))
 
 
 class Search:
     """Chooses the broker groups at which a call pops, and for how long."""
 
-    def __init__(self, session: Session, call: Call, topic: Topic, request: pb.ReceiveMessageRequest) -> None:
+    def __init__(self, session: Session, call: Call, topic: Topic, request: ReceiveRequest) -> None:
         self._session = session
         self._call = call
         self._topic = topic
@@ -129,8 +136,7 @@ class Search:
         for its master refuses each pop of an orderly or a lite group."""
         now = trio.current_time()
         # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
-        has_timeout = request.HasField("long_polling_timeout")
-        wait_s = ms_of(request.long_polling_timeout) / 1000 if has_timeout else call.deadline - now - session.request_timeout_s
+        wait_s = call.deadline - now - session.request_timeout_s if request.wait_ms is None else request.wait_ms / 1000
         is_idle = request.auto_renew and session.is_idle
         longest_s = BUSY_WAIT_S if request.auto_renew and not is_idle else WAIT_MAX_S
         self._until = min(now + min(wait_s, longest_s), call.deadline - DEADLINE_MARGIN_S)
@@ -141,12 +147,16 @@ class Search:
     def run(self) -> Flow[tuple[Receive, Command] | None]:
         """Return the first answer that has messages, with the `Receive` that popped them. None if the time ends without any."""
         topics, topic = self._session.shared.topics, self._topic
-        if (named := self._request.message_queue.broker.name) not in topic.brokers:
+        if (named := self._request.broker) not in topic.brokers:
             # The client's route is stale: the topic is no longer on the broker group that it names.
             named = topics.any_broker(topic)
         if self._request.auto_renew or len(topic.brokers) <= 1:
-            return (yield from self._pop(named, self._call, self._until))
-        readable = topic.readable_brokers
+            return self._pop(named, self._call, self._until)
+        return self._pop_in_passes(named)
+
+    def _pop_in_passes(self, named: str) -> Flow[tuple[Receive, Command] | None]:
+        """Ask all broker groups again and again. The client has `named` one of them."""
+        readable = self._topic.readable_brokers
         for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / POLL_SLICE_S))):
             # The broker group that the client has named comes first, if it is available.
             available = sorted(filter(self._is_available, readable), key=lambda broker: broker < named)
@@ -193,7 +203,7 @@ class Search:
 
     def _pop(self, broker: str, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
         if (receive := self._receives.get(broker)) is None:
-            group = yield from self._session.group_config(caller, self._topic.name, broker, self._request.group.name)
+            group = yield from self._session.group_config(caller, self._topic.name, broker, self._request.group)
             _warn_of_disorder(self._topic, group)
             receive = self._receives[broker] = Receive(self._session, self._call, self._request, broker, group)
         popped = yield from receive.pop(caller, until)
@@ -219,21 +229,19 @@ class Receive:
     same messages again. Otherwise their queue would be blocked until their leases end.
     """
 
-    def __init__(
-        self, session: Session, call: Call, request: pb.ReceiveMessageRequest, broker: str, group: SubscriptionGroupConfig
-    ) -> None:
+    def __init__(self, session: Session, call: Call, request: ReceiveRequest, broker: str, group: SubscriptionGroupConfig) -> None:
         self._session = session
         self._call = call
         self._request = request
         self._broker = broker
         self._group = group
         self._instance = session.shared.instance
-        self._topic = request.message_queue.topic.name
+        self._topic = request.topic
         self._lite = BIND_TOPIC in group.attributes
         self.is_rate_limited = CONSUME_RATE in group.attributes
         self._makes_dead_letters = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
         """Whether the endpoint must make the dead letters. trmq's broker makes them itself, and a dead letter does not become one again."""
-        subscription = session.subscribe(group.group_name, self._topic, request.filter_expression)
+        subscription = session.subscribe(group.group_name, self._topic, request.filter)
         orderly = group.consume_message_orderly
         self._tags = subscription.tags_set
         least_ms = session.shared.config.min_invisible_time_mills_for_recv
@@ -242,7 +250,7 @@ class Receive:
         self._header = PopMessage(
             group.group_name,
             self._topic,
-            request.message_queue.id if orderly and request.auto_renew else ANY_QUEUE,
+            request.queue_id if orderly and request.auto_renew else ANY_QUEUE,
             min(max(1, request.batch_size), 1 if needs_single_message else MESSAGES_MAX),
             LEASE_MS if request.auto_renew else invisible_ms_of(request.invisible_duration, least_ms),
             poll_time=0,
@@ -257,7 +265,7 @@ class Receive:
         self._push_receive: PushReceive | None = None
         """None for a simple consumer."""
         if request.auto_renew:
-            self._push_receive = PushReceive(group.group_name, self._topic, broker, attempt_id, call.channel.now)
+            self._push_receive = PushReceive(group.group_name, self._topic, broker, attempt_id, call.channel.now, group.group_retry_policy)
             if (lost := session.leases.begin(self._push_receive, self._header.queue_id)) is not None and lost.confirmed:
                 # The broker was told that the previous response had arrived, but it only reached a balancer: the client asks again.
                 # The keeper withdraws the confirmation. Otherwise those messages would stay invisible for hours.
@@ -292,8 +300,10 @@ class Receive:
             raise RemoteRefused(ResponseCode.POLLING_TIMEOUT, "the receive has ended")
         # The pop carries no born time. Apache's broker would compare it with its own clock, and refuse a short pop if that is ahead.
         header.poll_time = max(0, int((until - trio.current_time()) * 1000))
-        if not self._lite:
-            return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, header))
+        return self._pop_lite() if self._lite else session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, header)
+
+    def _pop_lite(self) -> Flow[Command]:
+        session, header = self._session, self._header
         # A broker has lite subscriptions only in memory. After its restart or a failover, the pop would find nothing without them.
         yield from restore_subscriptions(session, self._topic, self._broker, header.consumer_group)
         times = header.invisible_time, header.poll_time
@@ -340,22 +350,21 @@ class Receive:
                 return False
             starts[int(queue)] = f"{start} {head.pop_time} {head.invisible_time} {head.revive_qid} {flag} {self._broker} {queue}"
         retries_max = self._group.retry_max_times if self._makes_dead_letters and self._group.retry_max_times >= 0 else 1 << 30
-        done = translator().deliver(answer.body, self._request.message_queue.topic.SerializeToString(), starts, self._tags, retries_max)
+        done = translator().deliver(answer.body, self._request.encoded_resource, starts, self._tags, retries_max)
         if done is None:
             return False
-        self._call.put_framed(_FRAMED_FOUND + done[0])
-        for receipt, retries in done[1] if self._request.auto_renew else ():
-            self._track(receipt, Lease(self._group.group_name, self._topic, Receipt.parse(receipt), self._push_receive), retries)
+        responses, delivered = done
+        self._end(_FRAMED_FOUND + responses, delivered)
         return True
 
     def deliver(self, answer: Command) -> Flow[bool]:
-        """Write the messages of a pop to the call. Returns False if none of them is for the client."""
+        """Write the messages of a pop to the call, and end it. Returns False if none of them is for the client."""
         if not (messages := list(filter(self._admit, self._messages(answer)))):
             return False
         call = self._call
-        topic = self._request.message_queue.topic
+        topic = self._request.resource
         ready = [FOUND]
-        leases: list[tuple[str, Lease, int]] = []
+        delivered: list[tuple[str, int]] = []
         for message in messages:
             response = pb.ReceiveMessageResponse()
             lease = self.lease(message)
@@ -376,21 +385,24 @@ class Receive:
             else:
                 system = fill(response.message, message, topic)
             system.receipt_handle = receipt = str(lease.receipt)
-            if self._request.auto_renew:
-                leases.append((receipt, lease, message.reconsume_times))
+            delivered.append((receipt, message.reconsume_times))
             ready.append(response)
-        call.put(*ready)
-        for one in leases:
-            self._track(*one)
+        self._end(b"".join(map(framed, ready)), delivered)
         return True
 
-    def _track(self, receipt: str, lease: Lease, retries: int) -> None:
-        """Track a push consumer's lease, so that it is kept or renewed once the response is known to have arrived."""
+    def _end(self, responses: bytes, delivered: list[tuple[str, int]]) -> None:
+        """End the call behind these responses. `delivered` has the receipt and the retries of each of its messages."""
         # The call may have ended while a thread unpacked a body. The client may lack the messages then, so their leases must expire.
-        if self._call.open and self._push_receive is not None:
-            self._call.when_in_time(self._push_receive.mark_arrived)
-            lease.until = trio.current_time() + LEASE_MS / 1000
-            lease.retry_ms = grpc_delay_ms(self._group.group_retry_policy, retries)
-            self._session.leases.tracked[key := (lease.group, lease.topic, receipt)] = lease
-            self._push_receive.keys.append(key)
-            self._session.keeper.queue_report(self._push_receive)
+        if self._call.open and self._push_receive is not None and delivered:
+            self._track(self._push_receive, delivered)
+        self._call.put_framed(responses + _last_response(self._instance.host.wall_ms()), last=True)
+
+    def _track(self, receive: PushReceive, delivered: list[tuple[str, int]]) -> None:
+        """Track a push consumer's leases, so that they are kept or renewed once the response is known to have arrived."""
+        group, topic, tracked = receive.group, receive.topic, self._session.leases.tracked
+        until = trio.current_time() + LEASE_MS / 1000
+        for receipt, retries in delivered:
+            tracked[key := (group, topic, receipt)] = Lease(group, topic, receipt, receive, until, retries)
+            receive.keys.append(key)
+        self._call.when_in_time(receive.mark_arrived)
+        self._session.keeper.queue_report(receive)

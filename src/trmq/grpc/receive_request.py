@@ -1,0 +1,75 @@
+"""`ReceiveRequest`: a request of ReceiveMessage as plain values.
+
+A consumer repeats one request, and changes only its attempt id. Decoding it and reading its nested fields is a large part of a receive's
+work, so the requests that were seen last are remembered without that id.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+import msgspec
+from google.protobuf.message import DecodeError
+
+from . import schema as pb
+
+REMEMBERED_MAX, REMEMBERED_BYTES_MAX = 4096, 1024
+"""How many requests are remembered, and the size of each."""
+UUID_BYTES = 36
+ATTEMPT_ID_HEAD = bytes([8 << 3 | 2, UUID_BYTES])
+"""The tag and the length of the field `attempt_id`. The official clients put a UUID there, and write that field last."""
+_HEAD_AT = -UUID_BYTES - len(ATTEMPT_ID_HEAD)
+
+
+class ReceiveRequest(msgspec.Struct, frozen=True):
+    """Several calls share its protobuf members, so these must not be changed."""
+
+    group: str
+    topic: str
+    broker: str
+    queue_id: int
+    resource: pb.Resource
+    """The topic as the client has named it. Each delivered message repeats that."""
+    encoded_resource: bytes
+    filter: pb.FilterExpression
+    batch_size: int
+    invisible_duration: pb.Time
+    auto_renew: bool
+    wait_ms: int | None
+    """The long polling time. Older clients do not send it."""
+    attempt_id: str
+
+
+def read_receive_request(data: bytes) -> ReceiveRequest:
+    """Raises `DecodeError`."""
+    if len(data) > REMEMBERED_BYTES_MAX:
+        return decode_receive_request(data)
+    attempt_id = data[-UUID_BYTES:]
+    if data[_HEAD_AT:-UUID_BYTES] != ATTEMPT_ID_HEAD or not attempt_id.isascii():
+        return _remembered(data)
+    try:
+        return msgspec.structs.replace(_remembered(data[:_HEAD_AT]), attempt_id=attempt_id.decode())
+    except DecodeError:  # the end of another field, such as a filter, may look like an attempt id
+        return decode_receive_request(data)
+
+
+def decode_receive_request(data: bytes) -> ReceiveRequest:
+    request = pb.ReceiveMessageRequest.FromString(data)
+    queue = request.message_queue
+    return ReceiveRequest(
+        group=request.group.name,
+        topic=queue.topic.name,
+        broker=queue.broker.name,
+        queue_id=queue.id,
+        resource=queue.topic,
+        encoded_resource=queue.topic.SerializeToString(),
+        filter=request.filter_expression,
+        batch_size=request.batch_size,
+        invisible_duration=request.invisible_duration,
+        auto_renew=request.auto_renew,
+        wait_ms=pb.ms_of(request.long_polling_timeout) if request.HasField("long_polling_timeout") else None,
+        attempt_id=request.attempt_id,
+    )
+
+
+_remembered = lru_cache(maxsize=REMEMBERED_MAX)(decode_receive_request)
