@@ -12,7 +12,7 @@ Paths are relative to the disk's root, use "/" and never start with it. Sizes an
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Protocol, TypeAlias, TypeVar
 
 import trio.abc
@@ -257,12 +257,19 @@ def close_and_take(listener: trio.abc.Listener[trio.abc.Stream]) -> list[trio.ab
     return take()
 
 
+def layers_of(stream: trio.abc.Stream) -> Iterator[trio.abc.Stream]:
+    """The stream and those below it. TLS is a layer, and so is the reader of a balancer's header."""
+    layer: trio.abc.Stream | None = stream
+    while layer is not None:
+        yield layer
+        layer = getattr(layer, "below", None)
+
+
 def rest_switch(stream: trio.abc.Stream) -> Callable[[bool], None]:
     """A function that says whether the stream *rests*: nothing that it may bring now is urgent. The host may then notice its input a
     fraction of a second late, together with that of other such streams, because waking up costs more than a small request."""
-    while (below := getattr(stream, "below", None)) is not None:  # TLS, or a balancer's header
-        stream = below
-    return getattr(stream, "set_resting", lambda resting: None)
+    *_, transport = layers_of(stream)
+    return getattr(transport, "set_resting", lambda resting: None)
 
 
 def reported(disk: Disk, path: str, error: Unreadable) -> Unreadable:

@@ -9,11 +9,13 @@ from grpc_proxy.rig import bodies, consumer_settings, refused, running
 from trmq.broker.handlers.consume import keeping
 from trmq.errors import ConnectionLost, RemoteProtocolError
 from trmq.grpc import schema as pb
+from trmq.grpc.http2 import PING_GAP_S, Channel
 from trmq.grpc.keeper import Keeper
 from trmq.grpc.session import IDLE_AFTER_S
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.keeping import KEPT_MS_MAX
+from trmq_lab import grpc_client
 
 JOB_S = 100
 """Longer than three invisible times."""
@@ -211,6 +213,28 @@ async def test_a_lease_goes_on_behind_a_balancer_that_has_a_connection_for_each_
             await worker.call("Heartbeat", group="g")
         await worker.ack("g", job)
         assert await comes_again(rival, 40) == []
+
+
+@pytest.mark.parametrize(("timeout_s", "pings"), [(5, 2), (PING_GAP_S / 2, 5)], ids=["far deadline", "near deadline"])
+async def test_close_responses_share_a_ping_that_comes_in_time(autojump_clock, seed, monkeypatch, timeout_s, pings):
+    async with running(seed) as rig:
+        await rig.admin.create_topic("Jobs", queues=1)
+        await rig.admin.create_group("g")
+        worker, rival = rig.client("worker", alive=False), rig.client("rival")
+        await worker.receive("Jobs", "g", invisible=None, wait=0)
+        for _ in range(5):
+            await rival.send("Jobs", b"job")
+        pinged, ping = [], Channel._ping
+        with monkeypatch.context() as patch:
+            patch.setattr(Channel, "_ping", lambda channel: (pinged.append(channel), ping(channel)))
+            patch.setattr(grpc_client, "TIMEOUT_S", timeout_s)
+            for _ in range(5):
+                assert len(await worker.receive("Jobs", "g", 1, invisible=None, wait=0)) == 1
+                await trio.sleep(PING_GAP_S / 10)
+            await trio.sleep(2 * PING_GAP_S)  # the connection is silent, so only a timer can send the last ping
+        assert len(pinged) == pings
+        rig.nursery.start_soon(heartbeats, worker)
+        assert await comes_again(rival, JOB_S) == []
 
 
 async def test_a_response_is_not_kept_if_its_connection_breaks(autojump_clock, seed, monkeypatch):

@@ -10,9 +10,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from remoting.helpers import Echo, hub_of, request, serving
 from trmq.host import WouldBlock
-from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job
+from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job, Limits
 from trmq.remoting.delay_histogram import LoopDelay
 from trmq.sim.sockets import SimStream
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_request, encode_response
 
 MIB = 1 << 20
@@ -253,3 +254,22 @@ async def test_an_answer_counts_whole_until_its_end_is_taken(autojump_clock: Moc
         await client.answers(1)
         await wait_all_tasks_blocked()
         assert budget.bytes_held == 0
+
+
+async def test_an_interruption_reaches_steps_that_wait_behind_unread_answers(autojump_clock: MockClock) -> None:
+    done = []
+
+    def steps(conn: Connection, command: Command) -> HandlerSteps:
+        done.append(command.opaque)
+        yield
+        return encode_response(command, 0)
+
+    echo = Echo(code11=lambda conn, command: encode_response(command, 0, body=bytes(8 * MIB)), code12=steps)
+    async with serving(echo, Limits(batch_bytes_max=16 * MIB)) as bench:
+        client = await bench.dial()
+        await client.send(request(1, code=11), request(2, code=12), request(3, code=12))
+        await trio.sleep(1)
+        await echo.conns[0].interrupt()
+        answers = await client.answers(3)
+    assert [(answer.opaque, answer.code) for answer in answers] == [(1, 0), (2, ResponseCode.SYSTEM_ERROR), (3, 0)]
+    assert done == [3]

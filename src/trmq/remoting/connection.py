@@ -70,6 +70,7 @@ class Connection:
     born_host: bytes = b""  # `peer` as a record holds it. A broker sets it
     jobs: Jobs = attrs.Factory(Jobs)
     steps: Jobs | None = None  # the handler that the reader runs in steps; made for the first one
+    interruptions: int = 0  # counts the calls of `interrupt`
     language: str = ""  # of the peer's first frame
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
     signer: Signer | None = None
@@ -357,6 +358,7 @@ class Connection:
 
     async def interrupt(self) -> None:
         """End the handlers that have begun. Their requests get an error answer, and the connection stays open."""
+        self.interruptions += 1
         for running in (self.steps, self.jobs):  # steps may end with a job
             if running is not None:
                 running.cancel()

@@ -154,9 +154,14 @@ class ConnectionReader:
             elif isinstance(answer, Job):
                 self._start_job(answer, command)
             elif isinstance(answer, GeneratorType):
+                interruptions = conn.interruptions
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
-                await self._take_steps(answer, command)
+                if conn.interruptions == interruptions:
+                    await self._take_steps(answer, command)
+                else:  # the server has changed its role while the earlier answers waited for a full transport
+                    answer.close()
+                    ready = [] if command.is_oneway else [_interrupted(command)]
             else:
                 raise AssertionError(f"a handler of request {command.code} answered {type(answer).__name__}")
         if deferred:  # `_deliver` written out: this runs for every read

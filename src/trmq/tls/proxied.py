@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 import trio
 
-from trmq.host import Address, Buffer, Host, close_and_take
+from trmq.host import Address, Buffer, Host, close_and_take, layers_of
 from trmq.wire.proxy_protocol import BadHeader, parse_header
 
 from .refusals import Refusals
@@ -53,11 +53,10 @@ async def read_proxy_header(host: Host, stream: trio.abc.Stream, trusted: Networ
 
 def when_proxied(stream: trio.abc.Stream, tell: Callable[[Address, Address], None]) -> None:
     """If a header gives an accepted stream other ends, `tell` gets them (local, peer) before the first read returns."""
-    layer: object = stream
-    while layer is not None and type(layer) is not Proxied:
-        layer = getattr(layer, "below", None)
-    if layer is not None:
-        layer.tell = tell
+    for layer in layers_of(stream):
+        if type(layer) is Proxied:
+            layer.tell = tell
+            return
 
 
 class Proxied(trio.abc.Stream):

@@ -26,7 +26,7 @@ from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 from trmq.wire.pop import SPREAD_MAX
 
-from .journal import Span, record_at, span
+from .journal import InFlight, Span, record_at, span
 from .progress import Lease, Place, Progress
 from .service import Pops
 
@@ -212,7 +212,7 @@ class Search:
                 spans.append(span(progress.place, offset, offset + 1, [(offset, lease)], now))
             if new:
                 pops.table.lend(progress, new, first)
-                spans.append(span(progress.place, progress.stated, found.end, [(offset, first) for offset in new], now))
+                spans.append(Span(progress.place, progress.stated, found.end, [InFlight.of(new, first, now)]))
                 progress.stated = progress.next = found.end
                 pops.offsets.commit_pull(progress.name, progress.place.queue_id, found.end)
             pops.moved(progress)
