@@ -215,7 +215,9 @@ async def test_a_lease_goes_on_behind_a_balancer_that_has_a_connection_for_each_
         assert await comes_again(rival, 40) == []
 
 
-@pytest.mark.parametrize(("timeout_s", "pings"), [(5, 2), (PING_GAP_S / 2, 5)], ids=["far deadline", "near deadline"])
+@pytest.mark.parametrize(
+    ("timeout_s", "pings"), [(5, 2), (1, 5), (PING_GAP_S / 2, 5)], ids=["far deadline", "near deadline", "within the gap"]
+)
 async def test_close_responses_share_a_ping_that_comes_in_time(autojump_clock, seed, monkeypatch, timeout_s, pings):
     async with running(seed) as rig:
         await rig.admin.create_topic("Jobs", queues=1)

@@ -39,9 +39,9 @@ READ_BYTES, ANSWER_ROUNDS = 48 << 10, 3
 client works on those responses during the next read. Else all its calls would travel together, and each side would wait for the other."""
 WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
-PING_GAP_S, PING_AHEAD_S = 0.25, 2.0
+PING_GAP_S, PING_AHEAD_S = 0.05, 2.0
 """A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
-`PING_AHEAD_S` before the deadline of one of them."""
+`PING_AHEAD_S` before the deadline of one of them. The gap is short, because a response counts as lost if its connection ends in it."""
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
@@ -202,7 +202,7 @@ class Channel:
             for watches in self.watched, self._unpinged, self._pinged:  # they point back
                 watches.clear()
             self._budget.leave(self)
-            del self._h2, self._nursery  # with their buffers: a session may refer to this object for a while
+            del self._h2, self._nursery  # a session may refer to this object for a while, and would keep their memory
 
     def _take_end_for_answer(self) -> None:
         """Some peers end the connection as soon as they have read a response, and so answer no ping behind it. nginx does that: it has one
@@ -425,12 +425,11 @@ class Channel:
     def _after_ping(self, then: Callable[[], None]) -> None:
         """Call `then` when the peer has answered a ping that leaves from now on."""
         self._unpinged.append((math.inf, then))
-        self._ping_at = -math.inf
         if not self._pinged:
             self._ping()
 
     def _ping_when_due(self) -> None:
-        if self.now >= self._ping_at:
+        if trio.current_time() >= self._ping_at:
             self._ping()
         elif not self._pings_later:
             self._pings_later = True

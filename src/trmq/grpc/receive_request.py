@@ -21,19 +21,19 @@ ATTEMPT_ID_HEAD = bytes([8 << 3 | 2, UUID_BYTES])
 _HEAD_AT = -UUID_BYTES - len(ATTEMPT_ID_HEAD)
 
 
-class ReceiveRequest(msgspec.Struct, frozen=True):
-    """Several calls share its protobuf members, so these must not be changed."""
+class ReceiveRequest(msgspec.Struct, frozen=True, gc=False):
+    """It has no protobuf member. That would keep the whole decoded request in memory, which can take thirty times its size."""
 
     group: str
     topic: str
     broker: str
     queue_id: int
-    resource: pb.Resource
-    """The topic as the client has named it. Each delivered message repeats that."""
     encoded_resource: bytes
-    filter: pb.FilterExpression
+    """The topic as the client has named it. Each delivered message repeats that."""
+    filter_type: int
+    expression: str
     batch_size: int
-    invisible_duration: pb.Time
+    invisible_ms: int
     auto_renew: bool
     wait_ms: int | None
     """The long polling time. Older clients do not send it."""
@@ -61,11 +61,11 @@ def decode_receive_request(data: bytes) -> ReceiveRequest:
         topic=queue.topic.name,
         broker=queue.broker.name,
         queue_id=queue.id,
-        resource=queue.topic,
         encoded_resource=queue.topic.SerializeToString(),
-        filter=request.filter_expression,
+        filter_type=request.filter_expression.type,
+        expression=request.filter_expression.expression,
         batch_size=request.batch_size,
-        invisible_duration=request.invisible_duration,
+        invisible_ms=pb.ms_of(request.invisible_duration),
         auto_renew=request.auto_renew,
         wait_ms=pb.ms_of(request.long_polling_timeout) if request.HasField("long_polling_timeout") else None,
         attempt_id=request.attempt_id,

@@ -146,8 +146,8 @@ class Session:
 
     # --- what the calls show
 
-    def subscribe(self, group: str, topic: str, wish: pb.FilterExpression) -> SubscriptionData:
-        kind, text = SQL92 if wish.type == pb.FilterType.SQL else TAG, wish.expression or ALL_TAGS
+    def subscribe(self, group: str, topic: str, filter_type: int, expression: str) -> SubscriptionData:
+        kind, text = SQL92 if filter_type == pb.FilterType.SQL else TAG, expression or ALL_TAGS
         if group != self.group:
             self.group, self.subscriptions = group, {}
         known = self.subscriptions.get(topic)

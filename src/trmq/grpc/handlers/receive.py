@@ -57,7 +57,7 @@ from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, PLAIN
 
 from .lite import restore_subscriptions
 from .routes import ANY_QUEUE
-from .settle import invisible_ms_of
+from .settle import checked_invisible_ms
 
 log = logging.getLogger("trmq.grpc")
 
@@ -241,7 +241,7 @@ class Receive:
         self.is_rate_limited = CONSUME_RATE in group.attributes
         self._makes_dead_letters = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
         """Whether the endpoint must make the dead letters. trmq's broker makes them itself, and a dead letter does not become one again."""
-        subscription = session.subscribe(group.group_name, self._topic, request.filter)
+        subscription = session.subscribe(group.group_name, self._topic, request.filter_type, request.expression)
         orderly = group.consume_message_orderly
         self._tags = subscription.tags_set
         least_ms = session.shared.config.min_invisible_time_mills_for_recv
@@ -252,7 +252,7 @@ class Receive:
             self._topic,
             request.queue_id if orderly and request.auto_renew else ANY_QUEUE,
             min(max(1, request.batch_size), 1 if needs_single_message else MESSAGES_MAX),
-            LEASE_MS if request.auto_renew else invisible_ms_of(request.invisible_duration, least_ms),
+            LEASE_MS if request.auto_renew else checked_invisible_ms(request.invisible_ms, least_ms),
             poll_time=0,
             init_mode=FROM_LAST,
             exp_type=subscription.expression_type,
@@ -362,7 +362,7 @@ class Receive:
         if not (messages := list(filter(self._admit, self._messages(answer)))):
             return False
         call = self._call
-        topic = self._request.resource
+        topic = pb.Resource.FromString(self._request.encoded_resource)
         ready = [FOUND]
         delivered: list[tuple[str, int]] = []
         for message in messages:

@@ -27,9 +27,9 @@ from trmq.grpc.topics import Topic
 INVISIBLE_MS_MAX = 12 * 3_600_000
 
 
-def invisible_ms_of(time: pb.Time, least_ms: int) -> int:
-    """The client's invisible time in milliseconds. Raises `Refused` if it is out of range, beginning with the words of Apache's proxy."""
-    if (ms := pb.ms_of(time)) < least_ms:
+def checked_invisible_ms(ms: int, least_ms: int) -> int:
+    """Returns the client's invisible time. Raises `Refused` if it is out of range, beginning with the words of Apache's proxy."""
+    if ms < least_ms:
         key = " (minInvisibleTimeMillsForRecv)" if least_ms else ""
         raise Refused(Code.ILLEGAL_INVISIBLE_TIME, f"the invisibleTime is too small: give at least {least_ms} ms{key}")
     if ms > INVISIBLE_MS_MAX:
@@ -61,7 +61,7 @@ def change_invisible_duration(
     session: Session, call: Call, topic: Topic, request: pb.ChangeInvisibleDurationRequest
 ) -> Flow[pb.ChangeInvisibleDurationResponse]:
     """Set a new invisible time, and return the new receipt. A push consumer uses this call as its nack, to report a failure."""
-    ms = invisible_ms_of(request.invisible_duration, 0)
+    ms = checked_invisible_ms(pb.ms_of(request.invisible_duration), 0)
 
     def change(lease: Lease) -> Flow[Receipt]:
         if request.suspend:

@@ -79,7 +79,7 @@ def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscr
             try:
                 session.require_sub(call, user, entry.topic.name, group)
                 topic = yield from shared.topics.get(entry.topic.name)
-                session.subscribe(group, topic.name, entry.expression)
+                session.subscribe(group, topic.name, entry.expression.type, entry.expression.expression)
                 broker = shared.topics.any_broker(topic)
                 found = found or (yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True))
                 break
