@@ -41,7 +41,8 @@ WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
 PING_GAP_S, PING_AHEAD_S = 0.05, 2.0
 """A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
-`PING_AHEAD_S` before the deadline of one of them. The gap is short, because a response counts as lost if its connection ends in it."""
+`PING_AHEAD_S` before the deadline of one of them. The gap is short: a response may count as lost if its connection ends before the
+ping."""
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
