@@ -17,6 +17,7 @@ from turns import CLIENT_CPU, CPU, RATE, Line, add_options, report
 
 GROWTH = Line("growth", "deliveries at full load", LINES["full"].load)
 LOADS = "topics600", "groups20", "full"
+CATCH_UP_MS = 3000
 
 
 @dataclass(frozen=True)
@@ -35,6 +36,12 @@ class DeliveriesSide(ShopSide):
         super().prepare(load)
         self._groups = option_of(load, "--groups", GROUPS)
 
+    def resume(self) -> None:
+        """During a stop, the held pulls of all queues expire, and the client's periodic work becomes due. With 600 topics that takes
+        seconds, so it gets a window that is not measured."""
+        super().resume()
+        self.window(str(CATCH_UP_MS))
+
     def window(self, request: str) -> Window:
         window = super().window(request)
         per_delivery = {figure: window[figure] / self._groups for figure in (CPU, CLIENT_CPU) if window[figure] is not None}
@@ -50,7 +57,7 @@ class GrowthTurns(ShopTurns):
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_options(parser, kinds=None, shapes=False)
-    parser.set_defaults(pairs=6, secs=3, warm_trmq=30, warm_more=30)
+    parser.set_defaults(pairs=5, secs=5, warm_trmq=24, warm_more=16)
     options = parser.parse_args()
     kinds: list[Kind] = [UnderLoad("trmq", options.python, LINES[name]) for name in LOADS]
     report(iter([(GROWTH, GrowthTurns(GROWTH, kinds, options).measure())]), kinds, options, MESSAGES)
