@@ -13,6 +13,7 @@ import struct
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -65,13 +66,18 @@ def skip_on_a_full_disk(folder: Path) -> None:
         pytest.skip(f"SKIPPED LOUDLY: Apache's broker refuses sends on a disk that is over {APACHE_USED_MAX:.0%} full")
 
 
+_promised = deque[int](maxlen=500)
+"""The ports that were given out last. They may not be bound yet: a slave binds its HA port only when it becomes the master."""
+
+
 def free_ports(count: int) -> list[int]:
     """Free ports below the ephemeral range, so that no outgoing connection takes them."""
     found: list[int] = []
     while len(found) < count:
         port = random.randrange(10_000, 30_000)
-        if port not in found and is_free(port):
+        if port not in found and _is_available(port):
             found.append(port)
+            _promised.append(port)
     return found
 
 
@@ -79,7 +85,8 @@ def broker_ports() -> int:
     """A port p such that p, p-2 (fast server) and p+1 (HA) are free."""
     while True:
         (port,) = free_ports(1)
-        if is_free(port - 2) and is_free(port + 1):
+        if _is_available(port - 2) and _is_available(port + 1):
+            _promised.extend((port - 2, port + 1))
             return port
 
 
@@ -89,6 +96,10 @@ def base_port(nodes: int) -> int:
         (port,) = free_ports(1)
         if all(is_free(port + 10 * at) and is_free(port + 10 * at + 1) for at in range(nodes)):
             return port
+
+
+def _is_available(port: int) -> bool:
+    return port not in _promised and is_free(port)
 
 
 def is_free(port: int) -> bool:

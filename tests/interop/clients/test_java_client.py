@@ -307,7 +307,7 @@ def test_offsets_survive_a_restart_of_consumer_and_broker(tmp_path: Path, java_h
         java(do="send", topic="again", messages=[{"body": "1", "keys": f"first-{i}"} for i in range(20)])
         java(do="subscribe", topic="again", group="g", member="m")
         assert len(java(do="received", member="m", count=20, seconds=30)) == 20
-        java(do="stop", member="m")
+        java(do="stop", member="m", await_ms=30_000)
         assert cluster.stop_broker() == 0, cluster.broker.output()
         cluster.start_broker()
         java(do="close_producers")

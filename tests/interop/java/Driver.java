@@ -389,9 +389,12 @@ public class Driver {
         synchronized (all) { return new ArrayList<>(all.subList(Math.min(c.getIntValue("from"), all.size()), all.size())); }
     }
 
+    /** With `await_ms`, running listeners end first. Else the last commit may lack messages that `received` has returned. */
     static Object stop(JSONObject c) {
         Member m = members.remove(c.getString("member"));
-        if (m != null) m.consumer.shutdown();
+        if (m == null) return true;
+        m.consumer.setAwaitTerminationMillisWhenShutdown(c.getIntValue("await_ms", 0));
+        m.consumer.shutdown();
         return true;
     }
 
