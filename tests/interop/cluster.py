@@ -75,7 +75,7 @@ def free_ports(count: int) -> list[int]:
     found: list[int] = []
     while len(found) < count:
         port = random.randrange(10_000, 30_000)
-        if port not in found and _is_available(port):
+        if _is_available(port):
             found.append(port)
             _promised.append(port)
     return found

@@ -146,7 +146,7 @@ class Service:
         try:
             if rpc is CHANGE:  # its refusal repeats the receipt
                 request = rpc.request.FromString(data)
-            user = shared.access.known_user(call) or (yield from shared.access.user_of(call))
+            user = yield from shared.access.user_of(call)
             request, data = request or (rpc.read or rpc.request.FromString)(data), b""
             session = self._session(call, user)
             if rpc.handler is not None:

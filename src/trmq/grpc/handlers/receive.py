@@ -100,9 +100,8 @@ def _receive(session: Session, call: Call, topic: Topic, request: ReceiveRequest
         yield from session.shared.tasks.wait(trio.lowlevel.checkpoint, (session, "read"))
     session.got_message_at = trio.current_time()
     # An operator may have revoked the user's right during the long polling. The check at the start of the call is too old.
-    access = session.shared.access
     try:
-        session.require_sub(call, access.known_user(call) or (yield from access.user_of(call)), topic.name, request.group)
+        session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group)
     except TrmqError:
         receive.give_back(popped)
         raise
