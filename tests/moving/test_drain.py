@@ -7,15 +7,17 @@ import trio
 
 from client.lab import running, take
 from trmq.cli.tools.ha_cluster import forget_group
+from trmq.client.admin.key_query import KeyQuery
 from trmq.errors import ConfigError, ConnectionLost, SendFailed
-from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, timers, undo_drain
+from trmq.message import BENCHMARK_TOPIC, TIMER_TOPIC, MessageQueue
+from trmq.moving import DrainOptions, Ordered, Session, add_group, copies, drain_groups, timers, undo_drain
 from trmq.moving.broker_group import BrokerGroup
 from trmq.survey.waiting import pending_timers
 from trmq_lab.moving_shop import Lines
 
 OLD = MessageQueue("orders", "a", 0)
 DAY_S = 86_400
+SLAVE_OF_B = {"broker_name": "b", "broker_role": "SLAVE", "broker_id": 1}
 
 
 @asynccontextmanager
@@ -176,14 +178,62 @@ async def test_the_state_in_a_compaction_topic_is_given_up_only_by_force(autojum
         assert (await drain(mq, force=True, ordered=Ordered.ignore))[1]
 
 
-async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_clock):
+def before_first_copy(monkeypatch, action):
+    """Run `action` when the drain has found no copy at the target, and is about to send one."""
+    actions, send = [action], copies.send
+
+    async def sending(broker, queue, *message):
+        if queue.topic != BENCHMARK_TOPIC and actions:
+            actions.pop()()
+            await trio.sleep(0.1)
+        await send(broker, queue, *message)
+
+    monkeypatch.setattr(copies, "send", sending)
+
+
+async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_clock, monkeypatch):
+    """Two drains run at once. One sends the copy, and the other finds it."""
+    delays_s, any_is = iter([0, 10]), KeyQuery.any_is
+
+    async def look_late(*arguments):
+        await trio.sleep(next(delays_s, 0))
+        return await any_is(*arguments)
+
+    monkeypatch.setattr(KeyQuery, "any_is", look_late)
     async with two_groups(broker_role="SYNC_MASTER") as (lab, mq, producer):
+        await lab.start_broker("b1", **SLAVE_OF_B)
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
-        assert not (await drain(mq, seconds=20))[1]
+        before_first_copy(monkeypatch, lambda: lab.crash("b1"))
+        async with trio.open_nursery() as nursery:
+            for _ in range(2):
+                nursery.start_soon(drain, mq)
         assert await timer_keys(mq) == [("a", "far"), ("b", "far")]
-        await lab.start_broker("b1", broker_name="b", broker_role="SLAVE", broker_id=1)
+        await lab.start_broker("b1", **SLAVE_OF_B)
         assert (await drain(mq))[1]
         assert await timer_keys(mq) == [("b", "far")]
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+@pytest.mark.parametrize("kind", ["timer", "dead letter"])
+async def test_a_copy_that_waits_for_a_slow_slave_is_not_sent_again(autojump_clock, monkeypatch, kind, interrupted):
+    async with two_groups(broker_role="SYNC_MASTER") as (lab, mq, producer), trio.open_nursery() as nursery:
+        await lab.start_broker("b1", **SLAVE_OF_B)
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S if kind == "timer" else None)
+        if kind == "dead letter":
+            async with mq.consumer("orders", group="billing", from_where="first") as consumer:
+                await (await anext(consumer)).nack(delay_level=-1)
+        slave = lab.world.host("broker-b1")
+
+        async def stall():
+            slave.pause()
+            await trio.sleep(3 if interrupted else 10)
+            slave.resume()
+
+        before_first_copy(monkeypatch, lambda: nursery.start_soon(stall))
+        if interrupted:
+            assert not (await drain(mq, seconds=1))[1]
+        assert (await drain(mq))[1]
+        assert lab.brokers["b"].store.queue(TIMER_TOPIC if kind == "timer" else "%DLQ%billing", 0).max_offset == 1
 
 
 async def test_the_timers_of_a_deleted_topic_do_not_move_into_its_successor(autojump_clock):

@@ -37,6 +37,8 @@ class BrokerGroup:
     tables: BrokerTables
     topics: dict[str, TopicConfig]
     static_topics: frozenset[str]
+    is_settled: bool = False
+    """Whether all that the master had stored when it was read is known to be safe. After a failure, read the group again."""
 
     @classmethod
     async def read(cls, admin: Admin, name: str, members: GroupAddresses) -> BrokerGroup:

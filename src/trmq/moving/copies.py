@@ -39,17 +39,24 @@ async def copy_once(target: BrokerGroup, queue: MessageQueue, original: StoredMe
         """Or the very original: a dead letter may return to the group that it came from."""
         return origin in (message.properties.get(names.MOVED_FROM), place_of(target.name, message))
 
+    if not target.is_settled:
+        await _settle(target)  # the key index does not show a copy of an earlier try while it waits for a slow slave
     stored_in = queue.topic if due_ms is None else names.TIMER_TOPIC
     only_there = TopicRoute(stored_in, (), (), {target.name: {MASTER: target.tables.address}})
     if await KeyQuery(key, unique=True).any_is(is_copy, target.admin._groups, only_there):
-        # The earlier try may have ended before the slaves or the disk had the copy. SEND_OK for a later record covers it.
-        barrier = {names.UNIQ_KEY: target.admin._instance.new_key()}
-        await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", barrier, {})
+        await _settle(target)  # the copy may have arrived since, from a second drain, and the original is about to be given up
         return
     properties = {name: value for name, value in original.properties.items() if name not in NOT_COPIED}
     properties |= {names.UNIQ_KEY: key, names.MOVED_FROM: origin} | ({} if due_ms is None else {names.TIMER_DELIVER_MS: str(due_ms)})
     kept = {"f": original.sys_flag & BODY_FLAGS, "g": original.born_ms, "h": original.flag, "j": original.reconsume_times}
     await send(target, queue, original.body, properties, {name: str(value) for name, value in kept.items()})
+
+
+async def _settle(target: BrokerGroup) -> None:
+    """Returns when the slaves and the disk have all that the master has stored. SEND_OK for a later record shows that."""
+    barrier = {names.UNIQ_KEY: target.admin._instance.new_key()}
+    await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", barrier, {})
+    target.is_settled = True
 
 
 async def send(broker: BrokerGroup, queue: MessageQueue, body: bytes, properties: Mapping[str, str], fields: Mapping[str, str]) -> None:
