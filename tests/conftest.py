@@ -28,6 +28,8 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of p
 sys.dont_write_bytecode = False
 os.environ.setdefault("PYTHONHASHSEED", "0")  # for the workers, and for the processes that tests start
 
+pytest.register_assert_rewrite("interop", "process")  # no seed replays real processes, so their helpers' assertions must show the values
+
 EXAMPLES = {"dev": 100, "ci": 100, "long": 3000}
 """Hypothesis's examples for each test, by profile."""
 

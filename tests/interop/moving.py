@@ -136,8 +136,10 @@ class Site(Group):
         assert self.dead_letters() == [f"dead-{number}" for number in range(DEAD_LETTERS)]
         if days := shop.read().acked("days"):
             timers = json.loads(self.run("message", "timers", PLAIN, "--max", 1000, "-o", "json"))
-            waiting = Counter(key for timer in timers for key in timer["keys"])
-            assert {send.key: waiting[send.key] for send in days if waiting[send.key] != 1} == {}
+            waiting = Counter((key, timer["born_ms"]) for timer in timers for key in timer["keys"])
+            assert {send.key for send in days} - {key for key, _ in waiting} == set(), "timers are lost"
+            # A producer's retry after a master's death may store a timer twice (P-DUP-2). Each try has its own born time; a copy keeps it.
+            assert [timer for timer, count in waiting.items() if count > 1] == [], "the drain has copied timers twice"
         assert not any(key.startswith("days-") for key in shop.received)
         print(f"{sum(map(len, shop.sends.values())):,} sends, {shop.redelivered:,} redelivered, {len(shop.overtaken()):,} overtaken")
 
