@@ -138,7 +138,7 @@ class Site(Group):
             timers = json.loads(self.run("message", "timers", PLAIN, "--max", 1000, "-o", "json"))
             waiting = Counter((key, timer["born_ms"]) for timer in timers for key in timer["keys"])
             assert {send.key for send in days} - {key for key, _ in waiting} == set(), "timers are lost"
-            # A producer's retry after a master's death may store a timer twice (P-DUP-2). Each try has its own born time; a copy keeps it.
+            # A producer's retry after a master's death may store a timer twice (P-DUP-2, P-DUP-R6), each time with its own born time.
             assert [timer for timer, count in waiting.items() if count > 1] == [], "the drain has copied timers twice"
         assert not any(key.startswith("days-") for key in shop.received)
         print(f"{sum(map(len, shop.sends.values())):,} sends, {shop.redelivered:,} redelivered, {len(shop.overtaken()):,} overtaken")

@@ -1,6 +1,7 @@
 """`drain_groups` in a simulated cluster. `trmq_lab.features.moving` plays it under faults."""
 
 from contextlib import asynccontextmanager
+from random import Random
 
 import pytest
 import trio
@@ -99,12 +100,35 @@ async def test_a_far_timer_moves_whole_and_a_recalled_one_does_not(autojump_cloc
         await producer.recall(await producer.send("orders", b"x", queue=OLD, delay=500, keys="recalled"))
         lab.brokers["a"].timers.roll(lab.brokers["a"].store.max_phy)
         await mq.admin.update_broker_config(lab.address("a"), {"recallMessageEnable": recalls})
+        (original,) = (await pending_timers(mq, "orders"))["rows"]
+        await trio.sleep(1)
         assert (await drain(mq))[1]
         assert await timer_keys(mq) == [("b", "kept")]
         async with mq.consumer("orders", group="billing", filter="paid") as consumer:
             (got,) = await take(consumer, 1, within=600)
         assert due_at <= trio.current_time() < due_at + 2
         assert (got.message_id, got.body, got.flag, got.user_properties) == (sent.message_id, body, 3, {"customer": "7"})
+        assert got.born_ms == original["born_ms"]
+
+
+async def test_a_timer_whose_file_expires_between_scan_and_copy_still_moves(autojump_clock, monkeypatch):
+    async with two_groups() as (lab, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+        for number in range(30):
+            await producer.send("orders", Random(number).randbytes(100_000), queue=OLD)
+        broker, disk, copy = lab.brokers["a"], lab.world.host("broker-a").disk, timers._copy
+
+        async def copy_after_the_disk_has_filled(*arguments):
+            while not broker.store.min_phy:
+                disk.capacity = disk.used * 100 // 88
+                await broker.store_service.cleaner.expire()
+                await trio.sleep(1)
+            disk.capacity = None
+            await copy(*arguments)
+
+        monkeypatch.setattr(timers, "_copy", copy_after_the_disk_has_filled)
+        assert (await drain(mq, seconds=150))[1]
+        assert await timer_keys(mq) == [("b", "far")]
 
 
 async def test_a_drain_that_fails_between_copy_and_recall_makes_no_second_copy(autojump_clock, monkeypatch):
@@ -185,7 +209,6 @@ def before_first_copy(monkeypatch, action):
     async def sending(broker, queue, *message):
         if queue.topic != BENCHMARK_TOPIC and actions:
             actions.pop()()
-            await trio.sleep(0.1)
         await send(broker, queue, *message)
 
     monkeypatch.setattr(copies, "send", sending)
@@ -218,10 +241,12 @@ async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_cloc
 async def test_a_copy_that_waits_for_a_slow_slave_is_not_sent_again(autojump_clock, monkeypatch, kind, interrupted):
     async with two_groups(broker_role="SYNC_MASTER") as (lab, mq, producer), trio.open_nursery() as nursery:
         await lab.start_broker("b1", **SLAVE_OF_B)
-        await producer.send("orders", b"x", queue=OLD, delay=DAY_S if kind == "timer" else None)
+        for _ in range(3):
+            await producer.send("orders", b"x", queue=OLD, delay=DAY_S if kind == "timer" else None)
         if kind == "dead letter":
             async with mq.consumer("orders", group="billing", from_where="first") as consumer:
-                await (await anext(consumer)).nack(delay_level=-1)
+                for _ in range(3):
+                    await (await anext(consumer)).nack(delay_level=-1)
         slave = lab.world.host("broker-b1")
 
         async def stall():
@@ -233,7 +258,7 @@ async def test_a_copy_that_waits_for_a_slow_slave_is_not_sent_again(autojump_clo
         if interrupted:
             assert not (await drain(mq, seconds=1))[1]
         assert (await drain(mq))[1]
-        assert lab.brokers["b"].store.queue(TIMER_TOPIC if kind == "timer" else "%DLQ%billing", 0).max_offset == 1
+        assert lab.brokers["b"].store.queue(TIMER_TOPIC if kind == "timer" else "%DLQ%billing", 0).max_offset == 3
 
 
 async def test_the_timers_of_a_deleted_topic_do_not_move_into_its_successor(autojump_clock):

@@ -44,7 +44,7 @@ async def copy_once(target: BrokerGroup, queue: MessageQueue, original: StoredMe
     stored_in = queue.topic if due_ms is None else names.TIMER_TOPIC
     only_there = TopicRoute(stored_in, (), (), {target.name: {MASTER: target.tables.address}})
     if await KeyQuery(key, unique=True).any_is(is_copy, target.admin._groups, only_there):
-        await _settle(target)  # the copy may have arrived since, from a second drain, and the original is about to be given up
+        await _settle(target)  # a delayed request may have stored the copy since, and the original is given up next
         return
     properties = {name: value for name, value in original.properties.items() if name not in NOT_COPIED}
     properties |= {names.UNIQ_KEY: key, names.MOVED_FROM: origin} | ({} if due_ms is None else {names.TIMER_DELIVER_MS: str(due_ms)})
@@ -53,7 +53,7 @@ async def copy_once(target: BrokerGroup, queue: MessageQueue, original: StoredMe
 
 
 async def _settle(target: BrokerGroup) -> None:
-    """Returns when the slaves and the disk have all that the master has stored. SEND_OK for a later record shows that."""
+    """Returns when all that the master has stored is as safe as an acknowledged message. SEND_OK for a later record shows that."""
     barrier = {names.UNIQ_KEY: target.admin._instance.new_key()}
     await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", barrier, {})
     target.is_settled = True

@@ -188,7 +188,7 @@ class Drain:
             await watch.timers.scan(source, spans[TIMER_TOPIC, 0], lambda left: session.report.status(f"reading timers: {left:,} to go"))
             await watch.timers.move(source, homes, self._far_ms, partial(self._count_moved, TIMERS))
         except TrmqError:
-            del self._watches[source.name]  # the same master may return with a shorter log
+            del self._watches[source.name]  # the same master may return with a shorter log, or a scanned record has expired
             raise
         if others:
             await move_dead_letters(source, others[0], await unmoved(source, spans), partial(self._count_moved, DEAD_LETTERS))

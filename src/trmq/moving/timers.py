@@ -17,7 +17,7 @@ from trmq import message as names
 from trmq.client.core.parallel import ask_together
 from trmq.errors import RemoteRefused
 from trmq.message import TIMER_TOPIC, MessageQueue, StoredMessage
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.recall import RecallHandle, first_offset
 
 from .broker_group import BrokerGroup
@@ -133,17 +133,26 @@ def _identity(record: StoredMessage) -> str:
 
 async def _copy(source: BrokerGroup, timer: Timer, slot: Slot, homes: Sequence[BrokerGroup]) -> None:
     target = homes[zlib.crc32(slot.key.encode()) % len(homes)]  # a repeated run must look for the copy in the same group
-    for record in (await source.records(TIMER_TOPIC, 0, timer.offset, 1))[0]:
-        asked = record.properties.get(names.TIMER_DELIVER_MS, "")
-        due_ms = int(asked) if asked.isdecimal() and 0 < int(asked) - slot.out_ms <= SLOT_MS else slot.out_ms + SLOT_MS
-        if not target.separates_routes:
-            due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
-        queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums
-        # A timer may leave this group twice. The copy of its first stay has been recalled since, and must not count.
-        way_here = zlib.crc32(record.properties.get(names.MOVED_FROM, "").encode())
-        origin = f"{source.name}:{slot.out_ms}:{_identity(record)}:{way_here}"
-        with target.naming(f"a timer of {timer.topic}"):
-            await copy_once(target, MessageQueue(timer.topic, target.name, queue_id), record, origin, due_ms)
+    record = await _record_of(source, timer)
+    asked = record.properties.get(names.TIMER_DELIVER_MS, "")
+    due_ms = int(asked) if asked.isdecimal() and 0 < int(asked) - slot.out_ms <= SLOT_MS else slot.out_ms + SLOT_MS
+    if not target.separates_routes:
+        due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
+    queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums
+    # A timer may leave this group twice. The copy of its first stay has been recalled since, and must not count.
+    way_here = zlib.crc32(record.properties.get(names.MOVED_FROM, "").encode())
+    origin = f"{source.name}:{slot.out_ms}:{_identity(record)}:{way_here}"
+    with target.naming(f"a timer of {timer.topic}"):
+        await copy_once(target, MessageQueue(timer.topic, target.name, queue_id), record, origin, due_ms)
+
+
+async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
+    """Raises `RemoteRefused` if the record is gone. The drain then reads the whole queue again."""
+    page, _ = await source.records(TIMER_TOPIC, 0, timer.offset, 1)
+    if not page or page[0].queue_offset != timer.offset:
+        # Since the scan, the broker has rolled the timer and deleted the old file. A recall would cancel the rolled copy too.
+        raise RemoteRefused(ResponseCode.PULL_OFFSET_MOVED, f"{source.name} has deleted the old record of a timer of {timer.topic}")
+    return page[0]
 
 
 async def _recall(source: BrokerGroup, topic: str, slot: Slot) -> None:
