@@ -150,7 +150,7 @@ async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
     """Raises `RemoteRefused` if the record is gone. The drain then reads the whole queue again."""
     page, _ = await source.records(TIMER_TOPIC, 0, timer.offset, 1)
     if not page or page[0].queue_offset != timer.offset:
-        # Since the scan, the broker has rolled the timer and deleted the old file. A recall would cancel the rolled copy too.
+        # Since the scan, the broker has deleted the file. It may have rolled the timer, and a recall would cancel that copy too.
         raise RemoteRefused(ResponseCode.PULL_OFFSET_MOVED, f"{source.name} has deleted the old record of a timer of {timer.topic}")
     return page[0]
 
