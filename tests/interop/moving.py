@@ -115,6 +115,9 @@ class Site(Group):
         """Enters when each way has worked, and the dead letters are made."""
         for topic in PLAIN, ORDERED:
             self.run("topic", "create", topic, "--queues", 4)
+            # Without an offset, Java's consumer starts at the end. At Apache's broker it then skips a message that beats its first pull.
+            self.run("group", "create", topic)
+            self.run("group", "reset", topic, topic, "earliest", "--yes")
         with closing(Shop(client, proxy or self.name_server, self.folder / "shop", timers=timers)) as shop:
             ways = set(shop.ways) - {"later"}
             wait_for(lambda: {key.partition("-")[0] for key in shop.read().received} >= ways, "the application works", 180)
@@ -131,7 +134,11 @@ class Site(Group):
         wait_for(lambda: all(shop.read().acked(way, since) for way in shop.ways), "each way works at the end")
         assert {shop.acked(way)[-1].port for way in ("sync", "async", "selector")} <= ports
         shop.end_sends()
-        wait_for(lambda: not shop.read().missing(), "each acknowledged message arrives", 180)
+        try:
+            wait_for(lambda: not shop.read().missing(), "each acknowledged message arrives", 180)
+        except AssertionError as error:
+            error.add_note(f"missing: {shop.missing()[:20]}")
+            raise
         assert shop.early() == []
         assert self.dead_letters() == [f"dead-{number}" for number in range(DEAD_LETTERS)]
         if days := shop.read().acked("days"):
