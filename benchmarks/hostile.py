@@ -30,7 +30,7 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src"), str(ROOT / "benchmarks")
 
 from flat import create, request, send_request  # noqa: E402
 
-from interop.cluster import broker_ports, free_ports  # noqa: E402
+from interop.cluster import free_port, free_ports  # noqa: E402
 
 SENDERS, EVERY_S = 64, 0.05
 MIB = 1 << 20
@@ -352,7 +352,7 @@ def main() -> None:
     rows = ["| attack | sends | p50 ms | p99 ms | p99.9 ms | longest ms | most memory, MiB |", "| --- |" + " ---: |" * 6]
     print(*rows, sep="\n", flush=True)
     with tempfile.TemporaryDirectory(prefix="hostile-") as folder:
-        port = broker_ports()
+        port = free_port()
         ports = Ports(port, port - 2, free_ports(1)[0])
         server = start(Path(folder), ports)
         try:

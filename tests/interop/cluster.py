@@ -13,8 +13,8 @@ import struct
 import subprocess
 import sys
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -66,40 +66,34 @@ def skip_on_a_full_disk(folder: Path) -> None:
         pytest.skip(f"SKIPPED LOUDLY: Apache's broker refuses sends on a disk that is over {APACHE_USED_MAX:.0%} full")
 
 
-_promised = deque[int](maxlen=500)
-"""The ports that were given out last. They may not be bound yet: a slave binds its HA port only when it becomes the master."""
+def _own_ports() -> list[int]:
+    """This pytest worker's share of the ports between the servers' defaults and the ephemeral ones, which outgoing connections take."""
+    worker, workers = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]), int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    size = 18_000 // workers
+    first = 12_000 + worker % workers * size
+    start = first + random.SystemRandom().randrange(size)  # another run on this machine begins elsewhere
+    return [*range(start, first + size), *range(first, start)]
+
+
+_ports = cycle(_own_ports())
+"""They are given out in turn, because an earlier one may not be bound yet: a slave binds its HA port only when it becomes the master."""
+
+
+def free_port(above: int = 1) -> int:
+    """A port with two free ones below it and `above` free ones above it. A broker on port p also takes p-2 (fast server) and p+1 (HA)."""
+    while True:
+        block = list(islice(_ports, 3 + above))
+        if block == sorted(block) and all(map(is_free, block)):
+            return block[2]
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports below the ephemeral range, so that no outgoing connection takes them."""
-    found: list[int] = []
-    while len(found) < count:
-        port = random.randrange(10_000, 30_000)
-        if _is_available(port):
-            found.append(port)
-            _promised.append(port)
-    return found
-
-
-def broker_ports() -> int:
-    """A port p such that p, p-2 (fast server) and p+1 (HA) are free."""
-    while True:
-        (port,) = free_ports(1)
-        if _is_available(port - 2) and _is_available(port + 1):
-            _promised.extend((port - 2, port + 1))
-            return port
+    return [free_port() for _ in range(count)]
 
 
 def base_port(nodes: int) -> int:
     """A `--base-port` for `trmq dev`. Without one it probes the default ports, as `trmq demo` may do in another worker at that moment."""
-    while True:
-        (port,) = free_ports(1)
-        if all(is_free(port + 10 * at) and is_free(port + 10 * at + 1) for at in range(nodes)):
-            return port
-
-
-def _is_available(port: int) -> bool:
-    return port not in _promised and is_free(port)
+    return free_port(above=10 * nodes)
 
 
 def is_free(port: int) -> bool:
@@ -227,7 +221,7 @@ class Broker(ServerProcess):
         super().__init__(command(kind, "broker", self.conf, folder, java), folder, environment(kind, folder))
 
     def choose_ports(self) -> None:
-        self.port = broker_ports()
+        self.port = free_port()
 
     def start(self) -> None:
         conf = (

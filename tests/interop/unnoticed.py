@@ -26,7 +26,7 @@ import trmq.sync
 
 from . import election_log, jvm, network
 from .applications import CLIENTS, Application, Send, create_topics, program
-from .cluster import LOOPBACK, Broker, Group, ServerProcess, call, free_ports, is_free
+from .cluster import LOOPBACK, Broker, Group, ServerProcess, call, free_port
 from .elections import WINDOW, elected_master, three_brokers
 from .pair import now_ms, wait_for
 
@@ -37,18 +37,10 @@ PROXY_PORTS = 48
 """Enough for two groups."""
 
 
-def proxy_port() -> int:
-    """A port with free ones above it."""
-    while True:
-        (port,) = free_ports(1)
-        if all(map(is_free, range(port, port + PROXY_PORTS))):
-            return port
-
-
 @contextmanager
 def proxy_of(group: Group, *options: str, name: str = "proxy") -> Iterator[tuple[ServerProcess, str]]:
     """Run `trmq proxy` in front of a running group. Yields the process and its name server address."""
-    port, home = proxy_port(), group.folder / name
+    port, home = free_port(above=PROXY_PORTS), group.folder / name
     command = [sys.executable, "-m", "trmq", "proxy", "--namesrv", group.name_server, "--remoting-port", str(port), *options]
     server = ServerProcess(command, home, {"HOME": str(home)})
     server.start()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import broker_ports, is_free
+from interop.cluster import free_port
 from process.groups import serving
 from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq, wait_until
 from tls.certificates import Authority
@@ -40,10 +40,7 @@ def bodies(name_server: str, topic: str) -> list[str]:
 
 
 def ports_for_two() -> int:
-    while True:
-        port = broker_ports()
-        if port < 65000 and all(is_free(port + 10 + offset) for offset in (-2, 0, 1)):
-            return port
+    return free_port(above=11)
 
 
 def test_each_group_has_the_settings_and_its_own_name_ports_and_store(tmp_path: Path) -> None:
