@@ -50,9 +50,9 @@ USERS = {
 
 
 def free_port():
-    """Below the ports of outgoing connections. A broker also takes the port two below its own."""
+    """Below the servers' default ports, and those of the other tests. A broker also takes the port two below its own."""
     while True:
-        port = random.SystemRandom().randrange(10_000, 30_000)
+        port = random.SystemRandom().randrange(10_000, 10_800)
         with suppress(OSError), socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port - 2)):
             return port
 
