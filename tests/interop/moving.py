@@ -13,11 +13,12 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 from manual_pages import section
 from process.server import CLEAN_ENV, SEND, send_fields, trmq
+from trmq.wire.codes import RequestCode
 
 from . import jvm
 from .applications import Application, Send
@@ -25,7 +26,7 @@ from .cluster import Broker, Group, ServerProcess, call, command, environment, f
 from .pair import now_ms, wait_for
 
 NAME, PLAIN, ORDERED = "shop", "shop-plain", "shop-ordered"
-SHARDING_KEYS, DEAD_LETTERS = 7, 3
+QUEUES, SHARDING_KEYS, DEAD_LETTERS = 4, 7, 3
 TIMERS_MS = {"soon": 4_000, "later": 45_000}
 COMMAND_S = 400
 KEYS = {"transactionCheckInterval": 5_000, "autoCreateTopicEnable": "false"}
@@ -110,14 +111,19 @@ class Site(Group):
         new.start()
         new.wait_until(lambda: call(self.ns_ports[number], 106), "trmq's name server")
 
+    def create_topic_and_group(self, name: str) -> None:
+        """Without an offset, Java's consumer starts at the end. At Apache's broker it then skips a message that beats its first pull."""
+        self.run("topic", "create", name, "--queues", QUEUES)
+        self.run("group", "create", name)
+        for broker_name, queue_id in product({broker.settings["brokerName"] for broker in self.brokers}, range(QUEUES)):
+            offset = {"consumerGroup": name, "topic": name, "queueId": str(queue_id), "commitOffset": "0"}
+            assert call(self.master(broker_name).port, RequestCode.UPDATE_CONSUMER_OFFSET, offset)[0] == 0  # Apache 4 refuses a reset here
+
     @contextmanager
     def application(self, client: str, *, timers: bool, proxy: str = "") -> Iterator[Shop]:
         """Enters when each way has worked, and the dead letters are made."""
         for topic in PLAIN, ORDERED:
-            self.run("topic", "create", topic, "--queues", 4)
-            # Without an offset, Java's consumer starts at the end. At Apache's broker it then skips a message that beats its first pull.
-            self.run("group", "create", topic)
-            self.run("group", "reset", topic, topic, "earliest", "--yes")
+            self.create_topic_and_group(topic)
         with closing(Shop(client, proxy or self.name_server, self.folder / "shop", timers=timers)) as shop:
             ways = set(shop.ways) - {"later"}
             wait_for(lambda: {key.partition("-")[0] for key in shop.read().received} >= ways, "the application works", 180)
