@@ -30,7 +30,7 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src"), str(ROOT / "benchmarks")
 
 from flat import create, request, send_request  # noqa: E402
 
-from interop.cluster import free_port, free_ports  # noqa: E402
+from interop.cluster import free_port  # noqa: E402
 
 SENDERS, EVERY_S = 64, 0.05
 MIB = 1 << 20
@@ -353,7 +353,7 @@ def main() -> None:
     print(*rows, sep="\n", flush=True)
     with tempfile.TemporaryDirectory(prefix="hostile-") as folder:
         port = free_port()
-        ports = Ports(port, port - 2, free_ports(1)[0])
+        ports = Ports(port, port - 2, free_port())
         server = start(Path(folder), ports)
         try:
             create(port, "small", 4)

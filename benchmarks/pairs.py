@@ -25,7 +25,7 @@ ROOT = Path(__file__).parent.parent
 sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
 
 from interop import jvm  # noqa: E402
-from interop.cluster import SMALL, ServerProcess, free_port, free_ports  # noqa: E402
+from interop.cluster import SMALL, ServerProcess, free_port  # noqa: E402
 
 JVM_APACHE = {
     "namesrv": ["-Xms256m", "-Xmx256m", "-XX:+UseG1GC"],
@@ -53,7 +53,7 @@ class Pair:
         **both: Any,
     ) -> None:
         self.kind, self.folder, self.profile = kind, folder, profile
-        self.ns_port, self.port, self.slave_port = free_ports(1)[0], free_port(), free_port()
+        self.ns_port, self.port, self.slave_port = free_port(), free_port(), free_port()
         folder.mkdir(parents=True, exist_ok=True)
         common = SMALL | SETTINGS | {"namesrvAddr": self.name_server} | both
         self.ns = self._node("namesrv", "namesrv", {"listenPort": self.ns_port})

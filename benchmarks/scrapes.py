@@ -24,7 +24,7 @@ from pairs import OK, ORDINARY, SEND, Connection, create_topic, send, send_field
 from sides import Kind, prepared, touch_memory
 from turns import mean_ratio
 
-from interop.cluster import Cluster, free_ports, request
+from interop.cluster import Cluster, free_port, request
 from trmq.common.record import decode_records
 
 TOPICS, QUEUES = 1000, 10
@@ -60,7 +60,7 @@ def slowest_send(conn: Connection, done: Callable[[], object]) -> float:
 
 
 def scrapes(kind: Kind) -> None:
-    (port,) = free_ports(1)
+    port = free_port()
     with ExitStack() as stack:
         cluster = stack.enter_context(prepared(kind, "single", {"metricsPort": port})).start()
         conn, command = stack.enter_context(Connection(cluster.port)), [sys.executable, "-c", SCRAPER, str(port)]

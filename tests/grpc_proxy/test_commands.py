@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 import trustme
 
-from interop.cluster import base_port, free_ports
+from interop.cluster import base_port, free_port
 from process.server import SMALL_STORE_ENV, trmq
 from trmq.cli import run
 from trmq.grpc import schema as pb
@@ -74,12 +74,12 @@ def test_the_port_has_the_certificate_and_the_mode_of_its_broker(tmp_path):
 
 
 def test_the_port_of_one_group_reaches_the_other(tmp_path):
-    with started(*SERVE, "--store", tmp_path, "--groups", 2, "--grpc-port", *free_ports(1)) as endpoint:
+    with started(*SERVE, "--store", tmp_path, "--groups", 2, "--grpc-port", free_port()) as endpoint:
         assert sent(endpoint, 8) == [0] * 8
 
 
 def test_dev_runs_a_proxy(tmp_path):
-    ports = "--base-port", base_port(2), "--grpc-port", *free_ports(1)
+    ports = "--base-port", base_port(2), "--grpc-port", free_port()
     with started("dev", "--slaves", 0, "--role", "async_master", "--folder", tmp_path, *ports) as endpoint:
         assert sent(endpoint) == [0]
 

@@ -83,7 +83,8 @@ def free_port(above: int = 1) -> int:
     """A port with two free ones below it and `above` free ones above it. A broker on port p also takes p-2 (fast server) and p+1 (HA)."""
     while True:
         block = list(islice(_ports, 3 + above))
-        if block == sorted(block) and all(map(is_free, block)):
+        has_wrapped = block != sorted(block)
+        if not has_wrapped and all(map(is_free, block)):
             return block[2]
 
 

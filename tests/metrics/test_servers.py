@@ -9,7 +9,7 @@ import uuid
 
 import pytest
 
-from interop.cluster import free_ports
+from interop.cluster import free_port
 from metrics.scraping import Scrape, get
 from process.server import SMALL_STORE_ENV, trmq, wait_until
 from programs import need
@@ -27,7 +27,7 @@ SERVERS = {
 
 @pytest.mark.parametrize("words", SERVERS)
 def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path):
-    command = [sys.executable, "-m", "trmq", *words.format(*free_ports(1)).split(), "--metrics-port", "0", "--end-with", "stdin"]
+    command = [sys.executable, "-m", "trmq", *words.format(free_port()).split(), "--metrics-port", "0", "--end-with", "stdin"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(f"\0{(name := uuid.uuid4())}")
         systemd.settimeout(60)

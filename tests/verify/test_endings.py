@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import free_ports
+from interop.cluster import free_port
 from process.server import trmq
 from trmq.cli import run
 from verify.lab import ProcessRig, begin, finish, started
@@ -105,7 +105,7 @@ def test_what_is_no_cluster_is_one_sentence() -> None:
     finally:
         one()
         two()
-    (nobody,) = free_ports(1)
+    nobody = free_port()
     found = trmq("verify", "-n", f"127.0.0.1:{nobody}")
     assert (found.code, "no name server can be reached" in found.sentence) == (3, True), found.err
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cli.test_words import APACHE_BROKER
-from interop.cluster import call, free_port, free_ports
+from interop.cluster import call, free_port
 from process.server import CLEAN_ENV, SMALL_STORE_ENV, Server, trmq, wait_until
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,7 @@ def line(process: subprocess.Popen[str]) -> str:
 
 
 def test_apaches_own_files_start_a_name_server_and_a_broker(run: Callable[..., subprocess.Popen[str]], tmp_path: Path) -> None:
-    (ns_port,) = free_ports(1)
+    ns_port = free_port()
     port = free_port()
     (tmp_path / "namesrv.conf").write_text(f"listenPort={ns_port}\nserverWorkerThreads = 8\n")
     (tmp_path / "broker.conf").write_text(

@@ -5,7 +5,7 @@ from collections import defaultdict
 from contextlib import suppress
 
 import trmq
-from interop.cluster import Cluster, free_ports
+from interop.cluster import Cluster, free_port
 from interop.conftest import WITH_TIMERS
 from metrics.scraping import Scrape, get
 
@@ -25,7 +25,7 @@ EQUAL = {
 
 
 def after_some_work(kind, folder):
-    (port,) = free_ports(1)
+    port = free_port()
     cluster = Cluster(kind, folder / kind, metricsExporterType="PROM", metricsPromExporterPort=port, **WITH_TIMERS[kind]).start()
     try:
         with trmq.sync.connect(cluster.name_server) as mq, mq.producer(group="shop", checker=lambda message: None) as producer:

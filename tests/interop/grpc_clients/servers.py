@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from interop.cluster import LOOPBACK, Group, ServerProcess, free_ports
+from interop.cluster import LOOPBACK, Group, ServerProcess, free_port
 
 SHORT_TIMES = "--set", "minInvisibleTimeMillsForRecv=1000"
 
@@ -24,14 +24,14 @@ def serving(group: Group, *, proxy: bool) -> Iterator[str]:
         stack.callback(group.stop)
         if proxy:
             group.start()
-            (port,) = free_ports(1)
+            port = free_port()
             options = "--namesrv", group.name_server, "--port", str(port), "-c", str(group.brokers[0].conf), *SHORT_TIMES
             home = group.folder / "proxy"
             server = ServerProcess([sys.executable, "-m", "trmq", "proxy", *options], home, {"HOME": str(home)})
             server.start()
             stack.callback(server.stop)
         else:
-            (port,), server = free_ports(1), group.brokers[0]
+            port, server = free_port(), group.brokers[0]
             server.command += ["--grpc-port", str(port), *SHORT_TIMES]
             group.start()
         server.wait_until(lambda: listens(port), "the gRPC service")
