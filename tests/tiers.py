@@ -1,4 +1,4 @@
-"""The two tiers. `pytest` runs the first, in at most eight minutes on two cores. `pytest --tier heavy` runs the rest.
+"""The two tiers. `pytest` runs the first. `pytest --tier heavy` runs the rest.
 
 A test is heavy if it is marked `slow` or `long`. The exceptions are `FIRST`, and a sample of the repeats through `aio` and `sync`.
 """

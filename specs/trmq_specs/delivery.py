@@ -352,7 +352,7 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
 @clause(
     "P-OFF-3",
     "All offsets survive a master's clean stop. A crash or power loss keeps the commits made until 5 s before it. "
-    "A stop that a slow disk cuts short counts as a crash.",
+    "A stop that a slow disk cuts short counts as a crash. Once a node's disk has been slow, a crash may lose any later commit there.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )

@@ -1,4 +1,4 @@
-"""# The proxy: a failover that applications do not notice
+"""# The proxy: one address that outlasts a failover
 
 A producer whose master fails can turn to another broker group (ref:articles#sending). With one group it cannot: an official client keeps
 the dead address until its next route poll, up to 30 s later (ref:client#1). `trmq proxy --remoting-port` gives such clients a stable port

@@ -180,7 +180,9 @@ def comes_again(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-4",
-    "After its last try a message is stored once as a dead letter, with body, UNIQ_KEY and origin. No later try follows.",
+    "After its last try a message is stored as a dead letter, with body, UNIQ_KEY and origin: at most once for each final send-back, "
+    "and perhaps not for an unconfirmed one. No later try follows, except that a member may repeat its own copy after an unconfirmed "
+    "send-back, or after any node has stopped.",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

@@ -102,7 +102,8 @@ def bad_ones_wait(history: History) -> Witnesses:
 
 @clause(
     "P-Q-3",
-    "If one master is stopped or killed and another group's master is healthy, a send without a fixed queue succeeds.",
+    "If one master is stopped or killed and another group's master is healthy, a send without a fixed queue succeeds. "
+    "A master that has ever fallen silent counts as neither, and a producer that stays with its group may get an unknown outcome.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),

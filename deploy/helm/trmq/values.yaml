@@ -61,7 +61,7 @@ grpc:  # a Service in front of the gRPC ports of all ready brokers
   sessionAffinity: None  # or ClientIP; no client needs it
   preStopSeconds: 10  # a stopping broker serves on for so long, until the balancer has dropped it
 
-proxy:  # `trmq proxy` behind a Service. Remoting clients take its port 9876 for their name server, and then do not notice a failover.
+proxy:  # `trmq proxy` behind a Service. Remoting clients take its port 9876 for their name server, and then find a new master at once.
   enabled: false
   replicas: 2
   advertise: ""  # the host name in its routes; empty: the Service's, which only clients inside Kubernetes reach
