@@ -79,6 +79,7 @@ nav:
       - reference/protocol.md
       - reference/grpc.md
       - reference/client.md
+      - reference/refusals.md
       - reference/name-server.md
       - reference/store.md
       - reference/ha.md

@@ -20,6 +20,7 @@ TITLES = {
     "ha-semantics": "Guarantees under faults",
     "name-server": "The name server",
     "protocol": "The remoting protocol",
+    "refusals": "Clients and refusals",
     "store": "The message store",
 }
 ARTICLES = {
