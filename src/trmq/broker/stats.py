@@ -427,4 +427,4 @@ class BrokerStats:
 def _count_each(meter: RequestMeter, answers: list[Stored], ms: float, frames: list[bytes]) -> None:
     """Unless all are plain successes, each request has a frame of its own."""
     for request, frame in zip((one.request for one in answers for _ in range(one.requests)), frames, strict=False):
-        meter[request.code, code_of(frame)].add(ms)
+        meter[request.code, code_of(frame) if frame else NO_CODE].add(ms)

@@ -26,6 +26,7 @@ from trmq.errors import LocalProtocolError, RemoteProtocolError
 from .codes import FLAG_ONEWAY, FLAG_RESPONSE, JSON, LANGUAGES, ROCKETMQ, VERSION, ResponseCode
 from .headers import Header, Int32, header_decoder, header_fields
 from .headers.base import EnumName
+from .misread import UNKNOWN_OFFSET, safe_refusal
 
 Buffer = bytes | bytearray | memoryview
 H = TypeVar("H", bound=Header)
@@ -285,7 +286,15 @@ def encode_request(
 def encode_response(
     request: Command, code: int, fields: Header | Mapping[str, str] | None = None, *, remark: str | None = None, body: Buffer = b""
 ) -> bytes:
-    """The answer to `request`: its opaque and its header form, our version, extFields always present (ref:protocol#T4)."""
+    """The answer to `request`: its opaque and its header form, our version, extFields always present (ref:protocol#T4).
+
+    A refusal that the client would misread gets a safe form. For silence, that is an empty frame."""
+    if code:
+        match safe_refusal(request, code):
+            case "silence":
+                return b""
+            case "unknown offset":
+                code, fields = ResponseCode.SUCCESS, {"offset": UNKNOWN_OFFSET}
     make = _json_header if request.serialize == JSON else _binary_header
     return _frame(make(code, request.opaque, FLAG_RESPONSE, "JAVA", VERSION, remark, fields_of(fields)), request.serialize, body)
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from trmq.broker.handlers.admin import access
+from trmq.broker.handlers.produce import sendback
 from trmq.broker.operations.stand_in import stands_in
 from trmq.broker.state import BrokerState, Handler
 from trmq.remoting import Answer, Connection
+from trmq.remoting.client import parse_address
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.hand_over import not_master_answer
+from trmq.wire.misread import is_blind_send_back
 
 from .requests import Request, in_steps
 
@@ -32,7 +35,7 @@ def as_slave(request: Request) -> Handler:
     if request.code in OF_POPS:
         return lambda broker, conn, command: (request.handler if stands_in(broker) else _refuse_change)(broker, conn, command)
     if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
-        return _refuse_send_back
+        return _send_back_at_slave
     if request.code == RequestCode.END_TRANSACTION:
         return _refuse_end
     if request.code.name.startswith("AUTH_"):
@@ -58,7 +61,11 @@ def _refuse_write(broker: BrokerState, conn: Connection, command: Command) -> An
     return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 
 
-def _refuse_send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def _send_back_at_slave(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    master = None if broker.replication.slave is None else broker.replication.slave.master
+    # A slave with only haMasterAddress knows its master by the HA port, which takes no requests.
+    if master is not None and is_blind_send_back(command) and parse_address(master.name) != master.ha_address:
+        return sendback.pass_on(broker, conn, command, master.name)
     remark = f"no master available along with {broker.config.broker_ip1}"
     return _refused(broker, command, ResponseCode.SYSTEM_ERROR, remark)
 
@@ -74,6 +81,8 @@ def _refuse_change(broker: BrokerState, conn: Connection, command: Command) -> A
 
 def _refuse_replaced(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     name, there = broker.config.broker_name, broker.replication.newer
+    if is_blind_send_back(command):
+        return sendback.pass_on(broker, conn, command, there)
     remark = f"service not available now: this broker was replaced, the master of {name} is at {there}"
     return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 

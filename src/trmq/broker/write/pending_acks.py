@@ -30,6 +30,7 @@ from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok, with_code
 from trmq.wire.frame import FrameDecoder
+from trmq.wire.hand_over import OWN_LANGUAGE
 
 T = TypeVar("T")
 ANSWERED_AT_ONCE = 100
@@ -72,6 +73,18 @@ class SendAnswer(Stored, gc=False, eq=False):
         if self.answer is None:
             return None
         return self.encode(self.request, code, self.message_id, self.queue_id, self.queue_offset, self.unique, more=self.more)
+
+
+class RetryCopyAnswer(SendAnswer, gc=False, eq=False):
+    """The answer to a consumer that sends a failed message to its retry topic."""
+
+    def late(self, code: int) -> bytes | None:
+        """Java's consumer ignores the status of this send, so a timeout must be an error. A master that has no slave goes on alone."""
+        reads_status = self.request.language == OWN_LANGUAGE
+        if self.answer is None or reads_status or code == ResponseCode.SLAVE_NOT_AVAILABLE:
+            return SendAnswer.late(self, code)
+        remark = f"the copy is stored, but a fault may lose it ({ResponseCode(code).name}): keep the message"
+        return encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
 class RunAnswer(Stored, gc=False, eq=False):

@@ -41,7 +41,7 @@ from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repea
 from trmq.broker.handlers.produce.static_send import send_logical
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
-from trmq.broker.write.pending_acks import SendAnswer
+from trmq.broker.write.pending_acks import RetryCopyAnswer, SendAnswer
 from trmq.broker.write.put_hooks import Encoded, PutHooks, PutRequest
 from trmq.common.inner_batch import COUNT_MAX, FLAGS
 from trmq.common.record import FIXED_SIZE
@@ -90,7 +90,7 @@ from trmq.wire.command import Command
 from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.limits import SEND_RATE
-from trmq.wire.names import check_topic
+from trmq.wire.names import INNER_PRODUCER_GROUP, check_topic
 
 NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
 """Like the rare ones, these properties of a batch are not copied to its messages. Java gives the batch a UNIQ_KEY too."""
@@ -331,6 +331,10 @@ def _send_general(
         raise _forged_inner_batch()
     # A consumer may send on a message as it has received it. Its pop receipt and its place in a lite topic belong to the former copy.
     properties = {name: value for name, value in properties.items() if name and value and name not in (POP_CK, LITE_SINCE)}
+    # The consumer commits past a message once its copy is answered. So a copy waits, although it inherits WAIT=false from an earlier retry.
+    is_retry_copy = topic.startswith(RETRY_PREFIX) and header.producer_group == INNER_PRODUCER_GROUP
+    if is_retry_copy:
+        properties.pop(WAIT, None)
     if properties.get(WAIT) != "false":
         check_replicas(broker)
     if PRIORITY in properties:
@@ -343,10 +347,10 @@ def _send_general(
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.born_host
     request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
-    return _store_request(broker, command, request)
+    return _store_request(broker, command, request, RetryCopyAnswer if is_retry_copy else SendAnswer)
 
 
-def _store_request(broker: BrokerState, command: Command, request: PutRequest) -> SendAnswer:
+def _store_request(broker: BrokerState, command: Command, request: PutRequest, kind: type[SendAnswer] = SendAnswer) -> SendAnswer:
     """Append a message with decoded properties, unless it is a producer's retry."""
     topic, queue_id, properties = request.topic, request.queue_id, request.properties
     duplicates = broker.duplicates if has_window(topic) else None
@@ -363,9 +367,7 @@ def _store_request(broker: BrokerState, command: Command, request: PutRequest) -
     waits = properties.get(WAIT) != "false"
     more = answer_fields(broker, moved.topic, moved.properties)
     answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, put.queue_offset, unique, more=more)
-    return SendAnswer(
-        command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, broker.send_ok, more
-    )
+    return kind(command, answer, put.phy_offset + put.size, waits, message_id, queue_id, put.queue_offset, unique, broker.send_ok, more)
 
 
 def _forged_inner_batch() -> RemoteProtocolError:

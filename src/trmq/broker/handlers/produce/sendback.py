@@ -13,12 +13,17 @@ connected, the answer is SUCCESS with a remark, unlike Apache's: a second copy w
 The broker also checks the message's id, because after a failover another message may have its log offset. On a mismatch it refuses the
 request, and the consumer sends the message to the retry topic itself.
 
+Go's client has no such second way. So a read-only broker takes its message all the same, and a slave passes the request on to its master.
+Each other refusal is silent (`wire.misread`), and the client keeps the message.
+
 Source: ref:client#6; `AbstractSendMessageProcessor#consumerSendMsgBack`. Upholds P-RTY-1.
 """
 
 from __future__ import annotations
 
 from typing import Literal
+
+from msgspec.structs import replace
 
 from trmq.broker.operations.records import permitted_record
 from trmq.broker.state import BrokerState
@@ -47,17 +52,22 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.remoting import Answer, Connection, HandlerSteps
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.command import Command, encode_response, fields_of
 from trmq.wire.headers.send import ConsumerSendMsgBack
+from trmq.wire.misread import is_blind_send_back
 from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.retry_policy import BY_POLICY, level_for, policy_delay_ms, with_reason
 
 from .send import check_replicas, slow_to_index, wait_for_index
 
 DEAD_LETTER_QUEUES = 1
+PASS_ON_S = 3.0
+"""Go's client waits this long for the answer."""
+PASSED_ON = "trmqPassedOn"
+"""A field of a send-back that another broker of the group has got from Go's client."""
 AT_ONCE_BYTES_MAX = 8 << 10
 """Other connections run before a larger record is copied. The request is small, so one read batch may have hundreds."""
 
@@ -77,25 +87,55 @@ def _take_back_large(broker: BrokerState, conn: Connection, command: Command) ->
 def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
     """The answer; False, and nothing is stored, if the message is too large to be copied `at_once`."""
     header = command.header(ConsumerSendMsgBack)
-    group = _allowed_group(broker, header)
+    can_go_elsewhere = not is_blind_send_back(command) and PASSED_ON not in command.ext
+    group = _allowed_group(broker, header, needs_write=can_go_elsewhere)
     if group.retry_queue_nums <= 0:
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     check_replicas(broker)
-    _create_retry_topic(broker, header, group.retry_queue_nums)
-    view = read_nowait(broker.host.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub", group=header.group))
-    if view is None:
-        raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
+    _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
+    view = _record(broker, conn, command, header)
     message = decode_record(view)
     if at_once:
         if slow_to_index(index_keys(message.properties)):
             wait_for_index(broker)
         if len(view) > AT_ONCE_BYTES_MAX:
             return False
+    return _store_copy(broker, command, header, group, _named(message, header))
+
+
+def pass_on(broker: BrokerState, conn: Connection, command: Command, master: str) -> HandlerSteps:
+    """Let the master take a message back. Go's orderly consumer asks only the broker that stored it, however long ago its role ended."""
+    header = command.header(ConsumerSendMsgBack)
+    if broker.guard.limits(command):
+        # The master sees only this broker's user, so the caller's right on the topic is checked here. The id keeps a master with
+        # another log from taking another message.
+        yield
+        message = _named(decode_record(_record(broker, conn, command, header)), header)
+        own_id = message.properties.get(UNIQ_KEY) or message_id(encode_host(message.store_host), message.phy_offset)
+        header = replace(header, origin_msg_id=own_id)
+    command.body = b""  # Go 2.1.0 attaches the message
+
+    async def ask() -> bytes:
+        answer = await broker.remoting.request(master, command.code, fields_of(header) | {PASSED_ON: "true"}, timeout=PASS_ON_S)
+        return encode_response(command, answer.code, remark=answer.remark)
+
+    return Job(ask)
+
+
+def _record(broker: BrokerState, conn: Connection, command: Command, header: ConsumerSendMsgBack) -> memoryview:
+    view = read_nowait(broker.host.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub", group=header.group))
+    if view is None:
+        raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
+    return view
+
+
+def _named(message: StoredMessage, header: ConsumerSendMsgBack) -> StoredMessage:
+    """The message of this record that the request names. Raises `RemoteProtocolError` if it names another."""
     if message.sys_flag & INNER_BATCH:
         message = _one_of(InnerBatch(message), header.origin_msg_id)
     if not matches_origin(message, header.origin_msg_id, header.origin_topic):
         raise RemoteProtocolError(f"the message at log offset {header.offset} is not {header.origin_msg_id}", ResponseCode.SYSTEM_ERROR)
-    return _store_copy(broker, command, header, group, message)
+    return message
 
 
 def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
@@ -107,21 +147,21 @@ def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
     return decode_record(batch.record(found[0]))
 
 
-def _allowed_group(broker: BrokerState, header: ConsumerSendMsgBack) -> SubscriptionGroupConfig:
+def _allowed_group(broker: BrokerState, header: ConsumerSendMsgBack, *, needs_write: bool) -> SubscriptionGroupConfig:
     group = broker.groups.find(header.group)
     if group is None:
         raise RemoteProtocolError(f"subscription group not exist, {header.group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-    if not broker.config.broker_permission & WRITE:
+    if needs_write and not broker.config.broker_permission & WRITE:
         raise RemoteProtocolError(f"the broker[{broker.config.broker_ip1}] sending message is forbidden", ResponseCode.NO_PERMISSION)
     return group
 
 
-def _create_retry_topic(broker: BrokerState, header: ConsumerSendMsgBack, queues: int) -> None:
+def _create_retry_topic(broker: BrokerState, header: ConsumerSendMsgBack, queues: int, *, needs_write: bool) -> None:
     topic = retry_topic(header.group)
     if broker.topics.full and topic not in broker.topics:
         raise RemoteProtocolError(f"there is no room for the topic {topic}: autoCreateTopicMax", ResponseCode.SYSTEM_ERROR)
     config = broker.topics.create(topic, queues, sys_flag=UNIT_SUBSCRIPTION if header.unit_mode else 0)
-    if not config.perm & WRITE:
+    if needs_write and not config.perm & WRITE:
         raise RemoteProtocolError(f"the topic[{topic}] sending message is forbidden", ResponseCode.NO_PERMISSION)
 
 
