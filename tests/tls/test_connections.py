@@ -221,6 +221,32 @@ async def test_a_flood_of_requests_for_a_new_handshake_breaks_the_connection(aut
             assert await is_closed(stream, 1) == (count > 1)
 
 
+def key_updates(secret: bytes, count: int) -> bytes:
+    """The first records of a peer with TLS_AES_256_GCM_SHA384. They ask for no answer. Source: RFC 8446, 4.6.3 and 7."""
+
+    def derived(secret: bytes, name: bytes, size: int) -> bytes:
+        label = b"tls13 " + name
+        return hmac.digest(secret, size.to_bytes(2) + len(label).to_bytes(1) + label + b"\0\x01", "sha384")[:size]
+
+    head, update, records = b"\x17\x03\x03\x00\x16", b"\x18\0\0\x01\0\x16", b""
+    for _ in range(count):
+        records += head + AESGCM(derived(secret, b"key", 32)).encrypt(derived(secret, b"iv", 12), update, head)
+        secret = derived(secret, b"traffic upd", 48)
+    return records
+
+
+@pytest.mark.parametrize(("count", "closed"), [(3, False), (2000, True)])
+async def test_a_flood_of_key_updates_breaks_the_connection(autojump_clock, ca, tmp_path, count, closed):
+    context = ssl.create_default_context(cafile=ca.path)
+    context.keylog_filename = str(tmp_path / "keys")
+    async with serving(**ca.server(IP)) as port:
+        stream = await client_host(port.world.host("client"), Tls(context=context)).connect(ADDRESS)
+        (line,) = [line for line in (tmp_path / "keys").read_text().splitlines() if line.startswith("CLIENT_TRAFFIC_SECRET_0")]
+        with suppress(trio.BrokenResourceError):
+            await stream.below.send_all(key_updates(bytes.fromhex(line.split()[-1]), count))
+        assert await is_closed(stream, 2) == closed
+
+
 @pytest.mark.parametrize(("size", "take_turns"), [(1, True), (300, False)])
 async def test_connections_with_little_content_in_their_records_take_turns(autojump_clock, ca, size, take_turns):
     world, peers, reads, streams = World(1), 40, 5, []

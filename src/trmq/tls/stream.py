@@ -18,13 +18,18 @@ from .problems import explain
 
 RECORD_BYTES = 16 * 1024
 """OpenSSL gets at most this much at a time, because its buffers never shrink."""
+HEAD_BYTES, SEALED_BYTES_MAX = 5, RECORD_BYTES + 2048
+"""A record's head ends with the size of its encrypted part, in two bytes. Source: RFC 5246, 6.2.3."""
+EMPTY_RECORDS_MAX = 16
+"""Records without content in one read, such as key updates and session tickets. A read full of key updates would take 35 ms."""
+TOO_MANY_KEYS = "it asks for a new TLS handshake or key again and again"
 CHUNK_BYTES = 64 * 1024
 """The size of one read or write. It limits the memory that no budget counts, and the time for a flood of tiny records."""
 HANDSHAKE_BYTES_MAX = 64 * 1024
 REPLY_BYTES_MAX = 1024
 """OpenSSL answers each request for a new handshake or key. The answers stay in memory until the next write, which may never come."""
 WASTE_BYTES_MAX, FREE_BYTES = 2 * RECORD_BYTES, 256
-"""Received bytes without content are waste, except `FREE_BYTES` in each read. 64 KiB of key updates take 35 ms, and no reader sees them."""
+"""Received bytes without content are waste, except `FREE_BYTES` in each read. They cost time, and no reader sees them."""
 
 
 class HandshakeFailed(OSError):
@@ -44,6 +49,7 @@ class TlsStream(trio.abc.Stream):
         self.below = below
         self._host = host
         self._wasteful, self._waste = wasteful, 0
+        self._incomplete = b""  # the beginning of the next record
         self._received = b""  # decrypted, but not returned yet
         self._ended = False
         self._unsent: Buffer = b""  # encrypted, but not taken by the transport
@@ -94,7 +100,7 @@ class TlsStream(trio.abc.Stream):
             raise ValueError("max_bytes must be at least 1")
         if self._received or self._ended or self._in.pending:
             await trio.lowlevel.checkpoint()
-            self._received += self._decrypt(b"")  # records may have come with the end of the handshake
+            self._received += self._decrypt(self._in.read())  # records may have come with the end of the handshake
         while not (self._received or self._ended):
             if self._waste > WASTE_BYTES_MAX and self._wasteful is not None:
                 async with self._wasteful:
@@ -108,25 +114,31 @@ class TlsStream(trio.abc.Stream):
         return plain
 
     def _decrypt(self, data: Buffer) -> bytes:
-        """The content of all complete records. OpenSSL keeps an incomplete one."""
-        if len(data) > RECORD_BYTES:
-            view = memoryview(data)
-            return b"".join([self._decrypt(view[at : at + RECORD_BYTES]) for at in range(0, len(view), RECORD_BYTES)])
-        incoming, records = self._in, []
-        incoming.write(data)
-        try:
-            while incoming.pending and not self._ended:  # an `SSLWantReadError` would cost as much as the rest
-                records.append(self._tls.read(RECORD_BYTES))
-                self._ended = not records[-1]
-        except ssl.SSLWantReadError:
-            pass
-        except ssl.SSLZeroReturnError:
-            self._ended = True
-        except ssl.SSLError as error:
-            raise trio.BrokenResourceError(self._explain(error)) from None
-        if self._out.pending > REPLY_BYTES_MAX:
-            raise trio.BrokenResourceError("it asks for a new TLS handshake or key again and again")
-        return b"".join(records)
+        """The content of all complete records. OpenSSL gets one at a time, or it would work through all empty ones in one call."""
+        data = self._incomplete + data
+        contents, empty_records = [], 0
+        start, size = 0, len(data)
+        while start + HEAD_BYTES <= size and not self._ended:
+            sealed_bytes = data[start + 3] << 8 | data[start + 4]
+            if sealed_bytes > SEALED_BYTES_MAX:
+                raise trio.BrokenResourceError("its TLS data is invalid (a record is too long)")
+            if (end := start + HEAD_BYTES + sealed_bytes) > size:
+                break
+            self._in.write(data[start:end])
+            start = end
+            try:
+                contents.append(self._tls.read(RECORD_BYTES))
+                self._ended = not contents[-1]
+            except ssl.SSLWantReadError:
+                empty_records += 1
+                if empty_records > EMPTY_RECORDS_MAX or self._out.pending > REPLY_BYTES_MAX:
+                    raise trio.BrokenResourceError(TOO_MANY_KEYS) from None
+            except ssl.SSLZeroReturnError:
+                self._ended = True
+            except ssl.SSLError as error:
+                raise trio.BrokenResourceError(self._explain(error)) from None
+        self._incomplete = data[start:]
+        return b"".join(contents)
 
     # --- sending
 
