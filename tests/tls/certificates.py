@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from trmq import Tls
@@ -32,6 +34,16 @@ class Authority:
         secret = load_pem_private_key(made.private_key_pem.bytes(), None)
         Path(key).write_bytes(secret.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))  # Java reads only this form
         return certificate, key
+
+    def revocation_list(self, *certificates: str) -> bytes:
+        """A list in PEM format that revokes the certificates at these paths."""
+        own, yesterday = x509.load_pem_x509_certificate(self._ca.cert_pem.bytes()), datetime.now(UTC) - timedelta(days=1)
+        draft = x509.CertificateRevocationListBuilder().issuer_name(own.subject)
+        draft = draft.last_update(yesterday).next_update(yesterday + timedelta(days=7))
+        for path in certificates:
+            number = x509.load_pem_x509_certificate(Path(path).read_bytes()).serial_number
+            draft = draft.add_revoked_certificate(x509.RevokedCertificateBuilder().serial_number(number).revocation_date(yesterday).build())
+        return draft.sign(load_pem_private_key(self._ca.private_key_pem.bytes(), None), SHA256()).public_bytes(Encoding.PEM)
 
     def client(self, **dates: datetime) -> Tls:
         certificate, key = self.issue("client.example", **dates)

@@ -8,6 +8,7 @@ import shutil
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import attrs
 import pytest
@@ -141,6 +142,33 @@ async def test_new_connections_use_replaced_files_and_open_ones_go_on(autojump_c
         assert "not signed by a trusted authority" in await port.ask(early)
         shutil.copy(other_ca.path, ca.path)
         assert await port.ask(early) == "ok"
+
+
+@pytest.mark.parametrize("how", ["revoked", "authority removed"])
+async def test_only_the_client_that_is_no_longer_trusted_loses_its_connection(autojump_clock, ca, other_ca, tmp_path, how):
+    trust, own, other = tmp_path / "trust.pem", Path(ca.path).read_bytes(), Path(other_ca.path).read_bytes()
+    trust.write_bytes(own + other)
+    stolen = attrs.evolve(other_ca.client(), trust=ca.path)
+    async with serving(**ca.mutual(IP, tls_trust_path=str(trust), tls_client_auth="optional")) as port:
+        clients = [port.client(tls) for tls in (ca.client(), Tls(trust=ca.path), stolen)]
+        assert [await port.ask(client) for client in clients] == ["ok"] * 3
+        lists = ca.revocation_list() + other_ca.revocation_list(stolen.certificate)
+        trust.write_bytes(own + other + lists if how == "revoked" else own)
+        await trio.sleep(2)
+        assert [await port.ask(client) == "ok" for client in clients] == [True, True, False]
+        assert "it refuses the certificate" in await port.ask(stolen)
+        assert await port.ask(ca.client()) == "ok"
+
+
+async def test_nothing_is_sent_to_a_server_whose_certificate_is_revoked(autojump_clock, ca):
+    keys, trust = ca.server(IP), Path(ca.path)
+    async with serving(**keys) as port:
+        stream = await client_host(port.world.host("client"), Tls(trust=trust)).connect(ADDRESS)
+        trust.write_bytes(trust.read_bytes() + ca.revocation_list(keys["tls_cert_path"]))
+        await trio.sleep(2)
+        with pytest.raises(trio.BrokenResourceError, match="its certificate is revoked"):
+            await stream.send_all(b"secret")
+        assert "its certificate is revoked" in await port.ask(Tls(trust=trust))
 
 
 async def test_a_slow_handshake_ends_at_its_deadline(autojump_clock, ca, caplog):

@@ -84,7 +84,7 @@ class Acceptor:
             self._make_room()
             self._begun[limit] = ip
             try:
-                stream.begin(self._contexts.current(), self._contexts.names, None)
+                stream.begin(self._contexts, None)
                 await stream.shake_hands(first, self._turn)
                 return stream
             finally:

@@ -1,7 +1,7 @@
 """`Contexts`: makes an `ssl.SSLContext` from PEM files, and a new one when they change.
 
-Each handshake looks at the files, so nothing polls. Open connections keep their context. If the new files cannot be used, the old context
-stays: a certificate and its key are not replaced in the same instant.
+Each handshake looks at the files, and so does traffic on open connections, so nothing polls. If the new files cannot be used, the old
+context stays: a certificate and its key are not replaced in the same instant.
 
 OpenSSL reads files and the date from the machine, not from a `Host`. So this module does too, also in a simulation.
 """
@@ -9,6 +9,7 @@ OpenSSL reads files and the date from the machine, not from a `Host`. So this mo
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
 import ssl
@@ -22,14 +23,17 @@ import trio
 from trmq.errors import ConfigError
 
 from .certificates import CLIENT, SERVER, in_use
+from .der import from_pem, validity
 from .settings import Tls
+from .trust import Trust
 
 log = logging.getLogger("trmq.tls")
 
 RETRY_S = 10.0
 """Files that could not be used are tried again after this time, even if they are the same."""
+LOOK_EVERY_S = 1.0
+"""Traffic looks at the files at most this often."""
 VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END", re.DOTALL)
 _ENCRYPTED_KEY = re.compile(rb"-----BEGIN ENCRYPTED PRIVATE KEY-----\s*([A-Za-z0-9+/]{32})")
 _RETIRED_CIPHER = re.compile(rb"\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x01[\x01\x02\x05\x06]")
 """The object ids of RC4 and RC2 in PKCS#12. Apache's guide to TLS encrypts its keys so."""
@@ -61,6 +65,9 @@ class Contexts:
         self._paths = [os.fspath(path) for path in (tls.trust, tls.certificate, tls.key) if path]
         self._seen = self._look()
         self._end = datetime.max.replace(tzinfo=UTC)
+        self.trust: Trust | None = None
+        """That of the current context. None without a trust file."""
+        self._next_look = -math.inf
         self._context = self._load()
         self._problem, self._retry_at = "", 0.0
         if tls.certificate and names is not ARGUMENTS:
@@ -70,6 +77,13 @@ class Contexts:
         """The end of the certificate that the next handshake gets. So a renewal shows, also if no client has connected since."""
         self.current()
         return self._end
+
+    def recent_trust(self) -> Trust | None:
+        """`trust`, at most `LOOK_EVERY_S` behind the files."""
+        if (now := trio.current_time()) >= self._next_look:
+            self._next_look = now + LOOK_EVERY_S
+            self.current()
+        return self.trust
 
     def current(self) -> ssl.SSLContext:
         seen = self._look()
@@ -106,18 +120,16 @@ class Contexts:
         context.verify_mode = ssl.CERT_NONE if not tls.verify else ssl.CERT_OPTIONAL if self._optional else ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, any certificate in the file is an anchor
         _choose_algorithms(context, self._protocols, self._ciphers)
+        trust = None
         if tls.verify and tls.trust:
-            _read(names.trust, tls.trust)
-            try:
-                context.load_verify_locations(tls.trust)
-            except OSError:
-                raise ConfigError(f"{names.trust} names {tls.trust}, which has no certificate: give a PEM file") from None
+            trust = _load_trust(context, names.trust, tls.trust)
         elif tls.verify:
             context.load_default_certs()
         if tls.certificate:
             self._load_own(context, tls.certificate, tls.key or tls.certificate)
         elif tls.key:
             raise ConfigError(f"{names.key} needs a certificate: set {names.certificate}")
+        self.trust = trust
         return context
 
     def _load_own(self, context: ssl.SSLContext, certificate: str | os.PathLike[str], key: str | os.PathLike[str]) -> None:
@@ -143,6 +155,20 @@ class Contexts:
                 problem = f"OpenSSL refuses {certificate} with the key in {key} ({reason or 'damaged PEM'}): replace them"
             raise ConfigError(problem) from None
         self._end = end
+
+
+def _load_trust(context: ssl.SSLContext, name: str, path: str | os.PathLike[str]) -> Trust:
+    text = _read(name, path)
+    try:
+        context.load_verify_locations(path)
+        trust = Trust(text)
+    except (OSError, ValueError, IndexError):
+        raise ConfigError(f"{name} names {path}, which has no certificate: give a PEM file") from None
+    if not context.cert_store_stats()["x509"]:
+        raise ConfigError(f"{name} names {path}, which has only a revocation list: add the certificate of its authority")
+    if trust.has_revocation_lists:
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+    return trust
 
 
 def _has_retired_cipher(key_text: bytes) -> bool:
@@ -182,7 +208,7 @@ def _checked_end(name: str, path: str | os.PathLike[str]) -> datetime:
     """OpenSSL loads an expired certificate without an error, and then each peer refuses it."""
     text = _read(name, path)
     try:
-        begins, ends = _validity(b64decode(_CERTIFICATE.findall(text)[0]))
+        begins, ends = validity(from_pem(text)[0])
     except (ValueError, IndexError):
         raise ConfigError(f"{name} names {path}, which has no certificate: give a PEM file") from None
     now = datetime.now(UTC)
@@ -191,25 +217,3 @@ def _checked_end(name: str, path: str | os.PathLike[str]) -> datetime:
     if now < begins:
         raise ConfigError(f"the certificate in {path} ({name}) is valid only from {begins:%Y-%m-%d %H:%M} UTC: check this machine's clock")
     return ends
-
-
-def _validity(der: bytes) -> list[datetime]:
-    """The two dates of a certificate. Source: RFC 5280, 4.1."""
-    signed = _elements(_elements(der)[0])[0]
-    has_version = signed[0] == 0xA0
-    times = [time.decode() for time in _elements(_elements(signed)[3 + has_version])]
-    century = ["" if len(time) > 13 else "19" if time >= "50" else "20" for time in times]
-    return [datetime.strptime(first + time, "%Y%m%d%H%M%S%z") for first, time in zip(century, times, strict=True)]
-
-
-def _elements(der: bytes) -> list[bytes]:
-    """The contents of consecutive DER elements."""
-    found = []
-    while der:
-        start, size = 2, der[1]
-        if size > 0x7F:
-            start += size & 0x7F
-            size = int.from_bytes(der[2:start])
-        found.append(der[start : start + size])
-        der = der[start + size :]
-    return found

@@ -39,7 +39,7 @@ class TlsHost:
             return below
         stream = TlsStream(self.below, below)
         try:
-            stream.begin(self._dialling.current(), self._dialling.names, self.server_names.get(address, address[0]))
+            stream.begin(self._dialling, self.server_names.get(address, address[0]))
             await stream.shake_hands()
         except BaseException as error:
             await trio.aclose_forcefully(below)

@@ -13,8 +13,9 @@ import trio
 
 from trmq.host import Buffer, Host
 
-from .contexts import Names
+from .contexts import Contexts
 from .problems import explain
+from .trust import Trust
 
 RECORD_BYTES = 16 * 1024
 """OpenSSL gets at most this much at a time, because its buffers never shrink."""
@@ -43,7 +44,9 @@ class TlsStream(trio.abc.Stream):
     """
 
     _tls: ssl.SSLObject
-    _names: Names
+    _contexts: Contexts
+    _trust: Trust | None
+    """The last one that has admitted the peer."""
 
     def __init__(self, host: Host, below: trio.abc.Stream, wasteful: trio.Lock | None = None) -> None:
         self.below = below
@@ -55,9 +58,11 @@ class TlsStream(trio.abc.Stream):
         self._unsent: Buffer = b""  # encrypted, but not taken by the transport
         self._owed = 0
 
-    def begin(self, context: ssl.SSLContext, names: Names, server_name: str | None) -> None:
+    def begin(self, contexts: Contexts, server_name: str | None) -> None:
         """`server_name` is None on the server's side."""
-        self._in, self._out, self._names = ssl.MemoryBIO(), ssl.MemoryBIO(), names
+        context = contexts.current()
+        self._contexts, self._trust = contexts, contexts.trust
+        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._in, self._out, server_side=server_name is None, server_hostname=server_name)
 
     async def shake_hands(self, data: bytes = b"", turn: Callable[[], Awaitable[None]] | None = None) -> None:
@@ -90,7 +95,15 @@ class TlsStream(trio.abc.Stream):
         return True
 
     def _explain(self, error: ssl.SSLError) -> str:
-        return explain(error, self._names, self._tls.server_hostname)
+        return explain(error, self._contexts.names, self._tls.server_hostname)
+
+    def _check_trust(self) -> None:
+        """No data passes in either direction once the trust file has stopped admitting the peer."""
+        trust = self._contexts.recent_trust()
+        if trust is not self._trust and trust is not None:
+            if problem := trust.objection(self._tls):
+                raise trio.BrokenResourceError(problem)
+            self._trust = trust
 
     # --- receiving
 
@@ -115,6 +128,8 @@ class TlsStream(trio.abc.Stream):
 
     def _decrypt(self, data: Buffer) -> bytes:
         """The content of all complete records. OpenSSL gets one at a time, or it would work through all empty ones in one call."""
+        if self._trust is not None:
+            self._check_trust()
         data = self._incomplete + data
         contents, empty_records = [], 0
         start, size = 0, len(data)
@@ -169,6 +184,8 @@ class TlsStream(trio.abc.Stream):
         if len(data) > RECORD_BYTES:
             view = memoryview(data)
             return b"".join([self._encrypt(view[at : at + RECORD_BYTES]) for at in range(0, len(view), RECORD_BYTES)])
+        if self._trust is not None:
+            self._check_trust()
         try:
             self._tls.write(data)
         except ssl.SSLError as error:

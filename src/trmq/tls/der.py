@@ -1,0 +1,58 @@
+"""The few fields of certificates and revocation lists that Python's `ssl` does not show. Bad data raises `ValueError` or `IndexError`.
+
+Source: RFC 5280, 4.1 and 5.1.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from datetime import datetime
+from typing import NamedTuple
+
+SEQUENCE, VERSION = 0x30, 0xA0
+"""Tags of elements."""
+
+
+class Element(NamedTuple):
+    tag: int
+    content: bytes
+
+
+def from_pem(text: bytes, label: bytes = b"CERTIFICATE") -> list[bytes]:
+    return [b64decode(block) for block in re.findall(b"-----BEGIN " + label + b"-----([^-]*)-----END", text)]
+
+
+def validity(certificate: bytes) -> list[datetime]:
+    """Its first and its last moment."""
+    times = [time.content.decode() for time in _elements(_signed_fields(certificate)[3].content)]
+    century = ["" if len(time) > 13 else "19" if time >= "50" else "20" for time in times]
+    return [datetime.strptime(first + time, "%Y%m%d%H%M%S%z") for first, time in zip(century, times, strict=True)]
+
+
+def serial_number(certificate: bytes) -> bytes:
+    return _signed_fields(certificate)[0].content
+
+
+def revoked_numbers(revocation_list: bytes) -> list[bytes]:
+    """The serial numbers in the list. An empty list has no field for its entries."""
+    _algorithm, _issuer, *entries = (field.content for field in _signed_fields(revocation_list) if field.tag == SEQUENCE)
+    return [_elements(entry.content)[0].content for entry in _elements(b"".join(entries))]
+
+
+def _signed_fields(der: bytes) -> list[Element]:
+    """Without a certificate's version, which is optional."""
+    signed = _elements(_elements(der)[0].content)[0]
+    return [field for field in _elements(signed.content) if field.tag != VERSION]
+
+
+def _elements(der: bytes) -> list[Element]:
+    found, at = [], 0
+    while at < len(der):
+        start, size = at + 2, der[at + 1]
+        if size > 0x7F:
+            start += size & 0x7F
+            size = int.from_bytes(der[at + 2 : start])
+        found.append(Element(der[at], der[start : start + size]))
+        at = start + size
+    return found
