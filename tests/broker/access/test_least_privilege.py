@@ -8,7 +8,8 @@ from trio.testing import MockClock
 from broker.harness import running
 from broker.popping import ack, change, pop
 from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing, user
-from trmq.message import TRACE_TOPIC
+from trmq.common.record import decode_records
+from trmq.message import TRACE_TOPIC, decode_properties
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import NONCE, SIGNATURE, STAMP, Signer, stamp
 
@@ -49,6 +50,28 @@ async def test_another_user_cannot_take_over_the_replies_of_a_connected_client(a
             assert (await client.heartbeat("", producer="p")).code == 0
         await root.send("C_REPLY_TOPIC", b"secret", TO_CLIENT, REPLY)
         assert [len(client.told) for client in (old, new, thief)] == [0, 1, 0]
+
+
+async def test_a_reply_goes_to_the_user_who_asked_although_another_has_taken_the_client_id(autojump_clock: MockClock) -> None:
+    """The broker of the reply has never seen the request, as after a restart or in another broker group."""
+    async with running(**SECURED) as lab:
+        root, shop = await signing(lab, ROOT), await member(lab, "shop", "Topic:T Pub")
+        await root.send("T")
+        await shop.send("T", b"request", TO_CLIENT)
+        (request,) = decode_records((await root.pull("T", 1)).body)
+        await root.send("T", b"the copy of a retry or a move", {name: request.properties[name] for name in TO_CLIENT})
+        (copy,) = decode_records((await root.pull("T", 2)).body)
+    to_requester = {name: copy.properties[name] for name in TO_CLIENT}
+    async with running(**SECURED) as lab:
+        root, thief, shop = await signing(lab, ROOT), await member(lab, "thief"), await member(lab, "shop")
+        for client_id in to_requester["REPLY_TO_CLIENT"], shop.name:
+            thief.name = client_id
+            await thief.heartbeat("", producer="p")
+            await root.send("C_REPLY_TOPIC", b"secret", to_requester, REPLY)
+        await shop.heartbeat("", producer="p")
+        await root.send("C_REPLY_TOPIC", b"secret", to_requester, REPLY)
+        assert thief.told == []
+        assert [decode_properties(push.ext["properties"])["REPLY_TO_CLIENT"] for push in shop.told] == [shop.name]
 
 
 async def test_only_a_super_user_replicates_also_without_policies(autojump_clock: MockClock) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from trmq.broker.access.guard import Session, allows
+from trmq.broker.access.reply_address import mark_request, may_be_request
 from trmq.broker.server.requests import REQUESTS, Request, in_steps, is_change
 from trmq.broker.server.runs import RUN_CODES, Runs
 from trmq.broker.server.send_runs import SEND_CODES
@@ -73,6 +74,8 @@ class Gate:
             account = guard.authenticate(conn, command)
             if code in self._subscribing:
                 guard.sessions[conn].subscribers.add(account.user.name)
+            if code in SEND_CODES and may_be_request(command):
+                mark_request(guard, command)
             if not account.user.is_super and code in self._rules and code not in guard.open_codes:
                 rule = self._rules[code]
                 if rule.body is not None:
@@ -94,6 +97,8 @@ class Gate:
         if isinstance(account, str):
             return False
         if code in SEND_CODES and self._broker.send_limits.limited_sender(command) is not None:  # the kernel counts nothing
+            return False
+        if code in SEND_CODES and may_be_request(command):  # the kernel would store it without its user's mark
             return False
         if code in self._subscribing:
             guard.sessions[conn].subscribers.add(account.user.name)

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 
 import attrs
 
+from trmq.broker.access.reply_address import requester_of
 from trmq.broker.handlers.admin.relay import CLIENT_TIMEOUT_S
 from trmq.broker.state import BrokerState
 from trmq.broker.write.pending_acks import SendAnswer
@@ -52,12 +53,13 @@ def send_reply(broker: BrokerState, conn: Connection, command: Command) -> Answe
         broker.guard.check_topic(conn, command, reply_topic, "Pub", hidden=False)
     _check(broker, command, header)
     properties = decode_properties(header.properties or "")
-    client_id = properties.get(REPLY_TO_CLIENT)
-    if client_id is None or (requester := broker.clients.find_producer(client_id)) is None:
+    address = properties.get(REPLY_TO_CLIENT, "")
+    client_id, user_mark = requester_of(broker.guard, address)
+    if not address or (requester := broker.clients.find_producer(client_id, user_mark)) is None:
         copy = _store_copy(broker, conn, command)
-        _answer(conn, command, copy, requester_not_found(client_id) if client_id else "reply message properties[REPLY_TO_CLIENT] is null")
+        _answer(conn, command, copy, requester_not_found(address) if address else "reply message properties[REPLY_TO_CLIENT] is null")
         return copy
-    push = _push_header(broker, conn, header, properties)
+    push = _push_header(broker, conn, header, properties | {REPLY_TO_CLIENT: client_id})
     with ExitStack() as room:
         room.enter_context(_reserve(broker, requester, command.keep() + TASK_BYTES))
         copy = _store_copy(broker, conn, command)
