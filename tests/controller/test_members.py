@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -35,7 +37,8 @@ async def test_one_node_becomes_three_and_the_first_is_removed_while_brokers_ser
         world, running, change = made.world, {}, mq.admin.elections.change_controllers
 
         master = await made.master()
-        with pytest.raises(RemoteRefused, match="n1 has not called yet"):
+        world.host("n1")
+        with pytest.raises(RemoteRefused, match="start n1 with an empty folder"):
             await change(listed("01"))
         for name, names in (("n1", "01"), ("n2", "012")):
             await start(made, running, name, names)
@@ -173,7 +176,7 @@ async def test_a_new_node_is_added_although_a_member_has_restarted_while_it_wait
         await start(made, running, "n0", "01")
         await leader_of(running)
         await trio.sleep(5)
-        assert sorted(running["n2"].node.raft.election.awaited) == ["n0", "n1"]
+        assert not running["n2"].node.raft.election.eligible
         await change(listed("012"))
 
 
@@ -240,11 +243,45 @@ async def test_any_node_may_die_as_soon_as_a_node_was_added(autojump_clock, seed
             world.net.cut("n3", victim)
         await start(made, running, "n3", "0123")
         for _ in range(2 * cut):
-            with pytest.raises(RemoteRefused, match="the new list counts, but n3 cannot vote yet"):
+            with pytest.raises(RemoteRefused, match=f"n3 could not vote, because it has not heard from {victim}"):
                 await change(listed("0123"))
         world.net.heal()
+        await trio.sleep(3 * cut)
         await change(listed("0123"))
         world.host(victim).crash()
         del running[victim]
         await trio.sleep(5)
         await leader_of(running)
+
+
+@pytest.mark.parametrize("victim_leads", [False, True])
+async def test_a_node_may_die_while_a_node_is_being_added(autojump_clock, seed, victim_leads):
+    async with controllers(seed, 3) as rig:
+        leader = await rig.leader()
+        follower, witness = (name for name in rig.names if name != leader)
+        victim = leader if victim_leads else follower
+        await trio.sleep(1)
+        await start_controller(rig.world, rig.nursery, "n3", (*rig.names, "n3"), rig.controllers)
+        await trio.sleep(1)
+        rig.world.net.cut("n3", victim)
+        assert rig.controllers[leader].node.raft.change_members(listed("0123").split(";"))
+        await until(lambda: "n3" in rig.controllers[witness].node.raft.election.members, 2)
+        rig.crash(victim)
+        await trio.sleep(5)
+        assert await rig.leader() != victim
+
+
+async def test_a_node_that_has_not_heard_from_all_does_not_raise_the_majority(autojump_clock, seed):
+    async with controllers(seed, 3) as rig:
+        leader = await rig.leader()
+        victim = min(set(rig.names) - {leader})
+        await trio.sleep(1)
+        rig.world.host("n3")
+        rig.world.net.cut("n3", victim)
+        await start_controller(rig.world, rig.nursery, "n3", (*rig.names, "n3"))
+        await trio.sleep(1)
+        with suppress(ConfigError, node.CannotVoteYet):
+            await rig.controllers[leader].node.change_members(listed("0123"))
+        rig.crash(victim)
+        await trio.sleep(5)
+        assert await rig.leader() == leader

@@ -205,7 +205,8 @@ class Controller:
     def _metadata(self, command: Command) -> bytes:
         group, leader = self.node.peers.group, self.node.raft.election.leader
         address = group.address_text(leader) if leader is not None and leader in group.addresses else None
-        header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata)
+        awaited = ", ".join(self.node.raft.election.awaited) or None
+        header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata, awaited)
         return encode_response(command, ResponseCode.SUCCESS, header)
 
     def _update_config(self, command: Command) -> bytes:

@@ -141,7 +141,7 @@ class Node:
         """
         wanted = await self._permitted(peers)
         for member in wanted.addresses.keys() - self.peers.group.addresses.keys():
-            await self.peers.probe(wanted, member)
+            await self._wait_for_new_member(wanted, member)
             await self._permitted(peers)  # the probe took time
         before = self.peers.group.addresses
         if wanted.addresses == before:
@@ -165,12 +165,23 @@ class Node:
             return wanted
         if group.me not in wanted.addresses:
             raise ConfigError(f"{group.me} is the leader, so it cannot be removed: restart it, and another member takes over")
-        if problem := objection(group, wanted, self.raft.election.answering(trio.current_time()), self.peers.applicant()):
+        # `_wait_for_new_member` finds out whether it runs.
+        applicant = next(((member, wanted.peers) for member in wanted.addresses if member not in group.addresses), None)
+        if problem := objection(group, wanted, self.raft.election.answering(trio.current_time()), applicant):
             raise ConfigError(problem)
         return wanted
 
+    async def _wait_for_new_member(self, wanted: Group, member: str) -> None:
+        """Raises `ConfigError` unless it can vote. It may have just started, and no message reports the end of its survey."""
+        timeouts = self.raft.election.timeouts
+        deadline = trio.current_time() + timeouts.election
+        while problem := await self.peers.probe(wanted, member):
+            if trio.current_time() >= deadline:
+                raise ConfigError(problem)
+            await trio.sleep(timeouts.heartbeat)
+
     async def _all_can_vote(self) -> None:
-        """A new member raises the majority at once, but votes freely only when it has heard from all others and has their log."""
+        """Until a new or wiped member has the log, it votes only for a log that has reached its floor."""
         election, since = self.raft.election, trio.current_time()
 
         def missing() -> list[str]:
@@ -224,7 +235,9 @@ class Node:
 
         The log gives the address only of a new member. The others keep theirs, because all may have moved since that entry.
         """
-        if (members := self.raft.changed_members) != self._members:
+        # A new member may have copied only a list from before its addition. The leader would ignore answers that name that list.
+        members = self.raft.changed_members if self.group.me in self.raft.election.members else None
+        if members != self._members:
             self._members = members
             group = self.group if members is None else self.group.with_peers(";".join(members)).with_addresses_of(self._committed)
             self.peers.use(group, changed=members is not None)

@@ -27,15 +27,13 @@ from trmq.wire.command import Command
 from trmq.wire.headers.controller import GetControllerMetadataResponse, RaftMessage
 
 from .group import Group
-from .messages import ElectionMessage, Message, Survey
+from .messages import ElectionMessage, Message, Survey, SurveyAnswer
 
 log = logging.getLogger("trmq.raft")
 
 CONNECT_SECONDS = 1.0
 SILENCE_SECONDS = 1.0
 """A member that has not answered for this long gets a new connection. After a partition, TCP may take minutes to use the old one again."""
-APPLICANT_SECONDS = 3.0
-"""How long a peer that is no member counts as running after its call."""
 BACKLOG_MAX = 8
 """Messages that wait for a connection. Older ones are dropped."""
 UNREAD_BYTES_MAX = 32 << 20
@@ -71,7 +69,6 @@ class Peers:
         self.undecided = False
         """The list's change may not be committed. A member that it removes can still be elected, and then undoes the change."""
         self._stranger: dict[str, Address] = {}  # at most one member that this member's log does not have yet
-        self._applicant, self._applied_at = ("", ""), -math.inf
         limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
         self._client = RemotingClient(
             host, nursery, on_closed=self._link_closed, connect_timeout=CONNECT_SECONDS, limits=limits, credentials=credentials
@@ -86,24 +83,25 @@ class Peers:
         self.group, self._header = group, RaftMessage(group.name, group.peers, group.me, changed or None)
         self._members = {address: member for member, address in group.addresses.items()}
 
-    def applicant(self) -> tuple[str, str] | None:
-        """The id and the list of a peer that has just called, and is no member."""
-        return self._applicant if trio.current_time() < self._applied_at + APPLICANT_SECONDS else None
-
-    async def probe(self, wanted: Group, member: str) -> None:
-        """Raises `ConfigError` unless a controller with the list of `wanted` answers at the address of this new member."""
+    async def probe(self, wanted: Group, member: str) -> str | None:
+        """Why this new member must not be added yet. None if it answers at its address, has the list of `wanted`, and can vote."""
         address = wanted.addresses[member]
         try:
             answer = await self._client.request(address, RequestCode.CONTROLLER_GET_METADATA_INFO, timeout=CONNECT_SECONDS)
             told = answer.header(GetControllerMetadataResponse)
             if (told.group, told.peers) == (wanted.name, wanted.metadata):
-                return
-            problem = "another server answers there"
+                if not told.awaited:
+                    return None
+                return f"{member} could not vote, because it has not heard from {told.awaited}: connect them, with one version of trmq"
+            problem = "the server there has another group or list"
         except TrmqError as error:
             problem = str(error)
         if address not in self._members:
             self._client.abandon(address)
-        raise ConfigError(f"{wanted.me} does not reach {wanted.entry(member)} ({problem}): correct it, also in the file of {member}")
+        return (
+            f"{wanted.me} does not reach {wanted.entry(member)} ({problem}): check the address, and start {member} with an empty folder "
+            f"and {wanted.keys}Peers={wanted.peers}"
+        )
 
     async def serve(
         self, bind: str | None = None, *, only: Credentials | None = None, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED
@@ -198,20 +196,27 @@ class Peers:
     def _admit(self, header: RaftMessage, message: Message) -> bool:
         """Whether to hear a peer with another list.
 
-        A new node's survey must get no answer before it is a member: its floor would lie below the entry that adds it.
+        A new node makes its survey before it is added. Otherwise it would raise the majority while it cannot vote.
         """
         group, sender = self.group, header.sender
+        if isinstance(message, SurveyAnswer) and self._differs_only_in(header, group.me):
+            return True
         if sender in group.addresses:
             return bool(header.changed or self._header.changed) and group.entry(sender) in header.peers[:LIST_MAX].split(";")
-        if header.changed or (self.undecided and not isinstance(message, Survey)):
+        is_new_node = isinstance(message, Survey) and self._differs_only_in(header, sender)
+        if header.changed or is_new_node or (self.undecided and not isinstance(message, Survey)):
             with suppress(ConfigError, KeyError):
                 address = group.with_peers(header.peers[:LIST_MAX]).addresses[sender]
                 for former in self._stranger.keys() - {sender}:
                     self._unanswered_since.pop(former, None)
                 self._stranger = {sender: address}
                 return True
-        self._applicant, self._applied_at = (sender, header.peers), trio.current_time()
         return False
+
+    def _differs_only_in(self, header: RaftMessage, member: str) -> bool:
+        """Whether one of two controllers' lists is the other without `member`. Voters have views, and join in another way."""
+        entries = set(header.peers[:LIST_MAX].split(";")) ^ set(self._header.peers.split(";"))
+        return self._header.view is None and [entry.partition("-")[0] for entry in entries] == [member]
 
     def _complain(self, conn: Connection, problem: str) -> None:
         if problem and problem not in self._complaints and len(self._complaints) < COMPLAINTS_MAX:

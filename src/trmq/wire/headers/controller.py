@@ -115,6 +115,8 @@ class GetControllerMetadataResponse(Header):
     controller_leader_address: str | None = None
     is_leader: bool = False
     peers: str | None = None
+    awaited: str | None = None
+    """trmq only: the nodes that a controller with an empty folder must still hear from before it votes."""
 
 
 class NotifyBrokerRoleChanged(Header):
