@@ -161,3 +161,30 @@ async def test_a_restarted_master_does_not_win_with_the_heartbeat_from_before_it
         await rig.ask(RequestCode.CONTROLLER_REGISTER_BROKER, headers.RegisterToController("c", "g", 1, "b1:1"))
         await trio.sleep(0.2)
         assert await rig.info() == (None, 2, [1, 2])
+
+
+@pytest.mark.parametrize("write_s", [1.2, 3.0])
+async def test_controllers_with_slow_disks_replace_a_master_and_keep_their_leader(autojump_clock, seed, write_s):
+    async with controllers(seed, 3) as rig:
+        await rig.group(2)
+        for name in rig.names:
+            rig.world.host(name).disk.latency = write_s
+        rig.crash("b1")
+        await trio.sleep(60)
+        assert await rig.info() == (2, 2, [2])
+        election = rig.controllers[await rig.leader()].node.raft.election
+        term = election.term
+        rig.crash("b2")  # causes one more write
+        await trio.sleep(20)
+        assert election.term == term
+
+
+async def test_a_leader_whose_slow_disk_begins_to_hang_is_replaced(autojump_clock, seed):
+    async with controllers(seed, 3) as rig:
+        disk = rig.world.host(await rig.leader()).disk
+        disk.latency = 0.3
+        await rig.group(2)
+        disk.latency = 60.0
+        rig.crash("b1")
+        await trio.sleep(15)
+        assert await rig.info() == (2, 2, [2])

@@ -228,6 +228,13 @@ class Election:
         messages, self._outbox = self._outbox, []
         return Ready(vote if changed else None, messages)
 
+    def take_heartbeats(self) -> list[Message]:
+        """Take the heartbeats and their answers ahead of `ready`. They may be sent during a write: a leader's term was durable before it
+        asked for votes, and an answer gives no vote and acknowledges no record."""
+        beats: list[Message] = [one for one in self._outbox if isinstance(one, Heartbeat | HeartbeatAnswer)]
+        self._outbox = [one for one in self._outbox if not isinstance(one, Heartbeat | HeartbeatAnswer)]
+        return beats
+
     # --- what the shell calls
 
     def tick(self, now: float) -> None:

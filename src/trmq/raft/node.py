@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from contextlib import closing
 from typing import Protocol
@@ -14,14 +15,14 @@ from trmq.errors import ConfigError, TrmqError
 from trmq.host import Host
 from trmq.runtime.signals import Broadcast, Signal
 
-from .core import Raft, Ready
+from .core import Change, Raft, Ready
 from .election import Timeouts
 from .entries import RaftMessage
 from .followers import NEVER
 from .group import Group
 from .journal import Journal
 from .membership import objection
-from .messages import HeartbeatAnswer
+from .messages import HeartbeatAnswer, VoteAnswer, VoteRequest
 from .peers import LIST_MAX, Peers
 
 log = logging.getLogger("trmq.raft")
@@ -30,6 +31,12 @@ COMPACT_AFTER = 1000
 """Applied entries that are kept before a snapshot replaces them."""
 JOIN_TIMEOUTS = 2
 """A change of the members waits this many election timeouts until all can vote."""
+RECENT_WRITES = 8
+"""The disk is *slow* if one of this many last writes took longer than the time between two heartbeats."""
+SLOW_WRITE_TIMEOUTS_MAX = 5
+"""A longer write counts as this many election timeouts."""
+HANG_FACTOR = 3
+"""A write hangs if it takes this many times as long as the slowest recent one."""
 
 
 class NotLeader(TrmqError):
@@ -67,7 +74,9 @@ class Node:
         self.group = group
         """As configured. `peers.group` has the present members."""
         self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials)
+        self._nursery = nursery
         self._journal = journal
+        self._write_seconds = deque([0.0], RECENT_WRITES)
         self._machine = machine
         self._work = Signal()
         self._changed = Broadcast()
@@ -99,9 +108,12 @@ class Node:
         with closing(self._journal):
             while True:
                 self.raft.tick(trio.current_time())
+                if self._slow_write_s:
+                    self.peers.send(self.raft.election.take_heartbeats())
                 ready = self.raft.ready()
                 if ready.change is not None:
-                    await self._journal.save(ready.change)
+                    await self._save(ready.change)
+                    self._extend_vote(ready)
                 self._finish(ready)
                 self._report()
                 on_change()
@@ -217,6 +229,40 @@ class Node:
         await self.until(lambda: deposed() or condition())
         if deposed():
             raise NotLeader
+
+    @property
+    def _slow_write_s(self) -> float:
+        """The time of the slowest recent write. 0 unless the disk is slow."""
+        slowest, timeouts = max(self._write_seconds), self.raft.election.timeouts
+        return min(slowest, SLOW_WRITE_TIMEOUTS_MAX * timeouts.election) if slowest > timeouts.heartbeat else 0.0
+
+    async def _save(self, change: Change) -> None:
+        """A member is silent while it writes, so a leader whose disk hangs or turns slow is replaced. But the successor's disk may be
+        slow too. So on a disk that is known to be slow, heartbeats go on until the write hangs."""
+        began = trio.current_time()
+        writing = trio.CancelScope(deadline=began + HANG_FACTOR * self._slow_write_s)
+        if self._slow_write_s:
+            self._nursery.start_soon(self._keep_beating, writing)
+        try:
+            await self._journal.save(change)
+        finally:
+            writing.cancel()
+        self._write_seconds.append(trio.current_time() - began)
+
+    async def _keep_beating(self, writing: trio.CancelScope) -> None:
+        election = self.raft.election
+        with writing:
+            while True:
+                await trio.sleep(election.timeouts.heartbeat)
+                if self.raft.leading:
+                    self.raft.tick(trio.current_time())
+                self.peers.send(election.take_heartbeats())
+
+    def _extend_vote(self, ready: Ready) -> None:
+        """A vote takes two writes, the candidate's and then the voter's. A new campaign during that time would undo it."""
+        election = self.raft.election
+        if election.leader is None and any(isinstance(message, VoteRequest | VoteAnswer) for message in ready.messages):
+            election.deadline += 2 * self._slow_write_s
 
     def _finish(self, ready: Ready) -> None:
         self._use_members()
