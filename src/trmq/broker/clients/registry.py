@@ -192,8 +192,8 @@ class Clients(Generic[C]):
         """Grows when a consumer group comes or goes, or gets another model or subscription. Most heartbeats change nothing."""
         self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> its weight, in members
         self._heard: dict[C, float] = {}
-        self._producer_ids: dict[C, str] = {}
-        self._by_producer_id: dict[str, C] = {}
+        self._producer_ids: dict[C, set[tuple[str, str]]] = {}
+        self._by_producer_id: dict[tuple[str, str], C] = {}  # by client id and user's mark
         self._members = 0
         self._weight = 0
         self._asked = 0
@@ -210,23 +210,24 @@ class Clients(Generic[C]):
         finally:
             self._asked -= size
 
-    def register_producer(self, group: str, member: ClientMembership[C], *, gets_replies: bool = True) -> None:
-        """Raises `RemoteProtocolError` if there is no room."""
+    def register_producer(self, group: str, member: ClientMembership[C], *, user_mark: str = "", gets_replies: bool = True) -> None:
+        """It gets the replies with `user_mark`, and with `gets_replies` those without a mark. Raises `RemoteProtocolError` at a limit."""
         self._join(member, ("p", group))
         self.producers.setdefault(group, {})[member.conn] = member
         self._forget_producer_id(member.conn)
+        ids = self._producer_ids[member.conn] = {(member.client_id, user_mark)}
         if gets_replies:
-            self._producer_ids[member.conn] = member.client_id
-            self._by_producer_id[member.client_id] = member.conn
+            ids.add((member.client_id, ""))
+        self._by_producer_id.update(dict.fromkeys(ids, member.conn))
 
-    def find_producer(self, client_id: str) -> C | None:
+    def find_producer(self, client_id: str, user_mark: str = "") -> C | None:
         """The connection on which this client last announced a producer group, until that connection has left all groups."""
-        return self._by_producer_id.get(client_id)
+        return self._by_producer_id.get((client_id, user_mark))
 
     def _forget_producer_id(self, conn: C) -> None:
-        client_id = self._producer_ids.pop(conn, None)
-        if client_id is not None and self._by_producer_id.get(client_id) == conn:  # otherwise the client has a newer connection
-            del self._by_producer_id[client_id]
+        for producer_id in self._producer_ids.pop(conn, ()):
+            if self._by_producer_id.get(producer_id) == conn:  # otherwise the client has a newer connection
+                del self._by_producer_id[producer_id]
 
     def _join(self, member: ClientMembership[C], entry: tuple[str, str]) -> None:
         groups = self._groups.get(member.conn, {})

@@ -10,6 +10,7 @@ from functools import partial
 
 import trio
 
+from trmq.broker.access.reply_address import user_mark
 from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.clients.sql_filter import sql_filter, switched_off
 from trmq.broker.clients.subscription import add_codes
@@ -56,7 +57,8 @@ def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Handl
             yield
     for producer in data.producer_data_set:
         taken = broker.guard.is_of_another_user(broker.clients.find_producer(data.client_id), command)
-        broker.clients.register_producer(producer.group_name, _member(conn, command, data.client_id), gets_replies=not taken)
+        member = _member(conn, command, data.client_id)
+        broker.clients.register_producer(producer.group_name, member, user_mark=user_mark(broker.guard, command), gets_replies=not taken)
         if pace.due():
             yield
     if refusal is not None:
