@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.client.admin.dead_letters import Outcome
 from trmq.survey.fate import fate_of
 
@@ -80,3 +81,31 @@ async def test_a_group_without_members_gets_the_copy_when_it_returns(autojump_cl
         await trio.sleep(300)
         assert (await rig.admin.members("G"), await outcomes(rig)) == ([], [Outcome.RESENT])
         assert bodies(await rig.client("later").receive("T", "G")) == [b"mended"]
+
+
+async def master_of(rig):
+    return rig.cluster._nodes[await rig.cluster.master()].server
+
+
+@pytest.mark.parametrize("options", [{"mode": "raft"}, {}], ids=["elected", "manual"])
+async def test_a_purge_takes_the_copies_that_were_resent_before_it(autojump_clock, seed, options):
+    async with running(seed, **options) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0)
+        await bury(rig, client := rig.client(), b"purged")
+        assert await outcomes(rig) == [Outcome.RESENT]
+        await rig.admin.purge_topic("T")
+        assert await client.receive("T", "G") == []
+        assert await outcomes(rig, again=True) == [Outcome.RESENT]
+        assert bodies(await client.receive("T", "G")) == [b"purged"]
+
+
+@pytest.mark.parametrize(("reader", "left"), [("G", 0), ("G_T", 1)])
+async def test_a_purge_takes_apaches_retry_topic_unless_it_is_another_groups(autojump_clock, seed, reader, left):
+    async with running(seed) as rig:
+        broker = await master_of(rig)
+        broker.topics.create("%RETRY%G_T", 1)
+        broker.offsets.commit(reader, "%RETRY%G_T", 0, 0)
+        broker.put(PutRequest("%RETRY%G_T", 0, b"retry", {}))
+        await broker.commit()
+        await rig.admin.purge_topic("T")
+        assert broker.store.pull("%RETRY%G_T", 0, 0, 9, 9999).count == left

@@ -4,6 +4,7 @@
     journal       the changes of all `Progress`, as records of the log
     service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
     search        one request's look through the queues of a topic
+    retries       where a group's retries are, and its policy; plain code
     revival       messages that were popped from Apache's broker before a takeover
     apache_database, rocksdb   the same, if that broker kept them in its database
     modes         the table that says which groups pop

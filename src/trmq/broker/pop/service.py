@@ -34,7 +34,6 @@ from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import ORIGIN_MESSAGE_ID, RETRY_PREFIX, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, encode_host, message_id
 from trmq.runtime.signals import Signal
-from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fate import FOR_POPS
 from trmq.wire.hand_over import NeedsMaster
@@ -46,6 +45,7 @@ from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, InFlight, J
 from .lease_table import LeaseTable
 from .progress import Lease, Place, Progress
 from .resends import Resends
+from .retries import GroupRetries
 from .revival import APACHE_QUEUES_MAX, Revival
 
 logger = logging.getLogger("trmq.broker")
@@ -85,6 +85,7 @@ class Pops(Feature):
         self.dry: set[object] = set()
         """The searches that found nothing since `SuspendedPulls.marks` had the value `dry_at`. Equal held pops need not repeat them."""
         self.dry_at = 0
+        self.retries = GroupRetries(self.topics, self.groups, self.offsets)
         self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
         self._resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
         self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
@@ -193,8 +194,7 @@ class Pops(Feature):
         return self._add(Progress(place, start, queue.number))
 
     def times_max(self, group: str) -> int:
-        """The deliveries before a message becomes a dead letter."""
-        return (self.groups.get(group) or SubscriptionGroupConfig(group)).retry_max_times + 1
+        return self.retries.times_max(group)
 
     def finish(self, progress: Progress, offsets: Iterable[int]) -> None:
         self.table.finish(progress, offsets)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from trmq.broker.base.turns import finished
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import deletion
 from trmq.broker.tables.attributes import takes_retention
@@ -41,7 +42,9 @@ async def _purge(broker: BrokerState, command: Command, config: TopicConfig) -> 
     if broker.changes is not None:
         await broker.changes.check()
     before = await _first_offsets(broker, config)
-    broker.note_hidden(deletion.PURGED + config.topic_name, broker.store.max_phy)
+    retry_topics = await finished(broker.pops.retries.of_topics({config.topic_name}))
+    for name in (*retry_topics, config.topic_name):
+        broker.note_hidden(deletion.PURGED + name, broker.store.max_phy)
     if broker.changes is not None and (problem := await broker.changes.commit_all()) is not None:
         remark = f"{config.topic_name} may or may not be purged, because {problem}; repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)

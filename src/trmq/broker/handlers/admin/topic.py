@@ -16,11 +16,10 @@ from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
 from trmq.broker.tables import attributes
 from trmq.broker.tables.deletion import removal
-from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.tables.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
-from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.message import MessageQueue
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_body, decode_in_steps, encode_body, encode_in_steps
@@ -174,9 +173,7 @@ def names_to_delete(names: list[str], kind: str) -> list[str]:
 
 
 def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str]) -> HandlerSteps:
-    """Delete topics, their queues and the offsets of their consumers, and the retry topics that pop consumers made for them.
-
-    Apache also deletes those of the older form, `%RETRY%group_topic`. But that is the retry topic of a group `group_topic` as well."""
+    """Delete topics, their queues and the offsets of their consumers, and the retry topics that pop consumers made for them."""
     names, pace = dict.fromkeys(topics), Pace()
     for topic in topics:
         if not topic.strip():
@@ -187,12 +184,7 @@ def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
         if len(topics) > 1 and pace.due():
             yield
-    for key in (yield from broker.offsets.chosen(of_any(set(topics)))):
-        topic, _, group = key.rpartition("@")
-        if (name := f"{RETRY_PREFIX}{group}+{topic}") in broker.topics:
-            names[name] = None
-        if pace.due():
-            yield
+    names |= dict.fromkeys((yield from broker.pops.retries.of_topics(names)))
     return _deletion(broker, command, list(names))
 
 

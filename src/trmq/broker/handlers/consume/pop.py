@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache, partial
-from itertools import islice
 
 import attrs
 import trio
@@ -46,8 +45,7 @@ from trmq.wire.headers.pop import (
 )
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
 from trmq.wire.names import retry_topic
-from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, ORDERLY, RETRY_V1, RETRY_V2, flag_of, real_topic
-from trmq.wire.retry_policy import grpc_delay_ms
+from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, ORDERLY, flag_of
 
 from . import pull
 from .pull import lean
@@ -110,9 +108,9 @@ def check_invisible_time(invisible_ms: int) -> None:
 
 def changed_invisible_ms(broker: BrokerState, header: ChangeInvisibleTime, lease: Lease) -> int:
     """A push consumer's failure waits at least for the group's delay. Node's client asks for a thousandth of that."""
-    if not (header.trmq_retry and lease.holder) or (group := broker.groups.get(header.consumer_group)) is None:
+    if not (header.trmq_retry and lease.holder):
         return header.invisible_time
-    return max(header.invisible_time, grpc_delay_ms(group.group_retry_policy, lease.times - 1))
+    return max(header.invisible_time, broker.pops.retries.push_delay_ms(header.consumer_group, lease.times - 1))
 
 
 def leases_max(broker: BrokerState) -> int:
@@ -211,11 +209,8 @@ class Poll:
     def _places(self) -> list[Place]:
         """A retry topic that Apache's broker has left comes first."""
         broker, group, topic = self.broker, self.header.consumer_group, self.header.topic
-        topics, places = broker.topics.table, list[Place]()
-        for flag in () if self.header.order else (RETRY_V1, RETRY_V2):
-            if (name := real_topic(topic, group, flag)) in topics:
-                places += [Place(group, name, queue_id) for queue_id in islice(broker.offsets.queues_of(group, name), QUEUES_MAX)]
-        places += self._own_places(topics[topic])
+        places = [] if self.header.order else broker.pops.retries.pop_queues(group, topic)
+        places += self._own_places(broker.topics.table[topic])
         return places
 
     def search(self, terms: Terms) -> Search:

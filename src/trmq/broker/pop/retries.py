@@ -1,0 +1,106 @@
+"""`GroupRetries`: knows where the retries of a consumer group are, and its retry policy. Plain code.
+
+    %RETRY%GROUP          its own retry topic. Remoting consumers subscribe to it. The property RETRY_TOPIC names each message's topic.
+    %RETRY%GROUP+TOPIC    each pop of TOPIC reads it, unless it is orderly. Resent dead letters go there.
+    %RETRY%GROUP_TOPIC    Apache's older name for the same. It is also the name of the own retry topic of a group GROUP_TOPIC.
+
+A group reads the last two only where it has an offset.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from itertools import islice
+
+import attrs
+
+from trmq.broker.tables.groups import GroupTable
+from trmq.broker.tables.offset_keys import of_any
+from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.tables.topics import TopicTable
+from trmq.message import RETRY_PREFIX
+from trmq.runtime.pacing import Pace
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.fastjson import Steps
+from trmq.wire.names import retry_topic
+from trmq.wire.pop import RETRY_V1, RETRY_V2, real_topic
+from trmq.wire.retry_policy import grpc_delay_ms
+
+from .progress import Place
+
+QUEUES_MAX = 1_024
+"""The most queues of one retry topic that a pop looks through."""
+NAMES_A_STEP = 5_000
+
+
+@attrs.frozen
+class GroupRetries:
+    _topics: TopicTable
+    _groups: GroupTable
+    _offsets: OffsetTable
+
+    # --- the policy
+
+    def times_max(self, group: str) -> int:
+        """The deliveries before a popped message becomes a dead letter."""
+        return (self._groups.get(group) or SubscriptionGroupConfig(group)).retry_max_times + 1
+
+    def push_delay_ms(self, group: str, retries: int) -> int:
+        """The least wait of a message that has failed in a gRPC push consumer."""
+        config = self._groups.get(group)
+        return 0 if config is None else grpc_delay_ms(config.group_retry_policy, retries)
+
+    # --- for readers
+
+    def own_queues(self, group: str) -> list[Place]:
+        config = self._topics.get(retry_topic(group))
+        return [] if config is None else [Place(group, config.topic_name, queue_id) for queue_id in range(config.read_queue_nums)]
+
+    def pop_queues(self, group: str, topic: str) -> list[Place]:
+        """The queues that a pop of the topic reads besides the topic's own."""
+        places: list[Place] = []
+        for flag in RETRY_V1, RETRY_V2:
+            if (name := real_topic(topic, group, flag)) in self._topics.table:
+                places += [Place(group, name, queue_id) for queue_id in islice(self._offsets.queues_of(group, name), QUEUES_MAX)]
+        return places
+
+    def is_own_topic(self, name: str) -> bool:
+        """Whether this is the own retry topic of some group."""
+        return name.removeprefix(RETRY_PREFIX) in self._groups.table
+
+    # --- for purges and deletions
+
+    def of_topics(self, topics: Container[str]) -> Steps[list[str]]:
+        """The retry topics that have only messages of these topics. A group's own retry topic has others too, so its readers leave the
+        void ones out (`DeletedTopics.drops_retry`)."""
+        return (yield from self._pop_topics(lambda group, topic: topic in topics))
+
+    def _pop_topics(self, is_wanted: Callable[[str, str], bool]) -> Steps[list[str]]:
+        """The retry topics for pops whose group and topic are wanted."""
+        found: list[str] = []
+        older: set[str] = set()
+        names = list(self._topics.table)
+        for first in range(0, len(names), NAMES_A_STEP):
+            if first:
+                yield
+            for name in names[first : first + NAMES_A_STEP]:
+                if name.startswith(RETRY_PREFIX):
+                    group, joint, topic = name.removeprefix(RETRY_PREFIX).partition("+")
+                    if joint and is_wanted(group, topic):
+                        found.append(name)
+                    elif not joint and "_" in name and not self.is_own_topic(name):
+                        older.add(name)
+        if older:
+            found += yield from self._by_readers(older, is_wanted)
+        return found
+
+    def _by_readers(self, names: set[str], is_wanted: Callable[[str, str], bool]) -> Steps[list[str]]:
+        """Only the offsets tell whose `%RETRY%a_b_c` is. It counts if it is wanted for each group that reads it."""
+        wanted, pace = dict[str, bool](), Pace()
+        for key in (yield from self._offsets.chosen(of_any(names))):
+            name, _, group = key.rpartition("@")
+            prefix = real_topic("", group, RETRY_V1)
+            wanted[name] = wanted.get(name, True) and name.startswith(prefix) and is_wanted(group, name.removeprefix(prefix))
+            if pace.due():
+                yield
+        return [name for name, counts in wanted.items() if counts]
