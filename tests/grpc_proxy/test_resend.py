@@ -109,3 +109,16 @@ async def test_a_purge_takes_apaches_retry_topic_unless_it_is_another_groups(aut
         await broker.commit()
         await rig.admin.purge_topic("T")
         assert broker.store.pull("%RETRY%G_T", 0, 0, 9, 9999).count == left
+
+
+@pytest.mark.parametrize("options", [{"mode": "raft"}, {}], ids=["elected", "manual"])
+async def test_the_topic_of_the_copies_is_deleted_with_its_group(autojump_clock, seed, options):
+    async with running(seed, **options) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0)
+        await bury(rig, rig.client(), b"x")
+        assert await outcomes(rig) == [Outcome.RESENT]
+        broker = await master_of(rig)
+        broker.topics.create("%RETRY%GG+T", 1)
+        await trio.sleep(5)
+        await rig.admin.delete_group("G")
+        assert [name for name in broker.topics.table if "+" in name] == ["%RETRY%GG+T"]

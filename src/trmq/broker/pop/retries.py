@@ -75,6 +75,10 @@ class GroupRetries:
         void ones out (`DeletedTopics.drops_retry`)."""
         return (yield from self._pop_topics(lambda group, topic: topic in topics))
 
+    def of_groups(self, groups: Container[str]) -> Steps[list[str]]:
+        """The retry topics of these groups' pops. Ask while the groups still have their offsets."""
+        return (yield from self._pop_topics(lambda group, topic: group in groups))
+
     def _pop_topics(self, is_wanted: Callable[[str, str], bool]) -> Steps[list[str]]:
         """The retry topics for pops whose group and topic are wanted."""
         found: list[str] = []

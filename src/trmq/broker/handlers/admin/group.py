@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from trmq.broker.access.policy import on_group
+from trmq.broker.operations.topic_removal import delete_topics
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import attributes, groups, offsets
 from trmq.broker.tables.deletion import GROUP
@@ -147,13 +148,14 @@ def delete_group_list(broker: BrokerState, conn: Connection, command: Command) -
 
 
 def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_offsets: bool) -> HandlerSteps:
-    """Delete groups durably, and their offsets if requested. The client must delete the retry topics itself."""
+    """Delete groups durably, with the retry topics of their pops, and their offsets if requested. The client deletes `%RETRY%group`."""
     pace, cleaned, removal = Pace(), False, broker.offsets.removals({GROUP + group for group in groups})
     for index, group in enumerate(groups):
         if index and pace.due():
             yield
         if group not in broker.groups.table and (complaint := check_group(group)) is not None:
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+    retry_topics = yield from broker.pops.retries.of_groups(set(groups))
     for index, group in enumerate(groups):
         if index and pace.due():
             yield
@@ -168,6 +170,8 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
             cleaned = True
 
     async def answer() -> bytes:
+        if retry_topics and not broker.is_slave:
+            await delete_topics(broker, retry_topics)
         await broker.metadata.confirmed()
         if cleaned:
             await broker.replication.slaves_know()
