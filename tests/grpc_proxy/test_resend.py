@@ -122,3 +122,35 @@ async def test_the_topic_of_the_copies_is_deleted_with_its_group(autojump_clock,
         await trio.sleep(5)
         await rig.admin.delete_group("G")
         assert [name for name in broker.topics.table if "+" in name] == ["%RETRY%GG+T"]
+
+
+async def test_a_group_that_changes_to_pulls_gets_the_copy_for_its_pops_once(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("G", retryMaxTimes=0)
+        await bury(rig, rig.client(alive=False), b"mended")
+        await trio.sleep(300)
+        assert await outcomes(rig) == [Outcome.RESENT]
+        seen = []
+        async with rig.mq.consumer("T", group="G") as consumer:
+            while message := await consumer.receive(70):
+                seen.append((message.topic, message.body))
+                await message.ack()
+        assert seen == [("T", b"mended")]
+
+
+async def test_a_group_that_changes_to_grpc_gets_its_copies_and_its_retries_once(autojump_clock, seed):
+    async with running(seed) as rig, rig.mq.producer() as producer:
+        await producer.send_batch("T", [b"dead", b"failed"])
+        async with rig.mq.consumer("T", group="G", from_where="first") as consumer:
+            await trio.sleep(60)  # it finds the retry topic
+            for level in -1, 4:
+                await (await anext(consumer)).nack(delay_level=level)
+        await trio.sleep(5)
+        assert await outcomes(rig) == [Outcome.RESENT]
+        client, seen = rig.client(), []
+        for _ in range(12):
+            for message in await client.receive("T", "G"):
+                seen.append(message.body)
+                await client.ack("G", message)
+            await trio.sleep(10)
+        assert sorted(seen) == [b"dead", b"failed"]

@@ -5,6 +5,7 @@
     service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
     search        one request's look through the queues of a topic
     retries       where a group's retries are, and its policy; plain code
+    resends, stranded   copies into the retry topic that a group's members read
     revival       messages that were popped from Apache's broker before a takeover
     apache_database, rocksdb   the same, if that broker kept them in its database
     modes         the table that says which groups pop

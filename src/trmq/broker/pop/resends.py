@@ -44,6 +44,11 @@ class Resends:
         broker, group, origin = self._broker, request.topic.removeprefix(RETRY_PREFIX), request.properties.get(RETRY_TOPIC, "")
         if origin.startswith(RETRY_PREFIX) or broker.offsets.since_ms(group, origin) is None:
             raise MessageIllegal(f"group {group} has not popped topic {origin[:255]!r} at this broker: start a consumer of the group")
+        return self.for_pops(request, group, origin)
+
+    def for_pops(self, request: PutRequest, group: str, origin: str) -> PutRequest:
+        """`moved`, also for a topic that the group has not popped yet."""
+        broker = self._broker
         place = Place(group, real_topic(origin, group, RETRY_V2), 0)
         if len(place.topic) > RETRY_TOPIC_BYTES_MAX:
             raise MessageIllegal(f"the names of group {group} and topic {origin} are too long for one retry topic: resend to the topic")

@@ -47,6 +47,7 @@ from .progress import Lease, Place, Progress
 from .resends import Resends
 from .retries import GroupRetries
 from .revival import APACHE_QUEUES_MAX, Revival
+from .stranded import StrandedRetries
 
 logger = logging.getLogger("trmq.broker")
 
@@ -88,6 +89,7 @@ class Pops(Feature):
         self.retries = GroupRetries(self.topics, self.groups, self.offsets)
         self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
         self._resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
+        self.stranded = StrandedRetries(broker, self, self._resends)
         self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
@@ -284,6 +286,7 @@ class Pops(Feature):
             async with trio.open_nursery() as nursery:
                 for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run, self._resends.run):
                     nursery.start_soon(task)
+                nursery.start_soon(self.stranded.run)
         finally:
             self._forget()
 

@@ -163,6 +163,7 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
         remove_offsets = (yield from removal(GROUP + group)) if clean_offsets or is_lite else None
         broker.groups.delete(group)
         broker.stats.forget(group)
+        broker.pops.stranded.forget(group)
         if remove_offsets is not None:
             remove_offsets()
             broker.metadata.mark(offsets.PATH)

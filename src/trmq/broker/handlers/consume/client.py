@@ -99,6 +99,7 @@ def _register_consumer(broker: BrokerState, conn: Connection, command: Command, 
             raise RemoteProtocolError(broker.clients.conflicts.refuse(group, topics, data.client_id), ResponseCode.INVALID_PARAMETER)
     _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
     _note_start_times(broker, consumer)
+    broker.pops.stranded.look_at(group)
     if not fingerprint:
         return False
     if without:

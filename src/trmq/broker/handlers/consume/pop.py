@@ -223,6 +223,8 @@ class Poll:
         broker, header, config, terms = self.broker, self.header, self.broker.config, self.terms()
         if terms.invisible_ms is not None:
             broker.offsets.begin(header.consumer_group, header.topic)
+            if not terms.orderly:
+                broker.pops.stranded.popped(header.consumer_group)
             if terms.attempt:
                 attempt = header.consumer_group, self.key, terms.attempt
                 if (former := broker.pops.attempts.get(attempt)) is not None and former is not self:
