@@ -445,3 +445,33 @@ async def test_seeks_back_and_pauses_among_rebalances_and_resets_lose_no_message
             while len(acked) < 40 or any((await consumer.lag()).values()):
                 await trio.sleep(5)
         mq.stop()
+
+
+async def fail_to_seek(consumer: trmq.Consumer, offset: int) -> None:
+    async def not_stored(*_: object) -> set[trmq.MessageQueue]:
+        await trio.sleep(0.1)
+        return set()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Assignment, "commit_chosen", not_stored)
+        with pytest.raises(ConnectionLost):
+            await consumer.seek(Q, offset)
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_message_stays_in_work_when_a_seek_back_to_it_fails(autojump_clock, orderly):
+    async with consuming(orderly=orderly) as (_, consumer):
+        message = await anext(consumer)
+        await fail_to_seek(consumer, 0)
+        await consumer.seek(Q, 8)
+        await message.nack(delay_level=1)
+        assert sorted(numbers(await rest(consumer, quiet=25))) == [0, 8, 9]
+
+
+@pytest.mark.parametrize("target", [0, 8])
+async def test_a_failed_seek_does_not_shorten_the_wait_of_an_orderly_retry(autojump_clock, target):
+    async with consuming(orderly=True) as (_, consumer):
+        await (await anext(consumer)).nack(delay_level=3)
+        await fail_to_seek(consumer, target)
+        assert await consumer.receive(8) is None
+        assert numbers(await rest(consumer, quiet=5)) == list(range(10))

@@ -64,7 +64,7 @@ class Consumer(Controls, Generic[V]):
         self, sender: Sender, options: ConsumerOptions, offsets: Offsets, strategy: Strategy, pulls: trio.Nursery, work: trio.Nursery
     ) -> None:
         """When the consumer leaves, the caller cancels `pulls`, calls `close`, and then cancels `work`."""
-        super().__init__(offsets, self.gained)
+        super().__init__(offsets, self.gained, self._cancel_pull)
         self.instance = instance = sender.instance
         self.options = options
         self.group = options.group
@@ -294,9 +294,12 @@ class Consumer(Controls, Generic[V]):
         with scope:
             await puller.run()
 
-    def lost(self, cache: ProcessQueue[Delivery]) -> None:
+    def _cancel_pull(self, cache: ProcessQueue[Delivery]) -> None:
         if (scope := self._pulls.pop(cache, None)) is not None:
             scope.cancel()
+
+    def lost(self, cache: ProcessQueue[Delivery]) -> None:
+        self._cancel_pull(cache)
         if self.dedup is not None:
             self.dedup.lost(cache)
         self.ready.prune(len(self.assignment.caches))

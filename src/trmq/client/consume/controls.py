@@ -1,7 +1,8 @@
 """`Controls`: the calls with which an application steers a `Consumer`: pause, seek, and the questions about its progress.
 
-A seek replaces the queue's cache, stores the new offset, and only then pulls again. Messages that the application has begun, and that lie
-before the new offset, move into the new cache. So they still hold the committed offset back, and their failure brings them again.
+A seek halts the queue, stores the new offset, and only then replaces the queue's cache. So a failed seek has nothing to undo. Messages that
+the application has begun, and that lie before the new offset, move into the new cache. So they still hold the committed offset back, and
+their failure brings them again.
 
 The names follow aiokafka. Rejected: a seek while only a slave answers. The returning master would undo a seek back.
 """
@@ -59,9 +60,15 @@ class Controls:
     ready: ReadyQueues
     dedup: DedupWindow | None
 
-    def __init__(self, offsets: Offsets, pull: Callable[[ProcessQueue[Delivery], Subscription], None]) -> None:
+    def __init__(
+        self,
+        offsets: Offsets,
+        pull: Callable[[ProcessQueue[Delivery], Subscription], None],
+        stop_pulling: Callable[[ProcessQueue[Delivery]], None],
+    ) -> None:
         self._offsets = offsets
         self._start_pulling = pull
+        self._stop_pulling = stop_pulling
         self._pauses = Pauses()
         self._seeking = trio.Lock()
 
@@ -102,7 +109,7 @@ class Controls:
 
     def _apply_pauses(self) -> None:
         for cache in self.assignment.held():
-            cache.suspended = cache.queue in self._pauses
+            cache.suspended = cache.queue in self._pauses or cache.sought is not None
             self.ready.offer(cache, len(cache.pending))
         self.ready.unlist_suspended()
 
@@ -181,7 +188,7 @@ class Controls:
         await self._move(queues, partial(self.assignment.start_offsets.since, ms=whole_ms("ms", ms)))
 
     async def _move(self, queues: Sequence[MessageQueue], target: Callable[[MessageQueue], Awaitable[int]]) -> None:
-        """One seek at a time. Otherwise a failed one would go back to the target of another that fails too."""
+        """One seek at a time, because a cache has one `sought` offset."""
         in_work = {queue: _in_work(self._cache(queue)) for queue in self._chosen(queues)}
         targets = await _ask_all(in_work, target)
         async with self._seeking:
@@ -192,34 +199,45 @@ class Controls:
         masters = {(name := self.instance.home(queue)): self.instance.master(queue.topic, name) for queue in targets}
         if missing := sorted(name for name, at in masters.items() if at is None or self.instance.health.is_lost(at)):
             raise ConnectionLost(f"{without_master(missing)}: no queue was moved; seek again when the master is back", definite=True)
-        if self.dedup is not None:
-            self.dedup.forget()
-        self.assignment.start_offsets.moved(targets)
-        unfinished = {cache.queue: cache.unfinished() for cache in old}
-        new = [self._replace(cache, targets[cache.queue], in_work[cache.queue]) for cache in old]
-        left_behind = [[message for message in unfinished[cache.queue] if message.cache is cache] for cache in old]
+        begun = {cache.queue: _in_work(cache).union(in_work[cache.queue]) for cache in old}
+        for cache in old:
+            self._halt(cache, min({targets[cache.queue], *(begun[cache.queue] & _unfinished(cache))}))
+        self._apply_pauses()
         stored: set[MessageQueue] = set()
         try:
-            stored = await self.assignment.commit_chosen(new)
+            stored = await self.assignment.commit_chosen(old)
         finally:
-            for before, left, cache in zip(old, left_behind, new, strict=True):
-                if self.assignment.caches.get(cache.queue) is cache and not cache.dropped:
-                    kept = cache if cache.queue in stored else self._restore(cache, before, left)
-                    kept.trail = Trail() if cache.queue in stored else before.trail
+            self.assignment.start_offsets.moved(stored)
+            if stored and self.dedup is not None:
+                self.dedup.forget()
+            for cache in old:
+                queue = cache.queue
+                if queue not in stored:
+                    cache.stale_to = max(cache.stale_to, cache.commit_offset)  # the master may have stored it all the same
+                    cache.sought, cache.committed = None, -1
+                if self.assignment.caches.get(queue) is cache and not cache.dropped:
+                    kept = self._replace(cache, targets[queue], begun[queue]) if queue in stored else cache
                     if not self.ready.stopped:  # a stopped consumer still commits
                         self._go_on(kept)
+            self._apply_pauses()
         if failed := [queue for queue in targets if queue not in stored]:
             raise ConnectionLost(f"the new offset of {failed[0]} was not stored, so {len(failed)} queues stay where they were; seek again")
 
-    def _replace(self, old: ProcessQueue[Delivery], offset: int, was_in_work: Iterable[int] = ()) -> ProcessQueue[Delivery]:
+    def _halt(self, cache: ProcessQueue[Delivery], sought: int) -> None:
+        self._stop_pulling(cache)
+        cache.stale_to = max(cache.stale_to, cache.commit_offset)
+        cache.sought = sought
+
+    def _replace(self, old: ProcessQueue[Delivery], offset: int, was_in_work: Iterable[int]) -> ProcessQueue[Delivery]:
         """A cache that begins at `offset`, in place of `old`. It does not pull yet.
 
         `was_in_work` has the offsets from the call of the seek. Such a message may have failed since, and then waits for its next try.
         """
+        old.sought = None
         kept = {each for each in (*_in_work(old), *was_in_work) if each < offset}
         begun = [message for message in old.unfinished() if message.offset in kept]
         new = self.assignment.add(old.queue, offset, old.lease)
-        new.known_by, new.suspended, new.busy = old.known_by, old.suspended, old.busy
+        new.known_by, new.busy, new.trail = old.known_by, old.busy, Trail()
         new.stale_to = max(old.stale_to, old.commit_offset)
         new.inherit(begun)
         new.pending.extend(message for message in old.pending if message.offset in kept)
@@ -229,19 +247,7 @@ class Controls:
         if old.busy and len(begun) == len(new.pending):
             old.on_idle.append(partial(self.ready.advance, new))
         self.assignment.forget(old)
-        self.ready.offer(new, len(new.pending))
         return new
-
-    def _restore(self, moved: ProcessQueue[Delivery], before: ProcessQueue[Delivery], left: Iterable[Delivery]) -> ProcessQueue[Delivery]:
-        """Undo a failed seek. The messages that it `left` in the cache `before` wait again, and those that it took along stay in work."""
-        cache = self._replace(moved, before.pull_offset, _unfinished(moved))
-        cache.newest_ms = before.newest_ms
-        copies = [message.again() for message in left]
-        for message in copies:
-            message.cache = cache
-        cache.merge(copies)
-        self.ready.offer(cache, len(copies))
-        return cache
 
     def _go_on(self, cache: ProcessQueue[Delivery]) -> None:
         self._start_pulling(cache, next(each for each in self.subscriptions if each.topic == cache.queue.topic))

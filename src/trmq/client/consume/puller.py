@@ -123,7 +123,8 @@ class Puller:
         }
         started = cache.last_pull = trio.current_time()
         outcome = await source.fetch(choice, fields, PULL_TIMEOUT)
-        if outcome is None or cache.dropped:
+        is_overtaken = cache.pull_offset != position  # the puller that a failed seek stopped had its answer already
+        if outcome is None or cache.dropped or is_overtaken:
             return
         if isinstance(outcome, Refused):
             await self._refused(choice, outcome, started)

@@ -70,6 +70,8 @@ class ProcessQueue(Generic[D]):
         """The last offset that was committed to the current broker, or -1."""
         self.stale_to = 0
         """The highest offset that a seek has replaced. A broker that dies may come back with it, and so may its slave."""
+        self.sought: int | None = None
+        """The offset that a seek is storing. Every commit has it meanwhile, or one could undo the seek."""
         self.trail = Trail()
         self.pending: deque[D] = deque()
         self.listed = False
@@ -79,7 +81,7 @@ class ProcessQueue(Generic[D]):
         self.paused = False
         """Orderly: the first message waits for its next try."""
         self.suspended = False
-        """The application has paused the queue."""
+        """The application has paused the queue, or is seeking in it."""
         self.closing = False
         """Orderly: the queue is being released. The current message may finish, but no other is delivered."""
         self.on_idle: list[Callable[[], None]] = []
@@ -102,7 +104,9 @@ class ProcessQueue(Generic[D]):
 
     @property
     def commit_offset(self) -> int:
-        """The offset to commit. All messages below it are finished."""
+        """The offset to commit. All messages below it are finished, or are skipped by a seek."""
+        if self.sought is not None:
+            return self.sought
         return self._left_at if self.dropped else next(iter(self._unfinished), self.pull_offset)
 
     @property
@@ -131,11 +135,6 @@ class ProcessQueue(Generic[D]):
         """Before the first pull: take over delivered, unfinished messages that lie before it, in offset order."""
         self._unfinished = {message.offset: message for message in messages}
         self._bytes = sum(message.size for message in messages)
-
-    def merge(self, messages: Sequence[D]) -> None:
-        """Before the first pull: add pending messages that lie among the inherited ones."""
-        self.inherit(sorted([*self.unfinished(), *messages], key=attrgetter("offset")))
-        self.pending = deque(sorted([*self.pending, *messages], key=attrgetter("offset")))
 
     def renew(self, message: D) -> None:
         """This copy of an unfinished message takes the place of the earlier one."""
