@@ -111,3 +111,28 @@ def test_policies_are_read_as_apache_reads_them() -> None:
     assert policy_delay_ms({"customizedRetryPolicy": {"next": []}}, 0) is None
     assert policy_delay_ms(EXPONENTIAL, 1 << 30) == 20_000
     assert [level_for(ms) for ms in (0, 1_000, 1_001, 1 << 60)] == [1, 1, 2, 18]
+
+
+@pytest.mark.parametrize(
+    ("settings", "own_limit", "seconds", "dead"),
+    [
+        ({"retryMaxTimes": 3, "retry_delays": [2, 40]}, None, [2, 40, 40], 1),
+        ({"retryMaxTimes": 0}, None, [], 1),
+        ({"retryMaxTimes": 0}, 2, [1, 1], 1),
+        ({}, None, [1] * 19, 0),
+    ],
+    ids=["policy", "no retries", "own limit", "nothing set"],
+)
+async def test_an_orderly_consumer_follows_what_is_set_for_its_group(autojump_clock, settings, own_limit, seconds, dead):
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("G", **settings)
+        await producer.send_batch("T", [b"poison", b"next"])
+        times: list[float] = []
+        async with mq.consumer("T", group="G", from_where="first", orderly=True, max_reconsume_times=own_limit) as consumer:
+            while len(times) < 20 and (message := await anext(consumer)).body == b"poison":
+                times.append(trio.current_time())
+                await message.nack()
+        await trio.sleep(5)
+        assert [round(later - earlier) for earlier, later in pairwise(times)] == seconds
+        assert await mq.admin.dead_letters("G") == dead

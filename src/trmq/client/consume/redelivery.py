@@ -63,21 +63,38 @@ class Redelivery:
 
     def retry_in_place(self, message: Delivery, delay_level: int) -> None:
         """Orderly nack: the queue waits and the same message is tried again, until its limit makes it a dead letter."""
-        limit = self._options.max_reconsume_times
-        if delay_level < 0 or (limit is not None and message.reconsume_times >= limit):
+        if delay_level < 0 or self._is_last_try(message.reconsume_times):
             self._tasks.start(message.queue.broker_name, self._dead_letter, message)
-        else:
-            self.offer_later(message, DELAY_LEVELS_MS[delay_level - 1] / 1000 if delay_level else ORDERLY_RETRY)
+            return
+        waiting = _next_try(message)
+        if not self._ready.stopped:
+            self._timers.start_soon(self._follow_policy, waiting, delay_level)
+
+    def _is_last_try(self, retries: int) -> bool:
+        own = self._options.max_reconsume_times
+        limit = self._policy.orderly_limit if own is None else own
+        return limit is not None and retries >= limit
+
+    async def _follow_policy(self, waiting: Delivery, delay_level: int) -> None:
+        """The queue is paused, and not busy, while the broker is asked for the policy. So a seek or a rebalance need not wait."""
+        failed_at, retries = trio.current_time(), waiting.reconsume_times - 1
+        delay_ms = await self._policy.delay_ms(waiting.queue, retries)
+        cache = waiting.cache
+        if self._is_last_try(retries) and not (cache.dropped or cache.closing):
+            cache.pending.remove(waiting)
+            cache.paused, cache.busy, waiting.reconsume_times = False, True, retries
+            self._tasks.start(waiting.queue.broker_name, self._dead_letter, waiting)
+            return
+        if delay_level:
+            delay_ms = DELAY_LEVELS_MS[delay_level - 1]
+        due = failed_at + (ORDERLY_RETRY if delay_ms is None else delay_ms / 1000)
+        await self._offer_after(waiting, max(0.0, due - trio.current_time()))
 
     def offer_later(self, message: Delivery, delay: float) -> None:
         """Hand the message out again after `delay` seconds. An orderly queue pauses until then."""
-        cache, message = message.cache, message.again()
-        message.reconsume_times += 1
-        if cache.orderly:
-            cache.paused = True
-            cache.put_back(message)
+        waiting = _next_try(message)
         if not self._ready.stopped:
-            self._timers.start_soon(self._offer_after, message, delay)
+            self._timers.start_soon(self._offer_after, waiting, delay)
 
     async def _offer_after(self, message: Delivery, delay: float) -> None:
         await trio.sleep(delay)
@@ -187,6 +204,16 @@ class Redelivery:
             logger.info("%r was not re-published: %s", message, error)
             return False
         return result.status not in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT)  # such a copy may still be lost
+
+
+def _next_try(message: Delivery) -> Delivery:
+    """The copy for the next delivery. An orderly queue takes it back at once, and pauses."""
+    cache, waiting = message.cache, message.again()
+    waiting.reconsume_times += 1
+    if cache.orderly:
+        cache.paused = True
+        cache.put_back(waiting)
+    return waiting
 
 
 def _can_be_sent(message: Delivery, size_max: int) -> bool:

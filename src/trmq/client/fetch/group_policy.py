@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
-from typing import Any
 
 import trio
 
@@ -21,6 +20,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.retry_policy import policy_delay_ms
 
 FRESH_S = 30.0
+DEFAULTS = SubscriptionGroupConfig("")
 
 
 class GroupPolicy:
@@ -29,7 +29,7 @@ class GroupPolicy:
     def __init__(self, instance: Instance, group: str) -> None:
         self._instance = instance
         self._group = group
-        self._policy: dict[str, Any] = {}
+        self._config = DEFAULTS
         self._asked_at = -inf
         self._asking = trio.Lock()
 
@@ -38,7 +38,16 @@ class GroupPolicy:
         if self._is_old():
             async with self._asking:
                 await self._refresh(queue)
-        return policy_delay_ms(self._policy, reconsume_times)
+        return policy_delay_ms(self._config.group_retry_policy, reconsume_times)
+
+    @property
+    def orderly_limit(self) -> int | None:
+        """The retries of an orderly consumer. None if `delay_ms` has to ask first, or if nobody has set retries or delays for the group.
+
+        With the default of 16 and a try each second, a short outage of a database would make dead letters, and so break the order."""
+        config = self._config
+        is_set = config.retry_max_times != DEFAULTS.retry_max_times or policy_delay_ms(config.group_retry_policy, 0) is not None
+        return config.retry_max_times if is_set and not self._is_old() else None
 
     def _is_old(self) -> bool:
         return trio.current_time() >= self._asked_at + FRESH_S
@@ -48,5 +57,5 @@ class GroupPolicy:
         if self._is_old() and address is not None and not self._instance.health.is_lost(address):
             with suppress(TrmqError):
                 answer = await self._instance.ask(address, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, {"group": self._group}, timeout=SOON)
-                self._policy = decode_body(answer.body, SubscriptionGroupConfig).group_retry_policy
+                self._config = decode_body(answer.body, SubscriptionGroupConfig)
             self._asked_at = trio.current_time()

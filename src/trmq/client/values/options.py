@@ -104,7 +104,9 @@ class ConsumerOptions:
             return "a broadcast message is not repeated"
         if limit is not None:
             return f"that was its last try: it is {dead}" if times >= limit else "it comes back later"
-        return "it comes back later" if self.orderly else f"it comes back later, or after the group's last try (retryMaxTimes) it is {dead}"
+        if self.orderly:
+            return "it comes back later, unless the group limits its retries and that was the last"
+        return f"it comes back later, or after the group's last try (retryMaxTimes) it is {dead}"
 
 
 def subscriptions_of(topic: str | Sequence[str] | Mapping[str, str], expression: str, version: int) -> tuple[Subscription, ...]:
