@@ -15,9 +15,11 @@ from broker.secured import DENIED, ROOT, SECURED, member, user
 from client.lab import NAMES, ClusterRig, pair, running, take
 from client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from failover.group import Group, until
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.client.fetch.offsets import BrokerOffsets
 from trmq.client.fetch.pull_source import plain_pull
 from trmq.errors import SendFailed
+from trmq.message import COMPRESSED
 from trmq.wire.batch import encode_batch
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode as Code
@@ -415,3 +417,19 @@ async def test_a_commit_that_follows_its_queue_does_not_undo_a_later_seek(
             await consumer.seek(QUEUE, 0)
             await ended.wait()
             assert await operator.offset("b", Code.QUERY_CONSUMER_OFFSET) == 0
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_body_that_cannot_be_published_again_becomes_a_dead_letter_at_its_part(autojump_clock: MockClock, orderly: bool) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        operator = await created(lab)
+        for name, following in "ab", "ba":
+            lab.brokers[name].put(PutRequest("S", operator.parts[0][-1].queue_id, b"no zlib", {}, sys_flag=COMPRESSED))
+            await lab.brokers[name].commit()
+            await operator.move(following)
+            await trio.sleep(10)
+        async with mq.consumer("S", group="g", from_where="first", orderly=orderly) as consumer:
+            for _ in range(2):
+                await (await anext(consumer)).nack(delay_level=-1)
+            assert await consumer.receive(20) is None
+        assert [lab.brokers[name].store.pull("%DLQ%g", 0, 0, 9, 9999).count for name in "ab"] == [1, 1]

@@ -20,7 +20,7 @@ import trio
 from trmq.client.fetch.group_policy import GroupPolicy
 from trmq.client.send.sender import Sender
 from trmq.client.values.delivery import Delivery
-from trmq.client.values.messages import Message, SendStatus
+from trmq.client.values.messages import Message, Received, SendStatus, decode_intact
 from trmq.client.values.options import ConsumerOptions
 from trmq.client.values.retry import Unconfirmed, fit_properties, retry_level, retry_properties
 from trmq.errors import MessageIllegal, RouteNotFound, TrmqError
@@ -141,7 +141,7 @@ class Redelivery:
     async def _copy(self, message: Delivery, delay_level: int, *ways: Callable[[Delivery, int], Awaitable[bool]]) -> bool:
         """Try each way until one stores a safe copy. Returns False if all fail; further tries then pause for a while."""
         if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
-            for way in ways:
+            for way in (*ways, self._send_back_to_part):
                 if await way(message, delay_level):
                     self._unconfirmed.discard(message.message_id)
                     return True
@@ -153,13 +153,35 @@ class Redelivery:
         address = self._instance.master(message.queue.topic, message.queue.broker_name)
         if address is None or self._instance.health.is_lost(address):
             return False
-        fields = self._send_back_fields(message, delay_level)
+        return await self._send_back_to(message.queue.broker_name, address, message, delay_level)
+
+    async def _send_back_to_part(self, message: Delivery, delay_level: int) -> bool:
+        """The last way for a static topic's message, for example if its body cannot be unpacked. Any broker group may have its part."""
+        route = self._instance.known_route(message.queue.topic)
+        if route is not None and route.leaders:
+            for name, address in route.masters().items():
+                if not self._instance.health.is_lost(address) and await self._stores(name, address, message):
+                    return await self._send_back_to(name, address, message, delay_level)
+        return False
+
+    async def _stores(self, broker_name: str, address: str, message: Delivery) -> bool:
+        """Apache's broker would take back whichever message it has at this log offset."""
+        fields = {"offset": str(message.phy_offset), "topic": message.queue.topic}
+        try:
+            answer = await self._instance.ask(address, RequestCode.VIEW_MESSAGE_BY_ID, fields, timeout=5.0)
+        except TrmqError:
+            return False
+        found, _ = decode_intact(bytes(answer.body), broker_name, Received)
+        return any((one.offset_message_id, one.store_ms) == (message.offset_message_id, message.store_ms) for one in found)
+
+    async def _send_back_to(self, broker_name: str, address: str, message: Delivery, delay_level: int) -> bool:
+        fields = self._send_back_fields(message, delay_level) | {"bname": broker_name}
         if not delay_level and (level := await self._policy_level(message)):
             fields |= {"delayLevel": str(level), BY_POLICY: "true"}
         try:
             await self._instance.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields, timeout=5.0)
         except TrmqError as error:
-            logger.info("%r was not taken back by %s: %s", message, message.queue.broker_name, error)
+            logger.info("%r was not taken back by %s: %s", message, broker_name, error)
             return False
         return True
 
@@ -176,7 +198,6 @@ class Redelivery:
             "originMsgId": message.message_id,
             "originTopic": message.full_topic,
             "unitMode": "false",
-            "bname": message.queue.broker_name,
         }
         if message.failure:
             fields[FAILURE] = message.failure
