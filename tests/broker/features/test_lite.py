@@ -242,3 +242,18 @@ async def test_the_admin_requests_count_lite_topics_and_lags(autojump_clock: Moc
         assert (group["totalLagCount"], tops) == (4, [["b"], ["a"]])
         offsets = (await info(client, RequestCode.GET_LITE_GROUP_INFO, group="g", liteTopic="a"))["liteTopicOffsetWrapper"]
         assert (offsets["consumerOffset"], offsets["brokerOffset"]) == (1, 2)
+
+
+async def test_a_group_that_acknowledges_nothing_leaves_room_for_others_and_frees_its_own_at_its_deletion(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trmq.broker.lite.search.LEASES_MAX", 4)
+    async with running() as lab:
+        client = await prepared(await lab.client())
+        await create_group(client, "h")
+        await send(client, *(f"{name}0" for name in "abcde"))
+        await control(client, *"abcde")
+        await control(client, "a", group="h")
+        answers = [await ask(client, maxMsgNum=1, invisibleTime=3_600_000) for _ in range(5)]
+        assert answers[-1].code == ResponseCode.SYSTEM_BUSY
+        assert await drain(client, consumerGroup="h") == ["a0"]
+        await client.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g"})
+        assert lab.broker.lite.loans.leased == 0

@@ -30,8 +30,8 @@ LOOKS_MAX = 64
 """Lite topics of one search."""
 READ_RECORDS, READ_BYTES = 64, 256 << 10
 """One read in a queue of the parent topic."""
-LEASES_MAX = 100_000
-"""Of all groups."""
+LEASES_MAX = 200_000
+"""Of all groups. A group gets no more when it has as many as are free, so it always leaves room for the others."""
 
 
 def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tuple[list[tuple[int, str]], int]:
@@ -67,8 +67,9 @@ class LiteSearch:
 
     def run(self, one: Subscriber) -> None:
         """Raises `WouldBlock` or a `TrmqError` only if it has found nothing."""
-        if self.lite.loans.leased >= LEASES_MAX:
-            complaint = f"{LEASES_MAX} messages of lite topics wait for an ack: acknowledge them, and try again"
+        if (own := self.lite.loans.leased_by(one.group)) >= LEASES_MAX - self.lite.loans.leased:
+            waiting = f"{self.lite.loans.leased} messages of lite topics wait for an ack, {own} of them from group {one.group}"
+            complaint = f"{waiting}: acknowledge them, and try again"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
         if (sweep := one.sweep) is not None:
             deleted = self.lite.broker.deleted.table

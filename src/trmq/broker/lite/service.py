@@ -16,7 +16,6 @@ import trio
 
 from trmq.broker.clients.holds import ANY_QUEUE
 from trmq.broker.feature import BrokerServices, Feature
-from trmq.broker.pop.lease_table import LeaseTable
 from trmq.broker.pop.progress import Lease, Place, Progress
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import MessageIllegal, RemoteProtocolError
@@ -29,6 +28,7 @@ from trmq.wire.lite import EXPIRATION, check_lite_topic, lmq_name
 from trmq.wire.pop import MESSAGES_MAX
 
 from .index import RETRY_S, Entry, LiteIndex
+from .loans import Loans
 from .subscribers import Subscribers
 
 A_STEP = 256
@@ -57,7 +57,7 @@ class LiteTopics(Feature):
 
     def _forget(self) -> None:
         self.index = LiteIndex(self.store, self.broker.deleted, self.position_topic, self.kept_since)
-        self.subscribers, self.loans, self._inherited = Subscribers(), LeaseTable(), math.inf
+        self.subscribers, self.loans, self._inherited = Subscribers(), Loans(), math.inf
         self._news: OrderedDict[tuple[str, str, str | None], None] = OrderedDict()
         self._damaged: dict[tuple[str, str, str], None] = {}
 

@@ -169,6 +169,7 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
             broker.metadata.mark(offsets.PATH)
             broker.deleted.note(f"{GROUP}{group}", broker.store.max_phy)
             cleaned = True
+    yield from broker.lite.loans.drop_groups(set(groups))
 
     async def answer() -> bytes:
         if retry_topics and not broker.is_slave:
