@@ -257,3 +257,13 @@ async def test_a_group_that_acknowledges_nothing_leaves_room_for_others_and_free
         assert await drain(client, consumerGroup="h") == ["a0"]
         await client.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g"})
         assert lab.broker.lite.loans.leased == 0
+
+
+async def test_a_complete_list_does_not_share_an_exclusive_lite_topic(autojump_clock):
+    async with running() as lab:
+        old, new = await prepared(await lab.client("old"), model="Exclusive"), await lab.client("new")
+        await control(new, "a", action="PARTIAL_ADD")
+        await control(old, "a", "b")
+        await send(old, "a0", "b0")
+        assert await drain(old) == ["b0"]
+        assert await drain(new) == ["a0"]

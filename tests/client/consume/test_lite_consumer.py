@@ -220,3 +220,19 @@ async def test_a_change_that_is_cancelled_behind_a_complete_list_is_sent_too(
             monkeypatch.setattr(LiteRequests, "_send", slow)
             lab.nursery.start_soon(give_up)
             assert [message.body for message in await consumer.receive(timeout=10)] == [b"x"]
+
+
+async def test_a_takeover_is_repeated_for_a_broker_that_missed_it(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def lost(*change: Any) -> None:
+        raise trmq.ConnectionLost("no answer", definite=True)
+
+    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await prepare(mq, model="Exclusive")
+        async with mq.lite_consumer("T", "a", group="g") as old, other.lite_consumer("T", group="g") as new:
+            with monkeypatch.context() as patch:
+                patch.setattr(LiteRequests, "_send", lost)
+                await new.subscribe("a")
+            await bodies(new)
+            assert old.lite_topics == ()
+            await producer.send("T", b"x", lite_topic="a")
+            assert await bodies(new) == [b"x"]

@@ -75,7 +75,7 @@ class LiteConsumer(SimpleConsumer):
         wanted, new = self._wanted, [name for name in names if name not in self._wanted.names]
         wanted.names.update(dict.fromkeys(new))  # first, or a complete list could remove them again
         try:
-            await self._tell_all(lambda broker: self._lite.control(broker, "PARTIAL_ADD", names, option), must_answer=option is not None)
+            await self._tell_all(lambda broker: self._lite.subscribe(broker, names, option), must_answer=option is not None)
         except TrmqError:
             for name in new:
                 wanted.names.pop(name, None)

@@ -23,7 +23,7 @@ from trmq.client.core.parallel import ask_each
 from trmq.client.values.delivery import OPEN, Delivery
 from trmq.client.values.messages import decode_intact, set_namespace
 from trmq.common.record import decode_record
-from trmq.errors import CorruptRecord, RemoteProtocolError, TrmqError
+from trmq.errors import CorruptRecord, RemoteProtocolError, RemoteRefused, TrmqError
 from trmq.message import LITE_OFFSET, LITE_TOPIC
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
@@ -54,6 +54,8 @@ class Wanted:
     """For each broker group, held while a complete list is under way."""
     sent: dict[str, tuple[Connection | None, float]] = attrs.Factory(dict)
     """For each broker group, the connection and the time of the last complete list."""
+    missed: defaultdict[str, set[str]] = attrs.Factory(lambda: defaultdict(set))
+    """For each broker group, the new subscriptions that it has not confirmed. A complete list takes nothing over, so they are repeated."""
     ended: bool = False
 
 
@@ -86,6 +88,24 @@ class LiteRequests(PopRequests):
             pass
         await self._send(broker, action, names, option)
 
+    async def subscribe(self, broker: str, names: list[str], option: OffsetOption | None) -> None:
+        try:
+            await self.control(broker, "PARTIAL_ADD", names, option)
+        except BaseException:
+            self.wanted.missed[broker].update(names)
+            raise
+
+    async def _repeat_missed(self, broker: str) -> None:
+        missed = self.wanted.missed[broker]
+        missed.intersection_update([name for name in missed if name in self.wanted.names])
+        if names := sorted(missed):
+            try:
+                await self._send(broker, "PARTIAL_ADD", names)
+            except RemoteRefused as error:
+                if error.code != ResponseCode.ILLEGAL_OPERATION:  # a wildcard group takes only complete lists
+                    raise
+            missed.difference_update(names)
+
     async def _send(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
         entry = LiteSubscription(action, self._client_id, self.group, self.wanted.topic, names, option)
         await self._ask(
@@ -99,7 +119,7 @@ class LiteRequests(PopRequests):
         except TrmqError:
             connection = None  # the request below fails too, and makes the client look for a new master
         known, at = wanted.sent.get(broker, (None, 0.0))
-        if connection is not None and known is connection and trio.current_time() <= at + SYNC_S:
+        if connection is not None and known is connection and trio.current_time() <= at + SYNC_S and not wanted.missed[broker]:
             return
         wanted.sent.pop(broker, None)
         for _ in range(LISTS_MAX):
@@ -108,6 +128,7 @@ class LiteRequests(PopRequests):
                     return
                 untold, at = wanted.untold, trio.current_time()
                 await self._send(broker, "COMPLETE_ADD", list(wanted.names))
+                await self._repeat_missed(broker)
             if untold == wanted.untold:
                 wanted.sent[broker] = connection, at
                 return

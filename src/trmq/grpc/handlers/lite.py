@@ -47,6 +47,10 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
         if conn.states[LinkState].broker not in up:
             conn.states[LinkState].knows_lite_topics = False
     session.lite_topics = _after(request.action, session.lite_topics or {}, named)
+    for broker in topic.brokers:
+        if broker not in up and request.action == Action.PARTIAL_ADD:
+            missed = session.missed_lite_topics.get(broker, set())
+            session.missed_lite_topics[broker] = missed.union(named).intersection(session.lite_topics)
     return pb.Response(status=OK)
 
 
@@ -64,4 +68,9 @@ def restore_subscriptions(session: Session, topic: str, broker: str, group: str)
     if not conn.states[LinkState].knows_lite_topics and session.lite_topics is not None:
         entry = LiteSubscription("COMPLETE_ADD", session.client_id, group, topic, list(session.lite_topics))
         yield from links.request(topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])))
+        # A complete list takes nothing over from another consumer of an exclusive group.
+        if missed := session.missed_lite_topics.get(broker, set()).intersection(session.lite_topics):
+            entry = LiteSubscription("PARTIAL_ADD", session.client_id, group, topic, sorted(missed))
+            yield from links.request(topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])))
+        session.missed_lite_topics.pop(broker, None)
     conn.states[LinkState].knows_lite_topics = True

@@ -131,7 +131,9 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
             if entry.offset_option is not None:
                 yield from patiently(partial(_move, broker, one, name, entry.offset_option))
                 yield from _take_over(broker, one, name, exclusive, reset=False)  # the move may have waited
-        if subscribers.is_member(one):
+        # A former subscriber that has missed the notice of a takeover still lists the name.
+        is_taken = exclusive and complete and bool(_rivals(broker, one, name))
+        if subscribers.is_member(one) and not is_taken:
             subscribers.add(one, name, count_max)
         if pace.due():
             yield
@@ -154,10 +156,14 @@ def _subscriber(broker: BrokerState, conn: Connection, entry: LiteSubscription, 
     return one
 
 
+def _rivals(broker: BrokerState, one: Subscriber, name: str) -> list[Subscriber]:
+    return [other for other in broker.lite.subscribers.of(one.topic, name) if other.group == one.group and other is not one]
+
+
 def _take_over(broker: BrokerState, one: Subscriber, name: str, exclusive: bool, *, reset: bool) -> Work[None]:
     """Returns in a step in which no other member of the group has the name. Another may take it while this gives way."""
     subscribers, pace = broker.lite.subscribers, Pace()
-    while exclusive and (rivals := [other for other in subscribers.of(one.topic, name) if other.group == one.group and other is not one]):
+    while exclusive and (rivals := _rivals(broker, one, name)):
         for other in rivals:
             if name in other.names:
                 subscribers.remove(other, name)
