@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from trmq.broker.access.policy import on_topic
 from trmq.client.core.instance import Instance
+from trmq.client.pop.lite_requests import referee
 from trmq.client.values.messages import Received, decode_received
 from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.message import PRODUCER_GROUP, REAL_TOPIC
@@ -78,6 +79,8 @@ class BrokerRequests:
     def __init__(self, session: Session) -> None:
         self.pushes = self.orderly = False
         """As in the client's settings."""
+        self.lite_parent = ""
+        """The parent topic of the client's lite topics."""
         self._session, self._began_ms = session, session.shared.instance.host.wall_ms()
         self._questions: dict[str, Question] = {}  # by nonce
         self._nonces = map(str, count())
@@ -89,6 +92,8 @@ class BrokerRequests:
             run(self._check(telemetry, conn.states[LinkState].broker, command))
         elif command.code == RequestCode.NOTIFY_UNSUBSCRIBE_LITE:
             name = command.header(NotifyUnsubscribeLite).lite_topic
+            if referee(session.shared.instance, self.lite_parent, name) not in (conn.states[LinkState].broker, None):
+                return None
             (session.lite_topics or {}).pop(name, None)
             if telemetry is not None:
                 notice = pb.NotifyUnsubscribeLiteCommand(lite_topic=name)

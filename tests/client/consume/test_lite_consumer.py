@@ -236,3 +236,25 @@ async def test_a_takeover_is_repeated_for_a_broker_that_missed_it(autojump_clock
             assert old.lite_topics == ()
             await producer.send("T", b"x", lite_topic="a")
             assert await bodies(new) == [b"x"]
+
+
+async def test_one_consumer_keeps_a_lite_topic_when_two_brokers_prefer_different_ones(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    control = LiteRequests.control
+
+    async def crossing(self: LiteRequests, broker: str, *change: Any) -> None:
+        await trio.sleep(0.2 if self is last_at[broker]._lite else 0)
+        await control(self, broker, *change)
+
+    async with running("a", "b") as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await prepare(mq, model="Exclusive")
+        async with mq.lite_consumer("T", group="g") as one, other.lite_consumer("T", group="g") as two:
+            last_at = {"a": one, "b": two}
+            monkeypatch.setattr(LiteRequests, "control", crossing)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(one.subscribe, "s")
+                nursery.start_soon(two.subscribe, "s")
+            await trio.sleep(SYNC_S + 1)
+            await producer.send("T", b"x", lite_topic="s")
+            assert sorted([(each.lite_topics, await bodies(each)) for each in (one, two)]) == [((), []), (("s",), [b"x"])]

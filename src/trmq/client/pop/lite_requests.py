@@ -22,9 +22,10 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.values.delivery import OPEN, Delivery
 from trmq.client.values.messages import decode_intact, set_namespace
+from trmq.client.values.retry import shard
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, RemoteProtocolError, RemoteRefused, TrmqError
-from trmq.message import LITE_OFFSET, LITE_TOPIC
+from trmq.message import LITE_OFFSET, LITE_TOPIC, java_hash
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -59,17 +60,34 @@ class Wanted:
     ended: bool = False
 
 
+def referee(instance: Instance, topic: str, name: str) -> str | None:
+    """The broker group that gets the lite topic's messages, unless it is down. Only its notice of a takeover counts.
+
+    If two consumers subscribe at the same moment, two brokers may prefer different ones, and both consumers get a notice. The other
+    brokers follow the referee with the next complete lists."""
+    route = instance.known_route(topic)
+    if route is None or not route.publish:
+        return None
+    broker = shard(route.publish, java_hash(name), lite=True).broker_name
+    address = route.address(broker)
+    return None if address is None or instance.health.is_lost(address) else broker
+
+
 class Takeovers:
     """Ends a subscription when a broker says that another client has taken it over. One per client."""
 
     def __init__(self, instance: Instance) -> None:
+        self._instance = instance
         self.by_group: dict[str, Wanted] = {}
         instance.handle(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, self._on_notice)
 
     def _on_notice(self, connection: Connection, command: Command) -> None:
         header = command.header(NotifyUnsubscribeLite)
         if (wanted := self.by_group.get(header.consumer_group)) is not None:
-            wanted.names.pop(header.lite_topic, None)
+            broker = referee(self._instance, wanted.topic, header.lite_topic)
+            address = None if broker is None else self._instance.master(wanted.topic, broker)
+            if address is None or self._instance.remoting.connected(address) in (connection, None):
+                wanted.names.pop(header.lite_topic, None)
             wanted.untold += 1
 
 

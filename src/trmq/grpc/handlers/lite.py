@@ -35,6 +35,7 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
     for field, value in request.offset_option.ListFields():
         entry.offset_option = OffsetOption(field.name.upper(), value)  # type: ignore[arg-type, unused-ignore]  # the names are the same
     body = encode_body(LiteSubscriptions([entry]))
+    session.requests.lite_parent = topic.name
 
     def attempt(broker: str) -> Flow[Command]:
         yield from restore_subscriptions(session, topic.name, broker, entry.group)
