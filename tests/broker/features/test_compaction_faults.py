@@ -17,6 +17,7 @@ from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
 from trmq.broker.roles.loading import COMPACTION_LOGS
 from trmq.broker.service import Broker
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.record import decode_records
 from trmq.errors import ConfigError, TooManyFiles
 from trmq.message import COMPACTED_TOPIC, KEYS
@@ -94,8 +95,9 @@ async def test_a_snapshot_that_cannot_end_does_not_fill_the_disk(autojump_clock,
             assert chunks is not None
             at = chunks.end_phy - SIZE // 2
             lab.disk.flip(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
-        else:
-            assert (await client.send("S", bytes(SEGMENT - 300), {KEYS: "large"})).code == ResponseCode.SUCCESS
+        else:  # an earlier release has accepted it
+            lab.broker.put(PutRequest("S", 0, bytes(SEGMENT - 200), {KEYS: "large"}, again=True))
+            await lab.broker.commit()
         await fill(client)
         end = store.max_phy
         await rounds(lab.broker, 10)
@@ -351,3 +353,14 @@ async def test_a_former_master_that_has_truncated_its_snapshot_is_promoted_only_
         await new.change_role("SLAVE", 1)
         await old.change_role("ASYNC_MASTER")
         assert await read(await made.client("a", "other client")) == "1a 2b"
+
+
+async def test_a_message_that_fits_no_snapshot_is_refused_and_the_largest_accepted_one_is_kept(autojump_clock):
+    async with running(**SMALL | {"max_message_size": SEGMENT}) as lab:
+        client, size = await lab.client(), SEGMENT - 300
+        await create(client)
+        assert "mappedFileSizeCommitLog" in str((await client.send("S", bytes(size), {KEYS: "large"})).remark)
+        while (await client.send("S", bytes(size), {KEYS: "large"})).code == ResponseCode.MESSAGE_ILLEGAL:
+            size -= 16
+        await expire(client, lab.broker)
+        assert await values(await lab.client()) == {"large": bytes(size)}

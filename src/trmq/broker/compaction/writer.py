@@ -20,7 +20,7 @@ from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.record import decode_record, properties_of, record_size
-from trmq.errors import CorruptRecord, DiskFull, OffsetOutOfRange
+from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
 from trmq.log import Put, Queue
 from trmq.log.base.cold_reads import loaded
 from trmq.message import COMPACTED_TOPIC, HOST_V6_SIZE, KEYS, decode_properties, encode_properties
@@ -40,6 +40,16 @@ UNITS_A_STEP = 16
 """Each may need two reads from the disk: see `LOADS_MAX`."""
 CHUNK_FRAME = record_size(0, len(COMPACTED_TOPIC), len(encode_properties(Last(0, 0).properties())), HOST_V6_SIZE, HOST_V6_SIZE)
 """The most bytes that a chunk adds to its messages."""
+ADDED_BYTES_MAX = 512
+"""Room for the properties that a message gets on its way: an id, and those of a delay, a timer or a transaction."""
+
+
+def check_fits_a_snapshot(topic: str, size: int, segment_size: int) -> None:
+    """`size` is that of body and properties. A message that fits no snapshot would stop retention until its key gets a new one."""
+    frame = record_size(0, len(topic), ADDED_BYTES_MAX + len(topic), HOST_V6_SIZE, HOST_V6_SIZE)  # REAL_TOPIC repeats the name
+    if size > (size_max := segment_size - CHUNK_FRAME - frame):
+        complaint = f"a message of the compaction topic {topic} may have {size_max} bytes with its properties, and this one has {size}"
+        raise MessageIllegal(f"{complaint}: send less, or use a store with a larger mappedFileSizeCommitLog")
 
 
 def _damaged(offset: int) -> CorruptRecord:
