@@ -35,6 +35,7 @@ from functools import partial
 
 import msgspec
 
+from trmq.broker.compaction.writer import check_fits_a_snapshot
 from trmq.broker.dedup.recent_keys import has_window, key_hash
 from trmq.broker.handlers.produce.fast_paths import FastPath, fast_path_for
 from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
@@ -220,8 +221,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
         raise RemoteProtocolError("the message has no body: send at least one byte", ResponseCode.MESSAGE_ILLEGAL)
     text = header.properties or ""
     summary = _summarise(text, broker.put_hooks)
-    if config.attributes and summary.keyless:
-        _check_keyless(config)
+    if config.attributes and is_compacted(config):
+        _check_compacted(broker, topic, summary, len(body) + len(text.encode()))
     if summary.slow_to_index:
         wait_for_index(broker)
     # Retry and dead-letter topics begin with "%". A retried message keeps TRAN_MSG, and the fast path would make it a half message again.
@@ -302,10 +303,11 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
     return config
 
 
-def _check_keyless(config: TopicConfig) -> None:
+def _check_compacted(broker: BrokerState, topic: str, summary: PropertySummary, size: int) -> None:
     """A compacted topic keeps the newest message of each key, so its messages need one."""
-    if is_compacted(config):
-        complaint = f"Required message key is missing: topic {config.topic_name} has cleanup.policy=COMPACTION, so set KEYS"
+    check_fits_a_snapshot(topic, size + len(broker.properties_suffix), broker.store.log.segment_size)
+    if summary.keyless:
+        complaint = f"Required message key is missing: topic {topic} has cleanup.policy=COMPACTION, so set KEYS"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
 
 
@@ -478,8 +480,8 @@ def _batch_in_steps(
     key_count = step_bytes = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
         summary = _summarise(properties.decode("utf-8", "replace"), broker.put_hooks)
-        if config.attributes and summary.keyless:
-            _check_keyless(config)
+        if config.attributes and is_compacted(config):
+            _check_compacted(broker, topic, summary, len(body) + len(properties) + len(common))
         if summary.forbidden_in_batch:
             raise _not_in_a_batch(properties)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
