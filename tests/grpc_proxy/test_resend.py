@@ -122,6 +122,7 @@ async def test_the_topic_of_the_copies_is_deleted_with_its_group(autojump_clock,
         await trio.sleep(5)
         await rig.admin.delete_group("G")
         assert [name for name in broker.topics.table if "+" in name] == ["%RETRY%GG+T"]
+        assert "%RETRY%G+T" not in await rig.admin.topics()
 
 
 async def test_a_group_that_changes_to_pulls_gets_the_copy_for_its_pops_once(autojump_clock, seed):

@@ -434,6 +434,10 @@ class Admin:
                 if error.code != ResponseCode.NO_PERMISSION:
                     raise
                 logger.warning("group %s is deleted, but its topic %s stays: %s", group, topic, error.remark)
+        for topic in await self.topics():
+            if topic.startswith(f"{RETRY_PREFIX}{group}+"):  # the masters have deleted it with the group
+                named = {"topic": topic} if cluster is None else {"topic": topic, "clusterName": cluster}
+                await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, named)
 
     async def members(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> list[dict[str, Any]]:
         """A group's consumers (clientId, clientAddr, language, version); [] when it is offline. `brokers`: see `progress`."""
