@@ -283,7 +283,7 @@ class Client:
         `orderly`: one message of a queue at a time, in order, under a broker lock; a failing message blocks its queue.
         `broadcasting`: every member gets every message, keeps its progress in a local file, and retries nothing.
         `from_where`: where a new group starts: "last", "first", or "timestamp" with `from_ms`. `max_reconsume_times`: redeliveries before a
-        message becomes a dead letter (None: the group's setting, 16 by default; unlimited if orderly). `raise_errors`: `async with message`
+        message becomes a dead letter (None: the group's setting; by default 16, if orderly unlimited). `raise_errors`: `async with message`
         raises the exception again after the nack. `prefetch_*`: cache limits per queue. `duplicate_window`: drop the copies of this many
         acknowledged messages, each for `duplicate_window_s` seconds. `decode(body)` makes each `message.value`; if it raises, the message
         becomes a dead letter with the reason.
