@@ -199,6 +199,8 @@ class Registration:
         """The list has a new host name."""
         self.with_own_name_server = False
         """The broker was started with a name server, and the next start would use that one again."""
+        self.expiry_ms: int | None = None
+        """After this silence a name server should drop the broker. None leaves that to the name server."""
         self.broker_addr = ""
         self.ha_port = config.ha_listen_port
         self.master: tuple[str, str] | None = None
@@ -222,6 +224,7 @@ class Registration:
         if config.is_slave != self.config.is_slave:
             self.master, self.answered = None, trio.Event()
         self.config, self.replaced, self._registering = config, False, trio.CancelScope()
+        self.expiry_ms = None
         for link in self.links:
             link.lost()
 
@@ -325,6 +328,7 @@ class Registration:
             cluster_name=config.broker_cluster_name,
             ha_server_addr=self.ha_address,
             broker_id=config.broker_id,
+            heartbeat_timeout_millis=self.expiry_ms,
             enable_acting_master=False,
             compressed=False,
             body_crc32=zlib.crc32(body) & CRC_MASK,
