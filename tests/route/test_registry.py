@@ -395,3 +395,14 @@ def test_a_broker_with_very_many_topics_leaves_in_steps(monkeypatch: pytest.Monk
         left.append(registry.statistics().topics)
     assert left == [7, 4, 1, 0]
     assert not registry.statistics().brokers
+
+
+@pytest.mark.parametrize("expected", [["broker-b", "broker-a"], ["p", "a", "q"]], ids=["usual names", "a shared bucket"])
+@pytest.mark.parametrize("backwards", [False, True])
+def test_a_route_has_javas_order_whoever_registers_first(expected: list[str], backwards: bool) -> None:
+    registry = Registry()
+    for name in sorted(expected, reverse=backwards):
+        registry.register(BrokerMember("C", name, 0, f"{name}:1"), FULL, 0)
+    route = registry.route("T")
+    assert route is not None
+    assert [queue.broker_name for queue in route.queue_datas] == expected

@@ -40,6 +40,7 @@ from trmq.wire.bodies.route import (
 )
 from trmq.wire.fastjson import Steps, run, step
 
+from .java_order import in_java_order
 from .lists import TOPICS_A_STEP, add_sorted, first_brokers, system_topics
 from .queue_table import QueueTable
 from .values import BrokerMember, Key, LiveBroker, Notice, Registered, RegistryStatistics, group_bytes
@@ -52,7 +53,7 @@ FEW = 200
 PART = 10_000
 """A trmq broker splits its registration into parts of this many topics."""
 DOWN_MAX = 1_000
-"""The most groups without a broker that are remembered. The oldest is forgotten."""
+"""The most groups without a broker in `Registry.down`, which drops the oldest. It also limits the groups that join the roster."""
 
 
 @attrs.define(eq=False)
@@ -76,7 +77,7 @@ class Registry:
     _live: dict[Key, LiveBroker] = attrs.field(factory=dict, init=False)
     _links: dict[Hashable, set[Key]] = attrs.field(factory=dict, init=False)
     down: dict[str, str] = attrs.field(factory=dict, init=False)
-    """broker name -> cluster, of the groups whose last broker has left. Only monitoring asks for them."""
+    """broker name -> cluster, of the groups that have no broker now. At the start, these are the groups of the roster."""
     groups_bytes: dict[str, int] = attrs.field(factory=dict, init=False)
     """broker name -> its `group_bytes`."""
     later: Callable[[str, Steps[None]], object] = lambda broker_name, steps: run(steps)
@@ -313,13 +314,14 @@ class Registry:
     def route(self, topic: str) -> TopicRouteData | None:
         """The route of `topic`, or None. The answer shares no mutable part with the tables."""
         queues = self.queues.topics.get(topic)
-        groups = [self._groups[name] for name in queues or () if name in self._groups]
+        names = in_java_order(queues or ())
+        groups = [self._groups[name] for name in names if name in self._groups]
         if not queues or not groups:
             return None
         order = self.order_conf(topic) if self.config.order_message_enable else None
         found = TopicRouteData(
             [msgspec.structs.replace(group, broker_addrs=dict(group.broker_addrs)) for group in groups],
-            [msgspec.structs.replace(queue) for queue in queues.values()],
+            [msgspec.structs.replace(queues[name]) for name in names],
             order_topic_conf=order,
             topic_queue_mapping_by_broker=self.queues.mappings.get(topic),
         )

@@ -1,0 +1,38 @@
+"""The order of the broker groups in a route: that of a Java `HashMap` with their names as keys, as at Apache's name server.
+
+Go's client maps a sharding key to a position in the route, without sorting it. So each other order moves keys to other queues.
+
+Source: `RouteInfoManager#pickupTopicRouteData`. Different on purpose: the order depends only on the names. In Java, names that share a
+bucket stand in the order of their registration, and a table does not shrink when groups leave.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from functools import lru_cache
+
+from trmq.message import java_hash
+
+BUCKETS_MIN, LOAD_FACTOR = 16, 0.75
+CHAIN_MAX, BUCKETS_FOR_TREES = 8, 64
+"""A table with fewer buckets than this also doubles when a bucket has more names than `CHAIN_MAX`."""
+
+
+def in_java_order(names: Collection[str]) -> list[str]:
+    buckets = BUCKETS_MIN
+    while len(names) > buckets * LOAD_FACTOR or _has_long_chain(names, buckets):
+        buckets *= 2
+    return sorted(sorted(names), key=lambda name: _spread_hash(name) % buckets)
+
+
+def _has_long_chain(names: Collection[str], buckets: int) -> bool:
+    if len(names) <= CHAIN_MAX or buckets >= BUCKETS_FOR_TREES:
+        return False
+    return max(Counter(_spread_hash(name) % buckets for name in names).values()) > CHAIN_MAX
+
+
+@lru_cache(maxsize=10_000)
+def _spread_hash(name: str) -> int:
+    code = java_hash(name) & 0xFFFFFFFF
+    return code ^ (code >> 16)
