@@ -6,11 +6,12 @@ import pytest
 import trio
 
 import trmq
-from client.lab import NAMES, running
+from client.lab import NAMES, running, take
 from trmq.cli.tools.ha import show_groups
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client import Client
 from trmq.errors import ConfigError
+from trmq.moving.marks import set_mark
 from trmq.route import registry
 from trmq.survey.cluster import survey
 from trmq.survey.disks import disk_problem
@@ -43,19 +44,55 @@ async def test_a_group_that_is_wholly_down_is_a_problem_until_it_returns_or_is_f
             await forget_group(mq, "b")
         lab.brokers["b"].stop()
         assert (await problems(mq))["b"]
-        with pytest.raises(ConfigError, match="was not drained"):
-            await forget_group(mq, "b")
-        await forget_group(mq, "b", force=True)
+        await forget_group(mq, "b")
         assert await problems(mq) == {"a": []}
 
 
-async def test_a_name_server_remembers_only_the_newest_groups_that_are_down(autojump_clock, monkeypatch):
+async def test_the_roster_has_the_groups_that_the_name_servers_memory_has_dropped(autojump_clock, monkeypatch):
     monkeypatch.setattr(registry, "DOWN_MAX", 1)
     async with running("a", "b") as lab, lab.connect() as mq:
         for name in "ab":
             lab.crash(name)
-            assert (await problems(mq))[name]
-        assert list(await problems(mq)) == ["b"]
+        assert list(await problems(mq)) == ["a", "b"]
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("options", [{}, {"delay_level": 18}, {"properties": {"TIMER_DELAY_SEC": "3600"}}])
+async def test_a_group_with_an_unfinished_message_is_retired_only_by_force(autojump_clock, options, is_killed):
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send("T", b"unfinished", **options)
+        await trio.sleep(40 if is_killed else 1)
+        lab.crash() if is_killed else lab.brokers["a"].stop()
+        await trio.sleep(10)
+        with pytest.raises(ConfigError, match="was not drained"):
+            await forget_group(mq, "a")
+        await forget_group(mq, "a", force=True)
+        assert await problems(mq) == {}
+
+
+async def test_a_group_whose_messages_are_consumed_is_retired(autojump_clock):
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send("T", b"read")
+        await trio.sleep(40)
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await take(consumer, 1)
+        lab.brokers["a"].stop()
+        await trio.sleep(10)
+        await forget_group(mq, "a")
+        assert await problems(mq) == {}
+
+
+async def test_a_group_that_was_opened_after_its_drain_is_not_taken_for_drained(autojump_clock):
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.update_broker_config(lab.address("a"), {"brokerPermission": "4"})
+        await set_mark(mq._instance, "a")
+        await mq.admin.update_broker_config(lab.address("a"), {"brokerPermission": "6"})
+        await trio.sleep(1)
+        await producer.send("T", b"unread")
+        lab.brokers["a"].stop()
+        await trio.sleep(10)
+        with pytest.raises(ConfigError, match="was not drained"):
+            await forget_group(mq, "a")
 
 
 async def test_a_disk_is_a_problem_before_messages_are_deleted_and_the_deletion_is_shown(autojump_clock, capsys):

@@ -16,7 +16,7 @@ from client import lab as cluster
 from process.server import Server, trmq, wait_until
 from trmq.cli.tools import topic as commands
 from trmq.cli.tools.topic_retention import retention_attributes
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, ConnectionLost
 from trmq.sync import connect
 
 
@@ -53,6 +53,15 @@ async def test_a_rule_does_not_bring_its_topic_to_other_broker_groups(autojump_c
         await mq.admin.create_topic("T", queues=2, broker=lab.address("a"))
         await create(mq, keep="30d")
         assert (lab.brokers["a"].topics.table["T"].attributes, "T" in lab.brokers["b"].topics) == ({"reserve.time": "720"}, False)
+
+
+async def test_a_rule_does_not_skip_a_broker_group_that_is_down(autojump_clock: object) -> None:
+    async with cluster.running("a", "b") as lab, lab.connect() as mq, lab.connect("later") as later:
+        await create(mq, queues=2)
+        lab.brokers["b"].stop()
+        await trio.sleep(5)
+        with pytest.raises(ConnectionLost, match="nothing was changed: broker group b"):
+            await create(later, until_read="billing")
 
 
 @pytest.mark.parametrize(("rule", "removal"), [({"keep": "30d"}, {"keep": "default"}), ({"until_read": "g"}, {"until_read": ""})])

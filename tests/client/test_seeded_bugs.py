@@ -184,12 +184,15 @@ def sends_wait_for_a_full_broker_beside_an_idle_one(patch: Patch) -> None:
 
 @caught_by(tools.test_no_change_is_half_done)
 def a_change_reaches_the_masters_that_are_there(patch: Patch) -> None:
-    patch.setattr(BrokerGroups, "every_master", lambda self, groups, also=(): self.masters(groups)[0])
+    patch.setattr(BrokerGroups, "every_master", lambda self, groups: self.masters(groups)[0])
 
 
 @caught_by(tools.test_nobody_says_that_a_message_did_not_arrive_while_its_broker_is_away)
 def brokers_that_left_the_route_never_were(patch: Patch) -> None:
-    patch.setattr(BrokerGroups, "gone", lambda self, route: [])
+    async def none(self: BrokerGroups, route: object = None) -> list[str]:
+        return []
+
+    patch.setattr(BrokerGroups, "gone", none)
 
 
 @caught_by(partial(restarts.test_a_send_outlives_the_restart_of_a_lone_broker, False))

@@ -8,6 +8,7 @@ import trio
 
 import trmq.testing
 from console.rig import ROOT
+from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client.admin import Admin
 from trmq.client.core.instance import Instance
 from trmq.console.logins import LOGIN_S, LOGINS_MAX, Logins
@@ -70,8 +71,7 @@ async def test_a_lost_broker_stays_for_a_while_and_a_deleted_group_goes(autojump
 
 
 @pytest.mark.slow
-async def test_the_lag_is_partial_for_a_while_without_a_broker_group(autojump_clock, caplog, monkeypatch):
-    monkeypatch.setattr("trmq.console.watcher.GONE_MS", 4000 * SETTLED_S)
+async def test_the_lag_is_partial_until_a_lost_broker_group_is_retired(autojump_clock, caplog, monkeypatch):
     async with watched(groups=2, slaves=0, role="async_master") as (cluster, watcher):
         admin = watcher.mq.admin
         await admin.create_topic("%DLQ%billing", queues=1)
@@ -87,7 +87,9 @@ async def test_the_lag_is_partial_for_a_while_without_a_broker_group(autojump_cl
         await trio.sleep(SETTLED_S)
         assert "partial" in watcher.sampled["groups"].error
         assert (watcher.totals["lag"].points(), list(watcher.lags)) == (points, ["billing"])
-        await trio.sleep(4 * SETTLED_S)
+        await forget_group(watcher.mq, "b")
+        await trio.sleep(SETTLED_S)
+        assert [group["broker"] for group in watcher.picture.groups] == ["a"]
         assert (watcher.sampled["groups"].error, watcher.lags) == ("", {})
         assert watcher.totals["lag"].points() != points
 

@@ -36,22 +36,39 @@ async def test_a_held_receive_a_receipt_and_a_send_go_on_at_the_next_master(auto
         await client.send("T", b"after")
 
 
-async def test_while_a_group_is_down_only_messages_without_a_message_group_move(autojump_clock, seed):
+@pytest.mark.parametrize("case", ["briefly", "for long", "new proxy"])
+async def test_while_a_group_is_down_only_messages_without_a_message_group_move(autojump_clock, seed, case):
     async with running(seed, groups=2) as rig:
         client, keys, taken = rig.client(), [b"%d" % number for number in range(8)], []
         for key in keys:
             await client.send("T", key, message_group=key)
         at_b = bodies(await client.receive("T", "g", broker="b"))
         assert 0 < len(at_b) < len(keys)
+        await trio.sleep(1)
         await rig.cluster.kill("a-0")
-        await trio.sleep(40)
-        await client.call("QueryRoute", topic="T")
+        for _ in range(20 if case == "for long" else 1):
+            await trio.sleep(40)
+            await client.call("QueryRoute", topic="T")
+        if case == "new proxy":
+            await rig.add_proxy("second")
+            client = rig.client("two", at="second")
         for key in keys:
             await client.send("T", b"anywhere")
             with suppress(TrmqError):
                 await client.send("T", key, message_group=key)
                 taken.append(key)
         assert taken == at_b
+
+
+async def test_a_message_group_is_refused_while_the_queues_of_a_lost_group_are_unknown(autojump_clock, seed, monkeypatch):
+    monkeypatch.setattr("trmq.broker.operations.roster.TOPICS_MAX", 0)
+    async with running(seed, groups=2) as rig:
+        await rig.cluster.kill("a-0")
+        await trio.sleep(5)
+        client = rig.client()
+        await client.send("T", b"anywhere")
+        with pytest.raises(TrmqError, match="could lose their order"):
+            await client.send("T", b"keyed", message_group=b"k")
 
 
 @pytest.mark.parametrize("sent_after", [None, 3.5])

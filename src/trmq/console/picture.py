@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from trmq.survey.replication import describe_member
@@ -39,6 +39,9 @@ class Picture:
     def moving_single_queues(self) -> set[str]:
         """The addresses of the brokers that are known to heed the queue and the offset of a reset."""
         return {address for address, (report, _) in self._seen.items() if moves_single_queues(report.runtime, report.config)}
+
+    def forget(self, retired: Collection[str]) -> None:
+        self._seen = {address: seen for address, seen in self._seen.items() if seen[0].info.broker_name not in retired}
 
     def take(self, now: int, surveyed: Sequence[Mapping[str, Any]], reports: Sequence[BrokerReport]) -> None:
         present = {report.info.address: report for report in reports}

@@ -31,8 +31,6 @@ REST = 10
 """After reading a table, the watcher rests this many times as long. So a large cluster is asked less often."""
 HISTORIES_MAX = 2000
 """The stuck groups and those with the highest lag have a history."""
-GONE_MS = 600_000
-"""After this time, the lag counts as complete without a broker group that is down."""
 
 
 @attrs.define
@@ -55,7 +53,7 @@ class Watcher:
         self.totals = {name: Series() for name in ("in_per_s", "out_per_s", "lag")}
         self.sampled = {name: Sampled() for name in ("brokers", "topics", "groups")}
         self._brokers: list[BrokerInfo] = []
-        self._absent_since: dict[str, int] = {}
+        self._down: set[str] = set()
         self._tried = {name: trio.Event() for name in self.sampled}
 
     async def run(self) -> None:
@@ -93,6 +91,9 @@ class Watcher:
         for group in groups:
             if missing := [info.address for info in unlisted if info.broker_name == group["broker"]]:
                 group["problems"].append(f"no name server lists {', '.join(missing)} now")
+        if not errors:
+            self.picture.forget(self._down - known.keys())
+            self._down = {name for name, group in known.items() if not group.broker_addrs}
         self.picture.take(now, down_groups(known, None) + groups, reports)
         self.timeline.take(now, self.picture.groups, {address: not error for address, error in name_servers.items()})
         if members := [member for group in self.picture.groups for member in group["members"] if member["alive"]]:
@@ -117,15 +118,10 @@ class Watcher:
         brokers = await self.mq.admin.cluster()
         rows = await group_rows(self.mq, lambda _: suppress(RemoteRefused), brokers=brokers)
         self.groups = sorted(rows, key=lambda row: (not row["stuck"], -(row["lag"] or 0)))
-        if absent := self._absent({info.broker_name for info in brokers}):
+        if absent := sorted({group["broker"] for group in self.picture.groups} - {info.broker_name for info in brokers}):
             return f"the numbers are partial: no broker of {', '.join(absent)} is registered"
         self._record_lags()
         return None
-
-    def _absent(self, listed: set[str]) -> list[str]:
-        now, known = self._wall_ms(), [group["broker"] for group in self.picture.groups]
-        self._absent_since = {name: self._absent_since.get(name, now) for name in known if name not in listed}
-        return [name for name, since in self._absent_since.items() if now - since < GONE_MS]
 
     def _record_lags(self) -> None:
         now, kept = self._wall_ms(), self.groups[:HISTORIES_MAX]

@@ -1,6 +1,7 @@
 """`Topics`: the queues and the message type of each topic that clients use.
 
 A broker group keeps its queues while it has no master. Else a message group would move to another queue, and overtake its older messages.
+The name servers' roster has the queues of a group that was already down when this endpoint started.
 """
 
 from __future__ import annotations
@@ -12,9 +13,11 @@ from functools import partial
 import attrs
 import trio
 
+from trmq.client.core.broker_groups import retire_hint, without_master
 from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
+from trmq.client.core.roster import Roster
 from trmq.client.core.routes import GONE_FOR_GOOD, TopicRoute
 from trmq.errors import RouteNotFound, TrmqError
 from trmq.message import AUTO_CREATE_TOPIC, READ, WRITE, MessageQueue, java_hash
@@ -31,6 +34,8 @@ from .schema import Code, MessageType
 from .status import Refused, code_of
 
 FRESH_S = 1.0
+QUEUES_MAX = 1 << 16
+"""Of one broker group. Any peer of a name server can write a number into the roster."""
 ANY_TYPE = tuple(kind for kind in MessageType if kind is not MessageType.LITE)
 """What a topic without the attribute `message.type` takes. At Apache's proxy that is only NORMAL."""
 
@@ -47,15 +52,39 @@ class Topic:
     turn: int = 0
     unordered: set[str] = attrs.Factory(set)
     """The groups of which the log has said that they lose the order of this topic."""
+    uncounted: tuple[str, ...] = ()
+    """The broker groups that are down, and of which nobody knows how many queues of this topic they have."""
 
-    def follow(self, route: TopicRoute, masterless: tuple[str, ...]) -> None:
+    def needs_roster(self, route: TopicRoute) -> bool:
+        """Whether the route may lack a broker group of this topic."""
+        return not self.brokers or bool(self.uncounted) or any(name not in route.brokers for name in self.brokers)
+
+    def follow(self, route: TopicRoute, masterless: tuple[str, ...], roster: Roster | None) -> None:
+        away = {} if roster is None else _queues_beside(route, roster)
+        unseen = {name: count for name, count in away.items() if name not in self.brokers}
+        recalled = [MessageQueue(self.name, name, id) for name, count in unseen.items() for id in range(min(count or 0, QUEUES_MAX))]
+        kept = {*masterless, *away}
+
         def with_former(listed: tuple[MessageQueue, ...], former: tuple[MessageQueue, ...]) -> tuple[MessageQueue, ...]:
-            return tuple(sorted({*listed, *(queue for queue in former if queue.broker_name in masterless)}))
+            return tuple(sorted({*listed, *(queue for queue in former if queue.broker_name in kept)}))
 
-        self.writable = with_former(route.publish, self.writable if self.brokers else route.subscribe)
+        self.uncounted = tuple(name for name, count in unseen.items() if count is None)
+        self.writable = with_former((*route.publish, *recalled), self.writable if self.brokers else route.subscribe)
         self.readable = with_former(route.subscribe, self.readable)
         self.brokers = tuple(sorted({queue.broker_name for queue in (*self.writable, *self.readable)}))
         self.readable_brokers = tuple(sorted({queue.broker_name for queue in self.readable}))
+
+
+def _queues_beside(route: TopicRoute, roster: Roster) -> dict[str, int | None]:
+    """The topic's broker groups that its route lacks, each with its number of writable queues. One may have returned just now."""
+    counts = {name: roster.write_queues(name, route.topic) for name in roster.groups if name not in route.brokers}
+    unrouted = roster.unrouted(route.topic)
+    return {name: count for name, count in counts.items() if count or name in unrouted}
+
+
+def _outage(topic: str, down: Sequence[str]) -> Refused:
+    problem = f"{without_master(down)}, and messages of topic {topic} could lose their order in other queues"
+    return Refused(Code.INTERNAL_SERVER_ERROR, f"{problem}: start it{retire_hint(down)}")
 
 
 class Topics:
@@ -81,7 +110,11 @@ class Topics:
                 route = await instance.table.fetch(name, create=self._create and name[0] != "%")
                 if route.leaders:
                     raise Refused(Code.ILLEGAL_TOPIC, f"{name} is a static topic, which gRPC cannot use: use a remoting client")
-                topic.follow(route, instance.table.masterless(name))
+                roster = await instance.name_servers.roster() if topic.needs_roster(route) else None
+                homes = [group for group in roster.unrouted(name) if roster.write_queues(group, name)] if roster else []
+                if homes and name in instance.table.borrowed:  # the topic is not new, but all its brokers are down
+                    raise _outage(name, homes)
+                topic.follow(route, instance.table.masterless(name), roster)
                 await self._fetch_types(topic, route)
         except RouteNotFound:
             self._forget(name)
@@ -139,6 +172,8 @@ class Topics:
         if not queues:
             raise Refused(Code.FORBIDDEN, f"topic {topic.name} has no writable queue: check its perm, and that of its brokers")
         if key is not None:
+            if topic.uncounted:
+                raise _outage(topic.name, topic.uncounted)
             return queues[lite_shard(java_hash(key), len(queues))]
         for _ in queues:
             topic.turn += 1

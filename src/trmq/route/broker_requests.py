@@ -19,6 +19,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
 
 from .capacity import refusal, topic_refusal
+from .config_requests import ConfigRequests
 from .parts import read_topics, registration_parts
 from .registry import Registry
 from .values import BrokerMember, Notice, Registered
@@ -35,6 +36,7 @@ class BrokerRequests:
     _tell: Callable[[Iterable[Notice]], None]
     _order_topics: Callable[[], fastjson.Steps[bytes]]
     _new_master: Callable[[str, str], None]
+    _configuration: ConfigRequests
 
     def register(self, conn: Connection, command: Command) -> HandlerSteps:
         header = command.header(headers.RegisterBroker)
@@ -55,7 +57,9 @@ class BrokerRequests:
             self._announce(member, done)
             if part is not topics:
                 yield
-        if not was_master and self._registry.master_address(member.broker_name) == member.address:
+        is_new_master = not was_master and self._registry.master_address(member.broker_name) == member.address
+        self._configuration.enrol(member.broker_name, member.cluster, has_new_master=is_new_master)
+        if is_new_master:
             self._new_master(member.broker_name, member.address)
         return (yield from self._registered(command, member, done, new=new))
 
@@ -96,6 +100,7 @@ class BrokerRequests:
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
         if not member.address and self._registry.down.pop(member.broker_name, None) is not None:
+            self._configuration.retire(member.broker_name)
             return encode_response(command, ResponseCode.SUCCESS)
         log.info("broker %s (id %d) at %s unregistered", member.broker_name, member.broker_id, member.address)
         yield from self._remove(member)

@@ -1,23 +1,37 @@
-"""The name server's two files, the KV table and the changed settings, and their handlers. A change is answered when it is durable."""
+"""The name server's two files, the KV table and the changed settings, and their handlers.
+
+An operator's change is answered when it is durable. The roster's entries are written in the background, so that a slow or full disk holds
+up no broker.
+"""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from itertools import islice
 from posixpath import basename
 
 import trio
 
 from trmq.config import properties_text
+from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.runtime.durable_file import read_file, replace_file
+from trmq.runtime.signals import Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
+from trmq.wire.roster import ROSTER, RosterEntry
 
 from .kv import ORDER_TOPICS, KeyValues
-from .registry import Registry
+from .registry import DOWN_MAX, Registry
 from .settings import Settings
+
+log = logging.getLogger(__name__)
+
+WRITE_AGAIN_S = 60.0
 
 
 class ConfigRequests:
@@ -29,6 +43,7 @@ class ConfigRequests:
         self._settings_file = _inside(folder, basename(registry.config.config_store_path) or "updated-config.json")
         self._settings = Settings(registry.config, origins)
         self._writing = trio.Lock()
+        self._roster_changed = Signal()
 
     def load(self) -> None:
         """Read both files. Raises `ConfigError` if one is damaged."""
@@ -36,10 +51,40 @@ class ConfigRequests:
             self.kv = KeyValues.from_json(stored, self._kv_file)
         self._settings.load(read_file(self._disk, self._settings_file), self._settings_file)
         self._registry.config = self._settings.config
+        for name, text in islice((self.kv.namespace(ROSTER) or {}).items(), DOWN_MAX):
+            self._registry.down[name] = RosterEntry.decode(text).cluster
 
-    def put_kv(self, conn: Connection, command: Command) -> Job:
+    def enrol(self, name: str, cluster: str, *, has_new_master: bool) -> None:
+        """Add a broker group to the roster. A new master voids the details of its entry: it may be Apache's, which never updates them."""
+        is_listed = self.kv.get(ROSTER, name) is not None
+        has_room = is_listed or self.kv.count(ROSTER) < DOWN_MAX
+        if has_room and (has_new_master or not is_listed):
+            with suppress(RemoteProtocolError):  # a full table must not keep a broker out of the routes
+                self.kv.put(ROSTER, name, RosterEntry(cluster).encode())
+                self._roster_changed.set()
+
+    def retire(self, name: str) -> None:
+        self.kv.delete(ROSTER, name)
+        self._roster_changed.set()
+
+    async def save_roster(self) -> None:
+        """Write the KV table after each change of the roster, until cancelled."""
+        while True:
+            await self._roster_changed.wait()
+            try:
+                async with self._writing:
+                    await replace_file(self._disk, self._kv_file, self.kv.to_json())
+            except (DiskFull, DiskFailed) as error:
+                log.warning("the list of broker groups is not saved, so a restart would forget those that are down: %s", error)
+                await trio.sleep(WRITE_AGAIN_S)
+                self._roster_changed.set()
+
+    def put_kv(self, conn: Connection, command: Command) -> Job | bytes:
         header = command.header(headers.PutKVConfig)
         self.kv.put(header.namespace, header.key, header.value)
+        if header.namespace == ROSTER:
+            self._roster_changed.set()
+            return encode_response(command, ResponseCode.SUCCESS)
         return self._kv_changed(command, header.namespace, header.key)
 
     def delete_kv(self, conn: Connection, command: Command) -> Job:

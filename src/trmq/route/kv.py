@@ -40,6 +40,9 @@ class KeyValues:
         found = self._table.get(namespace)
         return None if found is None else dict(found)
 
+    def count(self, namespace: str) -> int:
+        return len(self._table.get(namespace, ()))
+
     def body(self, namespace: str) -> fastjson.Steps[bytes]:
         """A namespace as the body of an answer, or b"" if it does not exist. Thousands of requests may wait after their first step, so a
         large table is copied only in the second."""

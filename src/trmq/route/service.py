@@ -4,7 +4,7 @@ Handlers are synchronous, so the tables need no lock. A route request is answere
 are answered in between. Only three things wait: the write of a configuration file, the notices to brokers and clients, and the
 liveness watch, which sleeps until the next broker times out.
 
-The name server stops when its disk fails, as a broker does. An invalid request gets an error answer, and its connection stays open.
+The name server stops when its disk fails at an operator's change. An invalid request gets an error answer, and its connection stays open.
 
 Source: `DefaultRequestProcessor`, `ClientRequestProcessor` of the name server, 5.4.0; ref:name-server#3 to #7.
 """
@@ -32,6 +32,7 @@ from trmq.wire.bodies.route import WITH_DOWN, TopicList
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
+from trmq.wire.roster import ROSTER
 
 from .answers import encode_route
 from .broker_requests import BrokerRequests
@@ -75,7 +76,7 @@ class NameServer:
         self._watch = LivenessWatch(self.registry, self._notifier.tell)
         self._masters = MasterNotices(self.registry.balancers)
         self._brokers = BrokerRequests(
-            self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS), self._masters.tell
+            self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS), self._masters.tell, self._configuration
         )
         self._ready_at = -math.inf
         self._handlers = self._table()
@@ -110,6 +111,7 @@ class NameServer:
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self._notifier.run)
             nursery.start_soon(self._masters.run)
+            nursery.start_soon(self._configuration.save_roster)
             nursery.start_soon(self._end_with_the_disk)
             config = self.config
             budget = self.budget or server_budget(self._host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
@@ -259,6 +261,8 @@ def _change_details(command: Command) -> dict[str, str] | None:
         return settings_in(command, UPDATABLE)
     if command.code == RequestCode.UNREGISTER_BROKER and not command.ext.get("brokerAddr"):  # `trmq ha retire`
         return fields_in(command, ("clusterName", "brokerName"))
+    if command.code == RequestCode.PUT_KV_CONFIG and command.ext.get("namespace") == ROSTER:  # a part of a master's registration
+        return None
     return fields_in(command, CHANGES[command.code]) if command.code in CHANGES else None
 
 

@@ -9,8 +9,7 @@ from trmq.client import Client
 from trmq.client.admin import QueueStats
 from trmq.client.admin.admin import NEW_GROUP, NEW_TOPIC_QUEUES
 from trmq.client.admin.offset_reset import OffsetReset
-from trmq.client.core.broker_groups import BrokerGroups
-from trmq.client.core.routes import MASTER, TopicRoute
+from trmq.client.core.routes import TopicRoute
 from trmq.errors import ConfigError, RouteNotFound
 from trmq.message import READ, WRITE, MessageQueue
 from trmq.wire.limits import SEND_RATE, GroupLimit, number_of
@@ -27,16 +26,9 @@ GROUP_SETTINGS = {
 }
 
 
-async def _whole_route(mq: Client, topic: str) -> TopicRoute:
-    """Raises `ConnectionLost` while a master of the topic is down, because it would miss a change."""
-    route, groups = await mq.admin.route(topic), BrokerGroups(mq._instance)
-    groups.every_master(route.brokers, groups.gone(route))
-    return route
-
-
 async def masters_of(mq: Client, topic: str) -> dict[str, str]:
     """The address of each master that has the topic. Raises `ConnectionLost` while one is down."""
-    return {name: members[MASTER] for name, members in sorted((await _whole_route(mq, topic)).brokers.items())}
+    return await mq.admin._every_master(route=await mq.admin.route(topic))
 
 
 # --- offsets
@@ -48,7 +40,8 @@ async def readable_queues(mq: Client, topic: str) -> list[QueueStats]:
 
 
 async def _movable(mq: Client, topic: str) -> TopicRoute:
-    route = await _whole_route(mq, topic)
+    route = await mq.admin.route(topic)
+    await mq.admin._every_master(route=route)
     if route.leaders:
         raise ConfigError(f"{topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
     if not route.subscribe:
@@ -144,11 +137,12 @@ async def preview_group(mq: Client, group: str, wanted: Row) -> Row:
         raise ConfigError(problem)
     stored, now_ms = await mq.admin.group(group), mq._instance.host.wall_ms()
     before = None if stored is None else group_settings(stored, now_ms)
-    return _preview(before, group_settings(NEW_GROUP, now_ms), wanted, await _all_brokers(mq))
+    brokers = list(await mq.admin._all_groups()) if before else await _all_brokers(mq)  # a pause must also work during an outage
+    return _preview(before, group_settings(NEW_GROUP, now_ms), wanted, brokers)
 
 
 async def _all_brokers(mq: Client) -> list[str]:
-    return [info.broker_name for info in await mq.admin.masters()]
+    return list(await mq.admin._every_master())
 
 
 def _preview(before: Row | None, defaults: Row, wanted: Row, brokers: list[str]) -> Row:

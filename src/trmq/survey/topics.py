@@ -47,11 +47,9 @@ async def topic_rows(mq: Client, system: bool = False) -> list[dict[str, Any]]:
 
     None stands for what a broker cannot tell. The sentences in a row's `unknown` say why, and name the broker groups that are left out."""
     kinds = {name: is_system for name, is_system in (await topic_kinds(mq)).items() if system or not is_system}
-    groups: dict[str, dict[int, str]] = {}
-    for info in await mq.admin.cluster():
-        groups.setdefault(info.broker_name, {})[info.broker_id] = info.address
     if not kinds:
         return []
+    groups = await mq.admin._groups.running()
     by_group = await shares_of(mq, groups, list(kinds), in_pages=True)
     waiting = None if any(group.is_missing for group in by_group) else await waiting_counts(mq)  # a silent group costs only one wait
     rows = [_row(name, is_system, by_group) for name, is_system in kinds.items()]
@@ -76,6 +74,7 @@ async def topic_row(mq: Client, name: str) -> dict[str, Any]:
                 found = {"unknown": [f"The {kind} are not counted: {error}"]}
             row[kind] = None if found["unknown"] else found["total"]
             row["unknown"] += found["unknown"]
+    row["unknown"] += [f"The numbers lack broker group {group}: it is down." for group in await mq.admin._groups.gone(route)]
     return row
 
 

@@ -108,6 +108,7 @@ class Link:
                 self._all_at = trio.current_time() + self.owner.period_s
             if await self._register(topics):
                 self._told.advance(changes)
+                self.owner.accepted.set()
                 pause = RETRY_MIN_S
                 with trio.move_on_at(self._all_at):
                     await self._due.wait()
@@ -208,6 +209,10 @@ class Registration:
         self.on_master: Callable[[], None] = lambda: None
         self.answered = trio.Event()
         """A name server has answered a registration."""
+        self.accepted = Signal()
+        """A name server has accepted a registration, of all topics or of changed ones."""
+        self.has_unfinished = False
+        """What the group's entry in the roster says of its messages."""
         self.replaced = False
         """Another master has replaced this one, so routes must not lead here."""
         self.on_replaced: Callable[[str], None] = lambda address: None

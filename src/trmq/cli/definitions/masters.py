@@ -34,9 +34,7 @@ class Master(NamedTuple):
 async def read_masters(mq: Client, cluster: str | None, only: str | None) -> list[Master]:
     """Of all broker groups, or of the group `only`. Raises `ConnectionLost` if one has no master, and `ConfigError` if there is none."""
     listed = await mq.admin.cluster()
-    known, _ = await mq.admin.name_servers.groups()  # with those whose brokers are all down
-    clusters = {name: group.cluster for name, group in known.items()} | {one.broker_name: one.cluster for one in listed}
-    names = sorted(name for name, own in clusters.items() if cluster in (None, own) and only in (None, name))
+    names = [name for name in await mq.admin._groups.concerned(cluster) if only in (None, name)]
     if not names:
         place = f"{f' in group {only!r}' if only else ''}{f' in cluster {cluster!r}' if cluster else ''}"
         raise ConfigError(f"no broker is registered{place}: `trmq cluster list` shows the brokers")

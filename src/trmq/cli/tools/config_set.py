@@ -13,7 +13,6 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
-from trmq.survey.cluster import down_groups
 from trmq.survey.reports import members_of
 
 
@@ -65,8 +64,8 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
 
 async def _groups_with_masters(mq: Client, broker: str | None) -> dict[str, list[BrokerInfo]]:
     """The brokers of each group, its master first. Raises `ConnectionLost` if a group has no master, so that none is left behind."""
-    known, _ = await mq.admin.name_servers.groups()
-    groups: dict[str, list[BrokerInfo]] = {group["broker"]: [] for group in down_groups(known, broker)}
+    down = await mq.admin._groups.gone()
+    groups: dict[str, list[BrokerInfo]] = {name: [] for name in down if broker in (None, name)}
     for info in [] if broker in groups else await members_of(mq, broker):
         groups.setdefault(info.broker_name, []).append(info)
     if not groups:

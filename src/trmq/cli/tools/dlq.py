@@ -12,7 +12,7 @@ from cyclopts import Parameter
 
 from trmq.cli.base.bodies import Bodies
 from trmq.cli.base.common import moment_ms, when
-from trmq.cli.base.exit_codes import EXIT_DAMAGED, EXIT_FAILED, EXIT_TIMEOUT, fail
+from trmq.cli.base.exit_codes import EXIT_DAMAGED, EXIT_FAILED, EXIT_TIMEOUT, explain, fail
 from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import unless_denied, with_client
@@ -20,7 +20,8 @@ from trmq.client import Client
 from trmq.client.admin.dead_letters import DeadLetter, DeadLetters, Outcome
 from trmq.common.plain_text import printable
 from trmq.config.fields import LONG_MAX
-from trmq.errors import ConfigError, CorruptRecord
+from trmq.errors import ConfigError, ConnectionLost, CorruptRecord
+from trmq.message import DLQ_PREFIX
 
 from .message import fields
 
@@ -54,6 +55,11 @@ def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) ->
                     return 0
         except CorruptRecord as error:  # the others are still shown
             return fail(str(error), EXIT_DAMAGED)
+        if missing or not chosen.id:
+            try:
+                await mq.admin._groups.check_complete(DLQ_PREFIX + group)
+            except ConnectionLost as error:  # those of the other broker groups are still shown
+                return explain(error)
         with unless_denied(f"whether group {group} exists"):
             if not found and await mq.admin.group(group) is None:
                 return fail(f"group {group} does not exist")

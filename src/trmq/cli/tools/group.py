@@ -28,6 +28,7 @@ def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format 
         if output is Output.table:
             rows = [_for_people(row) | {"finding": ", ".join(_causes(row["findings"]))} for row in rows]
         show(rows, output, empty="no groups (yet); --all shows system groups")
+        await mq.admin._groups.check_complete()
 
     return with_client(work, namesrv)
 
@@ -81,6 +82,7 @@ def create_group(
         settings: dict[str, object] = {"retryMaxTimes": retries, "consumeBroadcastEnable": broadcast, "consumeEnable": enabled}
         settings |= {"consumeMessageOrderly": in_order, "attributes": {"+lite.bind.topic": lite_topics_of} if lite_topics_of else None}
         given = {name: value for name, value in settings.items() if value is not None}
+        await mq.admin._every_master(cluster)
         await mq.admin.create_group(group, cluster=cluster, retry_delays=delays, **given)
 
     return with_client(work, namesrv)
@@ -119,6 +121,7 @@ def show_group(
             if not why:
                 _show_tables(group, view)
             _show_findings(view, even_none=why)
+        await mq.admin._groups.check_complete(topic)
         return None
 
     return with_client(work, namesrv)

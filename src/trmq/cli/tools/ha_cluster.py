@@ -20,7 +20,7 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
     broker
         The broker group (brokerName). All its brokers must be down.
     force
-        Also if `trmq cluster drain` has not finished. The messages that the group still has are then given up.
+        Also if the group is known to hold unfinished messages. They are then given up.
     """
 
     async def work(mq: Client) -> int:
@@ -32,7 +32,7 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
 
 
 async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
-    """Raises `ConfigError` unless the group is down, and was drained."""
+    """Raises `ConfigError` if the group runs, or if its master has last reported unfinished messages and no drain has dealt with them."""
     known, errors = await mq.admin.name_servers.groups()
     if errors:
         raise ConfigError(f"nothing was changed: {name_server_problems(errors)[0]}")
@@ -40,9 +40,10 @@ async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
         raise ConfigError(f"no name server knows a broker group {name}")
     if known[name].broker_addrs:
         raise ConfigError(f"brokers of {name} are running: stop them first")
-    if not force and not await has_mark(mq.admin._instance, name):
+    has_unfinished = (await mq.admin.name_servers.roster()).has_unfinished(name)
+    if has_unfinished and not force and not await has_mark(mq.admin._instance, name):
         raise ConfigError(
-            f"{name} was not drained, so it may still have unread messages, timers or open transactions: "
+            f"{name} was not drained, and still has unread messages, dead letters, timers or open transactions: "
             f"start it and run `trmq cluster drain {name}`, or give them up with --force"
         )
     await mq.admin.name_servers.forget(known[name])

@@ -53,10 +53,11 @@ def list_topic(
             rows.sort(key=lambda row: -(row[SORT_KEYS[sort]] or 0))
         if output is not Output.table:
             show(rows, output)
-            return
-        counted = [_for_people(row) | {"groups": UNKNOWN if row["groups"] is None else len(row["groups"])} for row in rows]
-        show(counted, output, empty="no topics (yet); --all shows system topics")
-        _say_unknown(rows)
+        else:
+            counted = [_for_people(row) | {"groups": UNKNOWN if row["groups"] is None else len(row["groups"])} for row in rows]
+            show(counted, output, empty="no topics (yet); --all shows system topics")
+            _say_unknown(rows)
+        await mq.admin._groups.check_complete()
 
     return with_client(work, namesrv)
 
@@ -148,8 +149,8 @@ def create_topic(
             for address in addresses:
                 await create(broker=address)
         else:
+            addresses = [broker] if broker else list((await mq.admin._every_master(cluster)).values())
             await create(cluster=cluster, broker=broker)
-            addresses = [broker] if broker else [info.address for info in await mq.admin.masters(cluster)] if retention else []
         if before and queues is None:
             print(f"topic {topic} is set, and keeps its queues")
         else:
@@ -186,6 +187,7 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
             show_one(await topic_row(mq, topic), output)
         if not totals:
             show([queue_row(one) | {"newest": when(one.last_update_ms)} for one in stats], output)
+        await mq.admin._groups.check_complete(topic)
 
     return with_client(work, namesrv)
 

@@ -12,6 +12,7 @@ from typing import Protocol, TypeVar
 
 import attrs
 
+from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.instance import Instance
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError, RemoteRefused
@@ -96,6 +97,7 @@ class Access:
 
     def __init__(self, instance: Instance, brokers: Callable[[], Awaitable[Sequence[ListedBroker]]], *, one_group: bool = False) -> None:
         self._instance, self._all_brokers, self._one_group = instance, brokers, one_group
+        self._groups = BrokerGroups(instance)
 
     async def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
         """A new user may do nothing until `allow` says so, unless it is a Super user."""
@@ -192,10 +194,9 @@ class Access:
         return {one.username or "" for one in found if one.trmq_configured}
 
     async def _refuse_down_groups(self, cluster: str | None) -> None:
-        """A group without any running broker is not among the listed brokers. Only trmq's name servers remember it."""
-        groups, _ = await self._instance.name_servers.groups()
-        for name, group in sorted(groups.items()):
-            if not group.broker_addrs and cluster in (None, group.cluster):
+        """A group without any running broker is not among the listed brokers."""
+        for name, members in (await self._groups.concerned(cluster)).items():
+            if not members:
                 remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user export` and `apply` take -b GROUP"
                 raise ConfigError(f"broker group {name} is down, and keeps users of its own: {remedy}")
 
@@ -216,6 +217,8 @@ class Access:
                     done.add(broker.broker_name)
 
     async def _read(self, cluster: str | None, code: int, fields: Mapping[str, str], kind: type[list[T]]) -> list[T]:
+        if not self._one_group:
+            await self._groups.running(cluster)  # warns of those that are down
         masters = [one.address for one in await self._brokers(cluster) if one.broker_id == MASTER]
         bodies = [(await self._instance.ask(address, code, fields)).body for address in masters]
         return [one for body in bodies if body for one in decode_body(body, kind)]

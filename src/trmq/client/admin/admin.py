@@ -4,7 +4,7 @@ Each method finds the brokers through the name servers, asks them, and returns p
 its code and remark.
 
 While a master is down, its slave answers and a warning is logged (`BrokerGroups`). If no broker of a group answers, the call raises
-`ConnectionLost`. Reset and delete need every master, because a returning master would undo a part of the change.
+`ConnectionLost`. A change needs every master, also those of broker groups that are down: they would return without it.
 Source: `DefaultMQAdminExtImpl`, `MQClientAPIImpl`; ref:protocol#11.1, #11.6.
 """
 
@@ -19,7 +19,7 @@ from typing import Any
 
 import trio
 
-from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses, without_master
+from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses, no_route, without_master
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.core.routes import MASTER, TopicRoute
@@ -27,7 +27,7 @@ from trmq.client.fetch.offsets import BrokerOffsets
 from trmq.client.values.messages import Received, decode_received
 from trmq.client.values.namespace import full_name
 from trmq.client.values.options import whole_ms
-from trmq.errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
+from trmq.errors import ConfigError, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import (
     AUTO_CREATE_TOPIC,
     CHECK_MAX_TOPIC,
@@ -137,20 +137,29 @@ class Admin:
         return found
 
     async def _broker_groups(self, cluster: str | None = None, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupAddresses]:
-        """The broker groups that the name server knows. Raises `ConfigError` when there is none (of that cluster)."""
+        """The running broker groups, or those of `brokers`. Raises `ConfigError` when there is none (of that cluster)."""
         found: dict[str, dict[int, str]] = {}
-        for info in brokers or await self.cluster():
+        for info in brokers:
             if cluster in (None, info.cluster):
                 found.setdefault(info.broker_name, {})[info.broker_id] = info.address
-        if not found:
-            raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
-        return dict(found)
+        return _some(found if brokers else await self._groups.running(cluster), cluster)
 
-    async def _available_masters(self, cluster: str | None, what: str) -> list[str]:
-        """The addresses of the registered masters. A warning names the broker groups that miss the setting `what`."""
-        found, missing = self._groups.masters(await self._broker_groups(cluster))
-        if not found:
-            raise ConnectionLost(without_master(missing), definite=True)
+    async def _all_groups(self, cluster: str | None = None) -> dict[str, GroupAddresses]:
+        """Also the broker groups that are down. Raises `ConfigError` when there is none (of that cluster)."""
+        return _some(await self._groups.concerned(cluster), cluster)
+
+    async def _every_master(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, str]:
+        """The address of each master, of a cluster or of a route's topic. Raises `ConnectionLost` if a broker group has none."""
+        groups = await (self._all_groups(cluster) if route is None else self._groups.concerned(cluster, route))
+        self._groups.every_master(groups)
+        return {name: members[MASTER] for name, members in groups.items() if MASTER in members}
+
+    async def _masters_to_set(self, cluster: str | None, what: str, *, only_declares: bool) -> list[str]:
+        """A setting needs every master. An application that `only_declares` a name must also start during an outage: it gets a warning."""
+        groups = await self._all_groups(cluster)
+        found, missing = self._groups.masters(groups)
+        if not (only_declares and found):
+            return self._groups.every_master(groups)
         if missing:
             logger.warning("%s: %s is not set there; set it again when the master is back", without_master(missing), what)
         return found
@@ -195,7 +204,7 @@ class Admin:
         """Offsets of every queue. Warns once while a broker group of the topic is down. Raises `RouteNotFound`."""
         route = await self.route(topic)
         told = self._lacking.pop(topic, None)
-        if missing := self._groups.gone(route):
+        if missing := await self._groups.gone(route):
             self._lacking[topic] = missing
         if missing and missing != told:
             logger.warning("%s: the result lacks some queues of topic %s", without_master(missing), topic)
@@ -230,6 +239,9 @@ class Admin:
         messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
         unless you give them. A new topic has 8, 6 and False.
 
+        Raises `ConnectionLost`, and changes nothing, while a broker group has no master. A call with only the name, or with the `queues`
+        of a new or unchanged topic, goes to the other groups and logs a warning.
+
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
         ...         await mq.admin.create_topic("orders", queues=3)
@@ -251,12 +263,15 @@ class Admin:
                 raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to do it")
             logger.warning("%s of its messages: the other queues get no new ones, and stay readable until you give shrink=True", problem)
             read_queues = before
+        has_settings = bool(attributes) or any(one is not None for one in (read_queues, perm, order))
+        keeps_queues = queues in (None, before) or not (before or shrink)
+        only_declares = keeps_queues and not has_settings
         read_queues = read_queues or queues
         fields = {"topic": topic, "defaultTopic": AUTO_CREATE_TOPIC}
         if attributes:
             fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
         perms, new_at = [], []
-        for address in [broker] if broker else await self._available_masters(cluster, f"topic {topic}"):
+        for address in [broker] if broker else await self._masters_to_set(cluster, f"topic {topic}", only_declares=only_declares):
             if (known := await self._topic_config(address, topic)) is None:
                 new_at.append(address)
             old = known or TopicConfig(topic, before or NEW_TOPIC_QUEUES, before or NEW_TOPIC_QUEUES)
@@ -328,9 +343,8 @@ class Admin:
         """
         _require(check_topic(topic))
         route = await self.route(topic)
-        members = await self._broker_groups(cluster)
-        self._groups.every_master({name: members[name] for name in route.brokers if name in members}, self._groups.gone(route))
-        for address in self._groups.masters(members)[0]:
+        await self._every_master(cluster, route)
+        for address in self._groups.masters(await self._all_groups(cluster))[0]:
             await self._instance.ask(address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=5.0)
         only = {} if cluster is None else {"clusterName": cluster}
         await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
@@ -351,10 +365,9 @@ class Admin:
         1 [1]
         """
         _require(check_topic(topic))
-        route, members = await self.route(topic), await self._broker_groups(cluster)
-        groups = {name: members[name] for name in route.brokers if name in members}
-        self._groups.every_master(groups, self._groups.gone(route))
-        return await purge(self._instance, topic, {name: addresses[MASTER] for name, addresses in groups.items()})
+        route = await self.route(topic)
+        await self._all_groups(cluster)  # refuses an unknown cluster
+        return await purge(self._instance, topic, await self._every_master(cluster, route))
 
     # --- consumer groups and their offsets
 
@@ -378,7 +391,8 @@ class Admin:
         """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
 
         `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
-        Raises `ConfigError` for an unknown setting.
+        Raises `ConfigError` for an unknown setting. While a broker group has no master, a call with settings raises `ConnectionLost` and
+        changes nothing. One without goes to the other broker groups, and logs a warning.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -410,7 +424,7 @@ class Admin:
         if parent := (settings.get("attributes") or {}).get(f"+{BIND_TOPIC}"):
             settings["attributes"] = {**settings["attributes"], f"+{BIND_TOPIC}": full_name(self._instance.namespace, parent)}
         defaults = {**NEW_GROUP, "groupName": group}
-        for address in await self._available_masters(cluster, f"group {group}"):
+        for address in await self._masters_to_set(cluster, f"group {group}", only_declares=not settings):
             answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
             before = (fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, defaults)
             body = fastjson.dumps({**before, "attributes": {}, **settings}, quoted_keys=True)  # "attributes" lists only changes
@@ -422,7 +436,7 @@ class Admin:
         The dead letters stay, with a warning, if the user may not delete their topic.
         """
         _require(check_group(group))
-        for address in self._groups.every_master(await self._broker_groups(cluster)):
+        for address in (await self._every_master(cluster)).values():
             fields = {"groupName": group, "cleanOffset": "true" if clean_offsets else "false"}
             await self._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=5.0)
         for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group):
@@ -505,6 +519,8 @@ class Admin:
             found = await (self._queue_stats(topic, await self._broker_groups(brokers=brokers)) if brokers else self.topic_stats(topic))
             return sum(stats.max_offset - stats.min_offset for stats in found)
         except RouteNotFound:
+            if missing := await self._groups.gone(no_route(topic)):
+                logger.warning("%s: the result may lack dead letters of group %s", without_master(missing), group)
             return 0
 
     async def _dead_letter_queues(self, group: str) -> list[QueueStats]:
@@ -540,7 +556,7 @@ class Admin:
         """
         ms = whole_ms("to_ms", to_ms)
         route = _ordinary(await self.route(topic))
-        masters = self._groups.every_master(route.brokers, self._groups.gone(route))
+        masters = list((await self._every_master(route=route)).values())
         return await OffsetReset(self._instance, group, route, ms, force).run(masters)
 
     async def clone_offsets(self, source_group: str, target_group: str, topic: str) -> dict[MessageQueue, int]:
@@ -561,7 +577,7 @@ class Admin:
         1
         """
         route = _ordinary(await self.route(topic))
-        self._groups.every_master(route.brokers, self._groups.gone(route))
+        await self._every_master(route=route)
         stored, offsets = BrokerOffsets(self._instance, source_group), {}
         for stats in await self.topic_stats(topic):
             if stats.queue in route.subscribe and (offset := await stored.read(stats.queue)) is not None:
@@ -602,18 +618,16 @@ class Admin:
         await self._set_of_group(group, PAUSED_UNTIL, None, cluster)
 
     async def _set_of_group(self, group: str, name: str, value: int | None, cluster: str | None) -> list[str]:
-        groups = await limits.with_down_groups(self._instance, await self._broker_groups(cluster), cluster)
-        return await limits.set_of_group(self._instance, groups, group, name, value)
+        return await limits.set_of_group(self._instance, await self._all_groups(cluster), group, name, value)
 
     async def limit_topic(self, topic: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
         """Let producers send `rate` messages a second to the topic at each of its broker groups, and return their names. None removes
         the limit."""
         limits.checked_rate(rate)
-        known = await limits.with_down_groups(self._instance, await self._broker_groups(cluster), cluster)
-        groups = {name: members for name, members in known.items() if not members}  # no route says whether these have the topic
         try:
-            groups |= {name: known[name] for name in (await self.route(topic)).brokers if name in known}
+            groups = await self._groups.concerned(cluster, await self.route(topic))
         except RouteNotFound:
+            groups = await self._groups.concerned(cluster, no_route(topic))
             if not groups:
                 raise ConfigError(f"topic {topic} does not exist: check its name, or create it first") from None
         if not groups:
@@ -780,6 +794,12 @@ class Admin:
 def _require(problem: str | None) -> None:
     if problem is not None:
         raise ConfigError(problem)
+
+
+def _some(groups: Mapping[str, GroupAddresses], cluster: str | None) -> dict[str, GroupAddresses]:
+    if not groups:
+        raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
+    return dict(groups)
 
 
 def _properties(text: bytes) -> dict[str, str]:

@@ -51,7 +51,7 @@ class Inquiries:
         """About the message of `topic` with the UNIQ_KEY `key`. `place` is the queue and offset of its record there or in a system topic,
         or None if the brokers have to find it. `message` is that record, unless it has expired. Raises `RouteNotFound`."""
         route, told = await self._route(topic), Told[MessageFate]()
-        told.gone.extend(self._groups.gone(route))
+        told.gone.extend(await self._groups.gone(route))
         fields = {"topic": topic} | ({"key": key} if key else {})
         others = dict(route.brokers)
         if place is None:
@@ -72,7 +72,7 @@ class Inquiries:
     async def waiting(self, topic: str, kind: Kind, limit: int) -> Told[WaitingList]:
         """Raises `RouteNotFound`."""
         route, told = await self._route(topic), Told[WaitingList]()
-        told.gone.extend(self._groups.gone(route))
+        told.gone.extend(await self._groups.gone(route))
         await self._ask(told, route.brokers, RequestCode.TRMQ_GET_WAITING, {"topic": topic, "kind": kind, "limit": str(limit)}, WaitingList)
         return told
 

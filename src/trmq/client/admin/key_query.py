@@ -53,7 +53,7 @@ class KeyQuery:
                 found += await self._waiting(groups, route, result)
             if found:
                 break
-        missing = [*result.silent, *groups.gone(route)]
+        missing = [*result.silent, *await groups.gone(route)]
         if not found and (unsure := [*missing, *result.by_slave]):
             raise ConnectionLost(f"no message with key {self.key} was found, but it may exist: {without_master(unsure)}")
         if missing:

@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from trmq.client.core.broker_groups import GroupAddresses, without_master
+from trmq.client.core.broker_groups import GroupAddresses, retire_hint, without_master
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.core.routes import MASTER
@@ -42,12 +42,6 @@ def pause_end_ms(now_ms: int, seconds: float | None) -> int:
     if seconds is not None and not 0 < seconds < math.inf:
         raise ConfigError(f"seconds={seconds!r}: give more than 0, or None for a pause that lasts until resume_group")
     return UNTIL_RESUMED if seconds is None else min(UNTIL_RESUMED, now_ms + math.ceil(seconds * 1000))
-
-
-async def with_down_groups(instance: Instance, listed: Groups, cluster: str | None) -> Groups:
-    """`listed`, and the further broker groups that a name server remembers. These return with their former limits."""
-    known, _ = await instance.name_servers.groups()
-    return {**{name: group.broker_addrs for name, group in known.items() if cluster in (None, group.cluster)}, **listed}
 
 
 async def set_of_group(instance: Instance, groups: Groups, group: str, name: str, value: int | None) -> list[str]:
@@ -116,7 +110,7 @@ async def _at_masters(
 
     async def at_master(name: str) -> bool:
         if MASTER not in groups[name]:
-            remedy = "" if groups[name] else f", or run `trmq ha retire {name}` if it is gone for good"
+            remedy = "" if groups[name] else retire_hint([name])
             raise ConnectionLost(f"{without_master([name])}; do it again when the master is back{remedy}", definite=True)
         try:
             return await change(BrokerTables(instance, groups[name][MASTER]))

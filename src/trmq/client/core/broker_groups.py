@@ -3,7 +3,8 @@
 The master answers for its group. While it is down, a slave answers; one warning says that the slave may lag. If no broker of a group
 answers, the request fails. A change needs the masters: `masters` names the groups that have none.
 
-The name servers forget a group when its last broker is down. `gone` remembers it for ten minutes, for topics that this client has used.
+A group leaves the routes when its last broker is down. So whatever changes or judges the cluster takes its groups from `concerned`,
+which reads the name servers' durable roster.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from .routes import MASTER, TopicRoute
 logger = logging.getLogger("trmq.client")
 
 GroupAddresses = Mapping[int, str]
-"""The brokers of one group: broker id -> "ip:port"."""
+"""The brokers of one group: broker id -> "ip:port". Empty if they are all down."""
 
 
 @attrs.frozen
@@ -43,6 +44,41 @@ class BrokerGroups:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._masterless: set[str] = set()
+        self._down: list[str] = []
+
+    async def concerned(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, GroupAddresses]:
+        """The broker groups that a change must reach, or that an answer must cover: all, or those of a cluster, or of a route's topic.
+
+        A group that is missing has no addresses. If its topics are unknown, it counts for each topic."""
+        roster = await self._instance.name_servers.roster()
+        found: dict[str, GroupAddresses] = {name: group.broker_addrs for name, group in roster.groups.items()}
+        if route is not None:
+            # The client's own memory covers Apache's brokers at Apache's name servers, which are in no roster.
+            missing = *roster.unrouted(route.topic), *self._instance.table.masterless(route.topic)
+            found = {name: route.brokers.get(name, {}) for name in (*route.brokers, *missing)}
+        elsewhere = {name for name, group in roster.groups.items() if cluster not in (None, group.cluster)}
+        return {name: found[name] for name in sorted(found.keys() - elsewhere)}
+
+    async def gone(self, route: TopicRoute | None = None) -> list[str]:
+        """The broker groups, of the route's topic or of all, of which no broker can be asked."""
+        return [name for name, members in (await self.concerned(route=route)).items() if not members]
+
+    async def running(self, cluster: str | None = None) -> dict[str, GroupAddresses]:
+        """The broker groups that can answer a question. A warning names the others, once."""
+        groups = await self.concerned(cluster)
+        found = {name: members for name, members in groups.items() if members}
+        warned, self._down = self._down, sorted(groups.keys() - found.keys())
+        if found and self._down and self._down != warned:
+            logger.warning("the result is partial: %s; wait for it%s", without_master(self._down), retire_hint(self._down))
+        return found
+
+    async def check_complete(self, topic: str | None = None) -> None:
+        """For the end of a command that has shown what the running groups know. Raises `ConnectionLost` if that is not all."""
+        gone = await self.gone()
+        if gone and topic is not None:
+            gone = [name for name in await self.gone(no_route(topic)) if name in gone]
+        if gone:
+            raise ConnectionLost(f"the result is partial: {without_master(gone)}; ask again later{retire_hint(gone)}", definite=True)
 
     async def ask(
         self,
@@ -94,21 +130,28 @@ class BrokerGroups:
             logger.warning("broker group %s has no master now: a slave answers for it, which may be a little behind", name)
         (self._masterless.add if by_slave else self._masterless.discard)(name)
 
-    def gone(self, route: TopicRoute) -> list[str]:
-        """The broker groups that have recently left the topic's route, because all their brokers are down."""
-        return [name for name in self._instance.table.masterless(route.topic) if name not in route.brokers]
-
-    def masters(self, groups: Mapping[str, GroupAddresses], also: Collection[str] = ()) -> tuple[list[str], list[str]]:
-        """Returns the addresses of the masters, and the names of the groups without a master. `also` adds to these names."""
+    def masters(self, groups: Mapping[str, GroupAddresses]) -> tuple[list[str], list[str]]:
+        """Returns the addresses of the masters, and the names of the groups without a master."""
         found = [members[MASTER] for _, members in sorted(groups.items()) if MASTER in members]
-        return found, sorted({name for name, members in groups.items() if MASTER not in members}.union(also))
+        return found, sorted(name for name, members in groups.items() if MASTER not in members)
 
-    def every_master(self, groups: Mapping[str, GroupAddresses], also: Collection[str] = ()) -> list[str]:
+    def every_master(self, groups: Mapping[str, GroupAddresses]) -> list[str]:
         """The masters, for a change that must reach all of them. Raises a definite `ConnectionLost` if a group has no master."""
-        found, missing = self.masters(groups, also)
+        found, missing = self.masters(groups)
         if missing:
-            raise ConnectionLost(f"nothing was changed: {without_master(missing)}; do it when every master is back", definite=True)
+            remedy = f"do it when every master is back{retire_hint([name for name in missing if not groups[name]])}"
+            raise ConnectionLost(f"nothing was changed: {without_master(missing)}; {remedy}", definite=True)
         return found
+
+
+def no_route(topic: str) -> TopicRoute:
+    """Stands for the route of a topic that no running broker has."""
+    return TopicRoute(topic, (), (), {})
+
+
+def retire_hint(down: Collection[str]) -> str:
+    """The end of a remedy, for groups whose brokers are all down."""
+    return f", or run `trmq ha retire {min(down)}` if it is gone for good" if down else ""
 
 
 def without_master(names: Collection[str]) -> str:

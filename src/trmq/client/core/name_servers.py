@@ -17,13 +17,15 @@ from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
 from trmq.remoting.lookup import LOOK_AGAIN_S, ServerNames, has_names
 from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, TopicRouteData
+from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, KVTable, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.route import TELL_NEW_MASTERS
+from trmq.wire.roster import ROSTER, RosterEntry
 
 from .calls import API_TIMEOUT, call
 from .parallel import NO_ANSWER, ask_each, ask_first
+from .roster import Listing, Roster
 
 logger = logging.getLogger("trmq.client")
 
@@ -130,17 +132,43 @@ class NameServers:
         for error in failures.values():
             raise error
 
-    async def groups(self) -> tuple[dict[str, BrokerData], dict[str, str]]:
-        """Ask every name server. Returns the broker groups by name, and the errors by address. A group has no addresses if a trmq name
-        server has seen its last broker leave, and no other lists one."""
+    async def _listing(self, address: Address) -> Listing:
+        """The roster is read first. Else a group that starts between the two requests would seem to be down."""
+        try:
+            answer = await self._ask_one(address, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, b"", API_TIMEOUT)
+            entries = {name: RosterEntry.decode(text) for name, text in decode_body(answer.body, KVTable).table.items()}
+        except RemoteRefused as error:
+            if error.code != ResponseCode.QUERY_NOT_FOUND:
+                raise
+            entries = {}
+        answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
+        enrolled = {name: BrokerData(name, {}, entry.cluster) for name, entry in entries.items()}
+        return Listing(enrolled | decode_body(answer.body, ClusterInfo).broker_addr_table, entries)
 
-        async def one(address: Address) -> ClusterInfo:
-            answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
-            return decode_body(answer.body, ClusterInfo)
+    async def roster(self) -> Roster:
+        """All broker groups. Every name server is asked, because one may have lost its disk. After the first answer, the others have
+        `HEAD_START`. Raises like `ask`."""
+        listings: dict[Address, Listing] = {}
+        failures: dict[Address, TrmqError] = {}
+
+        async def one(address: Address) -> None:
+            listings[address] = await self._listing(address)
+            waiting.deadline = min(waiting.deadline, trio.current_time() + HEAD_START)
 
         await self._look_up()
-        answers, failures = await ask_each(self.addresses, one)
-        listed = [entry for info in answers.values() for entry in info.broker_addr_table.items()]
+        with trio.CancelScope() as waiting:
+            _, failures = await ask_each(self.addresses, one)
+        if not listings:
+            error = next(iter(failures.values()))
+            raise self._no_answer(error) if isinstance(error, NO_ANSWER) and not self._remoting.closed else error
+        return Roster([listings[address] for address in sorted(listings, key=lambda address: address != self._current)])
+
+    async def groups(self) -> tuple[dict[str, BrokerData], dict[str, str]]:
+        """For monitoring: wait for every name server. Returns the broker groups by name, and the errors by address. A group has no
+        addresses if no name server lists a broker of it."""
+        await self._look_up()
+        answers, failures = await ask_each(self.addresses, self._listing)
+        listed = [entry for listing in answers.values() for entry in listing.groups.items()]
         found = dict(sorted(listed, key=lambda entry: len(entry[1].broker_addrs)))
         return found, {f"{ip}:{port}": str(error) for (ip, port), error in failures.items()}
 
@@ -148,6 +176,7 @@ class NameServers:
         """Let every name server forget a group that is down. Raises the first failure."""
         fields = {"brokerName": group.broker_name, "brokerAddr": "", "clusterName": group.cluster, "brokerId": "0"}
         await self.ask_all(RequestCode.UNREGISTER_BROKER, fields)
+        await self.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": ROSTER, "key": group.broker_name})
 
     async def route_data(self, topic: str) -> TopicRouteData:
         """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it."""

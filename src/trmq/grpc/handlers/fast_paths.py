@@ -69,7 +69,7 @@ def take_sends(run: Run) -> None:
         some = requests[at : at + len(groups)]
         at += len(groups)
         topic = None if sends is None or sends.body_size > shared.config.max_message_size else run.topic(sends.topic)
-        if sends is None or topic is None or not topic.writable or (FIFO if groups[0] else NORMAL) not in topic.types:
+        if sends is None or topic is None or not topic.writable or topic.uncounted or (FIFO if groups[0] else NORMAL) not in topic.types:
             for request in some:
                 run.serve(*request)
             continue
