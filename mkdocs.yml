@@ -66,6 +66,7 @@ nav:
       - internals/grpc.md
       - internals/proxy.md
       - internals/moving.md
+      - internals/broker-groups.md
       - internals/replication.md
       - internals/elections.md
       - internals/controller.md

@@ -28,10 +28,10 @@ from trmq.remoting import RemotingClient
 from .base.transitions import STOP_GRACE_S, RoleChange
 from .dedup.duplicates import window_tasks
 from .failover.roles import ElectedRoles
-from .operations.addresses import follow_names
 from .operations.forwarding import forwards
 from .operations.hand_over import successor_registered
 from .operations.role_change import apply_change
+from .operations.roster import beside_registration, write_last_entry
 from .roles.loading import refit_tables
 from .roles.master_role import MasterRole
 from .roles.slave_role import SlaveRole
@@ -208,7 +208,7 @@ class Rounds:
         broker = self._broker
         if broker.is_slave:
             await successor_registered(broker)
-        await broker.registration.run(broker.remoting, broker.public_address, partial(follow_names, broker))
+        await broker.registration.run(broker.remoting, broker.public_address, partial(beside_registration, broker))
 
     async def _leave(self, role: Role) -> None:
         """A role change does not unregister: the next registration replaces this one, and a silent name server delays nothing."""
@@ -216,6 +216,7 @@ class Rounds:
         if broker.rounds.failure is not None:
             raise broker.rounds.failure
         if broker.rounds.closes_store:
+            await write_last_entry(broker)
             await broker.registration.unregister()
         await role.hand_over()
 
