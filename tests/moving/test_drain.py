@@ -290,6 +290,7 @@ async def test_a_dead_letter_that_returns_to_its_first_group_is_there_once_and_m
         assert (await drain(mq, "b"))[1]
         lab.crash("b")
         await lab.start_broker("c")
+        await forget_group(mq, "b")
         await add_group(Session(mq, Lines()), "c")
         assert (await drain(mq, "a"))[1]
         letters = await mq.admin.topic_stats("%DLQ%billing")

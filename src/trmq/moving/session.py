@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 import trio
 
 from trmq.client import Client
-from trmq.client.core.broker_groups import without_master
+from trmq.client.core.broker_groups import retire_hint, without_master
 from trmq.client.core.parallel import NO_ANSWER, ask_each
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
@@ -48,12 +48,13 @@ class Session:
     async def groups(self, needed: Collection[str] | None = None) -> dict[str, BrokerGroup]:
         """The broker groups whose masters answer. Raises `ConnectionLost` if one of `needed` does not; None needs all."""
         try:
-            members = await self.admin._broker_groups()
+            members = await self.admin._all_groups()
         except ConfigError as error:  # a name server has just restarted, and knows no broker yet
             raise ConnectionLost(str(error), definite=True) from None
         needed = list(members) if needed is None else needed
         if missing := [name for name in needed if MASTER not in members.get(name, {})]:
-            raise ConnectionLost(without_master(missing), definite=True)
+            down = [name for name in missing if not members.get(name)]
+            raise ConnectionLost(f"{without_master(missing)}: wait for it{retire_hint(down)}", definite=True)
         with_master = [name for name in sorted(members) if MASTER in members[name]]
         found, failures = await ask_each(with_master, lambda name: BrokerGroup.read(self.admin, name, members[name]))
         for name in needed:
