@@ -94,7 +94,7 @@ class _Metered:
 
     def _follow(self, command: Command, began: float, answer: Answer) -> Answer:
         if answer is None or type(answer) is bytes:
-            if command.flag & FLAG_ONEWAY:
+            if command.flag & FLAG_ONEWAY or answer == b"":  # an empty frame is a silent refusal
                 self._meter[command.code, NO_CODE].add((self._now() - began) * 1000)
             elif answer:
                 self._meter[command.code, code_of(answer)].add((self._now() - began) * 1000)

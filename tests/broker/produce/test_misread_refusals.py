@@ -144,3 +144,25 @@ async def test_a_refused_query_does_not_look_like_a_group_without_an_offset(auto
 async def test_each_client_hears_that_its_group_has_no_offset(autojump_clock, kind):
     async with running() as lab:
         assert (await ask_as(kind, await lab.client(), *QUERY)).code == ResponseCode.QUERY_NOT_FOUND
+
+
+async def test_a_message_without_room_for_a_retrys_properties_does_not_hold_up_go(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        sent = await client.send("T", b"bad", {"long": "x" * 32_650})
+        assert (await give_up(GO, client, sent, delayLevel="0")).code == 0
+        assert dead_letters(lab.broker) == [b"bad"]
+
+
+async def test_an_expired_message_does_not_hold_up_go(autojump_clock, caplog):
+    async with running() as lab:
+        client = await lab.client()
+        expired = await client.send("T", bytes(600_000))
+        await client.send("T", bytes(600_000))
+        with trio.fail_after(60):
+            while not lab.broker.store.min_phy:
+                await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
+                await trio.sleep(1)
+        assert (await give_up(JAVA_5, client, expired)).code == ResponseCode.SYSTEM_ERROR
+        assert (await give_up(GO, client, expired)).code == 0
+        assert "retention has deleted" in caplog.text

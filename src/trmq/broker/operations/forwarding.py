@@ -24,7 +24,7 @@ from trmq.remoting.service import failure
 from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.hand_over import OWN_LANGUAGE, master_is_changing
+from trmq.wire.hand_over import FORWARDED_FOR, OWN_LANGUAGE, master_is_changing
 from trmq.wire.limits import SENDER
 from trmq.wire.names import INNER_PRODUCER_GROUP
 
@@ -88,6 +88,7 @@ class Forwarder:
         # The header's own names begin so. Others are the client's signature, or would come before this broker's stamp.
         sender = self._broker.send_limits.limited_sender(command)  # the successor sees only this broker's user
         command.fields = {name: value for name, value in command.ext.items() if name[:1].islower() and name != SENDER}
+        command.fields[FORWARDED_FOR] = command.language
         if sender is not None:
             command.fields[SENDER] = sender
         size = command.keep() + TASK_BYTES

@@ -30,7 +30,7 @@ from trmq.replica.quorum import EVERYTHING, MASTER_ONLY, Quorum
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, send_ok, with_code
 from trmq.wire.frame import FrameDecoder
-from trmq.wire.hand_over import OWN_LANGUAGE
+from trmq.wire.hand_over import FORWARDED_FOR, OWN_LANGUAGE
 
 T = TypeVar("T")
 ANSWERED_AT_ONCE = 100
@@ -80,7 +80,7 @@ class RetryCopyAnswer(SendAnswer, gc=False, eq=False):
 
     def late(self, code: int) -> bytes | None:
         """Java's consumer ignores the status of this send, so a timeout must be an error. A master that has no slave goes on alone."""
-        reads_status = self.request.language == OWN_LANGUAGE
+        reads_status = self.request.language == OWN_LANGUAGE and FORWARDED_FOR not in self.request.ext
         if self.answer is None or reads_status or code == ResponseCode.SLAVE_NOT_AVAILABLE:
             return SendAnswer.late(self, code)
         remark = f"the copy is stored, but a fault may lose it ({ResponseCode(code).name}): keep the message"

@@ -21,8 +21,10 @@ Source: ref:client#6; `AbstractSendMessageProcessor#consumerSendMsgBack`. Uphold
 
 from __future__ import annotations
 
+import logging
 from typing import Literal
 
+import trio
 from msgspec.structs import replace
 
 from trmq.broker.operations.records import permitted_record
@@ -32,7 +34,7 @@ from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.inner_batch import InnerBatch
 from trmq.common.record import decode_record
 from trmq.config import BrokerConfig
-from trmq.errors import RemoteProtocolError
+from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.dispatch import index_keys
 from trmq.message import (
@@ -53,6 +55,7 @@ from trmq.message import (
     message_id,
 )
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
+from trmq.replica.repeat_filter import RepeatFilter
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
 from trmq.wire.command import Command, encode_response, fields_of
@@ -62,6 +65,8 @@ from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.retry_policy import BY_POLICY, level_for, policy_delay_ms, with_reason
 
 from .send import check_replicas, slow_to_index, wait_for_index
+
+logger = logging.getLogger("trmq.broker")
 
 DEAD_LETTER_QUEUES = 1
 PASS_ON_S = 3.0
@@ -73,8 +78,23 @@ AT_ONCE_BYTES_MAX = 8 << 10
 
 
 def send_back(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    answer = _take_back(broker, conn, command, at_once=True)
+    try:
+        answer = _take_back(broker, conn, command, at_once=True)
+    except RemoteProtocolError as error:
+        if not _can_send_own_copy(broker, command):  # its own log shows only a timeout
+            _warn(conn, "keeps a failed message, because this broker cannot take it back", str(error))
+        raise
     return _take_back_large(broker, conn, command) if answer is False else answer
+
+
+def _can_send_own_copy(broker: BrokerState, command: Command) -> bool:
+    is_passed_on = PASSED_ON in command.ext and not broker.guard.limits(command)
+    return not (is_blind_send_back(command) or is_passed_on)
+
+
+def _warn(conn: Connection, outcome: str, cause: str) -> None:
+    if conn.state_of(RepeatFilter).is_new(outcome, trio.current_time()):
+        logger.warning("a Go consumer (through %s) %s: %.300r", conn.peer[0], outcome, cause)
 
 
 def _take_back_large(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
@@ -87,9 +107,13 @@ def _take_back_large(broker: BrokerState, conn: Connection, command: Command) ->
 def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
     """The answer; False, and nothing is stored, if the message is too large to be copied `at_once`."""
     header = command.header(ConsumerSendMsgBack)
-    can_go_elsewhere = not is_blind_send_back(command) and PASSED_ON not in command.ext
+    can_go_elsewhere = _can_send_own_copy(broker, command)
     group = _allowed_group(broker, header, needs_write=can_go_elsewhere)
     if group.retry_queue_nums <= 0:
+        return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
+    if not can_go_elsewhere and 0 <= header.offset < broker.store.min_phy:
+        # The message has expired while the consumer had it. Without an answer, one that always fails would hold up its queue for ever.
+        _warn(conn, "gives up a failed message that retention has deleted", f"{header.origin_msg_id} of group {header.group}")
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     check_replicas(broker)
     _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
@@ -185,7 +209,15 @@ def _store_copy(
         by_policy = not header.delay_level or BY_POLICY in command.ext
         delay_ms = policy_delay_ms(group.group_retry_policy, message.reconsume_times) if by_policy else None
         properties = properties | {DELAY: str(level)} if delay_ms is None else delayed(properties, delay_ms, broker.config)
-    put = broker.put(PutRequest.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1))
+    copy = PutRequest.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1)
+    try:
+        put = broker.put(copy)
+    except MessageIllegal:
+        if _can_send_own_copy(broker, command):
+            raise
+        # The properties have no room for those of a retry. Only a dead letter with its own properties frees the queue.
+        broker.topics.create(dlq_topic(header.group), DEAD_LETTER_QUEUES)
+        put = broker.put(replace(copy, topic=dlq_topic(header.group), queue_id=0, properties=broker.put_hooks.without(message.properties)))
     broker.stats.sent_back(header.group, properties[RETRY_TOPIC])
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     return SendBackAnswer(command, answer, put.phy_offset + put.size, waits=True)
