@@ -195,6 +195,10 @@ class Host(Protocol):
         """Wall clock, ms since the epoch. May jump and drift; durations and deadlines use Trio's clock."""
         ...
 
+    def uptime_ms(self) -> int:
+        """A clock that nobody sets. It is the same in all processes with one `boot_id`."""
+        ...
+
     def secret_bits(self, count: int) -> int:
         """A random number that no peer can predict. `random` can be predicted from its earlier numbers."""
         ...

@@ -6,8 +6,7 @@ import pytest
 
 from features.registry import mutant
 from trmq.broker.dedup.recent_keys import KeyWindow
-from trmq.broker.timers import clock as eras
-from trmq.broker.timers import pending, progress, service, worker
+from trmq.broker.timers import eras, pending, progress, service, worker
 from trmq.log.base import timer_code
 from trmq.message import StoredMessage
 
@@ -19,7 +18,7 @@ def timer_is_due_in_its_slot(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("P-TMR-1", seeds=(200, 360, 372, 32, 212))
 def timer_follows_the_wall_clock(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(eras.ClockSegments, "now_ms", lambda self, era, wall_ms, steady_ms: wall_ms)
+    patch.setattr(eras.Eras, "now_ms", lambda self, era: self.clock._wall_ms())
 
 
 @mutant("P-TMR-2")

@@ -11,7 +11,7 @@ from log import test_clock, test_follower, test_retention, test_store
 from log.recovery import test_slices
 from trmq.log import opening, reader, service, store
 from trmq.log.base import retention
-from trmq.log.base.clock import SlowestClock
+from trmq.log.base.clock import GroupClock
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import cleaner
@@ -55,12 +55,12 @@ def index_file_counts_from_the_future(patch: Patch) -> None:
 
 @bug(test_clock.test_a_clock_that_is_ahead_for_a_while_deletes_nothing)
 def ages_by_the_wall_clock(patch: Patch) -> None:
-    patch.setattr(SlowestClock, "now_ms", lambda self, steady_s, window_s, stored_ms=0: self._settings[-1][0] + int(steady_s * 1000))
+    patch.setattr(GroupClock, "now_ms", lambda self: self._wall_ms())
 
 
 @bug(test_clock.test_a_restart_under_a_wrong_clock_deletes_nothing_either)
 def a_start_believes_the_wall_clock(patch: Patch) -> None:
-    patch.setattr(SlowestClock, "resume", lambda self, settings, steady_s: None)
+    patch.setattr(GroupClock, "ages_from", lambda self, phy, stored_ms: stored_ms)
 
 
 @bug(test_follower.test_retention_leaves_what_is_copied_but_not_indexed)

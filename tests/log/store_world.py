@@ -26,11 +26,15 @@ class Machine:
 
     name = "machine"
     process_id = 4711
+    boot_id = ""
 
     def __init__(self, disk: SimDisk | None = None, *, now_ms: int = 1_795_213_909_118) -> None:
         self.disk = disk or SimDisk(seed=1)
         self.random = random.Random(1)
         self.now_ms = now_ms
+
+    def uptime_ms(self) -> int:
+        return 0
 
     def wall_ms(self) -> int:
         return self.now_ms

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import attrs
 import pytest
 import trio
@@ -9,7 +11,7 @@ from trio.testing import MockClock
 
 from log.store_world import SMALL, Machine, put, serving
 from trmq.errors import MessageIllegal
-from trmq.log.base.clock import STEP_BACK_MS, SlowestClock, stamp_ms
+from trmq.log.base.clock import STEP_BACK_MS, STEPS_MAX, GroupClock, Step, fitted, stamp_ms, sum_after
 from trmq.log.base.retention import ages
 
 HOUR_MS = 3_600_000
@@ -29,28 +31,21 @@ def test_a_small_step_back_is_waited_out_and_a_large_one_is_followed() -> None:
     assert stamp_ms(T - STEP_BACK_MS - 1, T) == T - STEP_BACK_MS - 1
 
 
-def test_a_jump_ahead_makes_nothing_old_and_what_comes_after_it_ages_as_it_should() -> None:
-    clock = SlowestClock()
-    clock.look(T, 100)
-    clock.look(T + 10_000, 110)
-    clock.look(T + 20_000 + 80 * HOUR_MS, 120)
-    assert clock.now_ms(120, 7200, T + 1000) == T + 20_000
-    after = T + 20_001 + 80 * HOUR_MS  # stored under the new setting
-    clock.look(after + 9_999, 130)
-    assert clock.now_ms(130, 7200, after) == after + 9_999
-    assert clock.now_ms(130, 7200, T) == T + 30_000
-    clock.look(after + 7_300_000, 7420)
-    assert clock.now_ms(7420, 7200, T) == after + 7_300_000, "the old setting is out of mind: what was stored under it has waited"
+@pytest.mark.parametrize(("rate", "ahead_ms"), [(1.0005, 1000), (1.05, 0)])
+def test_the_clock_follows_drift_but_not_a_wall_clock_that_races(rate: float, ahead_ms: int) -> None:
+    steady = [0]
+    clock = GroupClock(lambda: T + round(steady[0] * 1000 * rate), lambda: steady[0])
+    for steady[0] in range(2001):
+        clock.now_ms()
+    assert clock.now_ms() - T - 2_000_000 == pytest.approx(ahead_ms, abs=5)
 
 
-def test_a_jump_back_counts_at_once_and_drift_is_followed() -> None:
-    clock = SlowestClock()
-    clock.look(T + HOUR_MS, 0)
-    clock.look(T + 10_000, 10)
-    assert clock.now_ms(10, 7200) == T + 10_000
-    for seconds in range(20, 2000, 10):  # 1 ms in 10 s too fast
-        clock.look(T + seconds * 1000 + seconds // 10, seconds)
-    assert clock.now_ms(1990, 7200) == T + 1990 * 1000 + 199
+def test_merging_many_corrections_makes_no_record_older(seed: int) -> None:
+    rng = random.Random(seed)
+    steps = [Step(phy, rng.randrange(-HOUR_MS, HOUR_MS)) for phy in range(1, 200)]
+    merged = fitted(steps, 0, 200)
+    assert len(merged) == STEPS_MAX
+    assert [phy for phy in range(200) if sum_after(merged, phy) < sum_after(steps, phy)] == []
 
 
 def test_ages_are_not_misled_by_stamps_that_cannot_be_true() -> None:

@@ -28,7 +28,7 @@ RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
 DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
-BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld"}
+BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed"}
 """These are tested with given series. Their metrics have tests of their own."""
 
 
@@ -158,6 +158,15 @@ def test_a_certificate_alerts_from_two_weeks_before_its_end_until_it_is_renewed(
     soon = {"instance": "soon", "use": "server"}, "The server certificate of soon expires in 13.0 days."
     over = {"instance": "over", "use": "server"}, "The server certificate of over has expired."
     checks = [expected("TrmqCertificateExpiring", 8, soon, over), expected("TrmqCertificateExpiring", 15, over)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_a_clock_that_is_behind_alerts_until_it_is_set(tmp_path):
+    skews = {"behind": "-60x10 0x10", "near": "2x20"}
+    series = [{"series": f'trmq_clock_skew_seconds{{instance="{name}"}}', "values": values} for name, values in skews.items()]
+    alert = {"instance": "behind"}, "The clock of behind differs from its broker group's by 60 s."
+    checks = [expected("TrmqClockSkewed", 8, alert), expected("TrmqClockSkewed", 15)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
 

@@ -89,6 +89,7 @@ SHELL_MODULES = {
     "controller/watch.py",
     "log/truncate.py",
     "log/durability/cleaner.py",
+    "log/durability/clock_file.py",
     "log/durability/retention_policy.py",
     "log/opening.py",
     "log/dropping.py",

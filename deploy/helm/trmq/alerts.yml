@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: "The server at {{ $labels.instance }} often stands still for over half a second."
           runbook: docs/monitoring.md#alerts
+      - alert: TrmqClockSkewed
+        expr: abs(trmq_clock_skew_seconds) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of {{ $labels.instance }} differs from its broker group's by {{ $value | printf "%.0f" }} s.
+          runbook: docs/monitoring.md#alerts
       - alert: TrmqCertificateExpiring
         expr: (trmq_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
         for: 5m

@@ -132,7 +132,10 @@ class Broker(BrokerState):
                 if not self.is_slave and (refusal := self.replica.refusal_to_lead):
                     raise StoreMismatch(refusal)
                 await load_tables(self)
-                await Rounds(self, self._round_started).run()
+                async with trio.open_nursery() as nursery:
+                    await nursery.start(self.clock_keeper.follow, self.public_address)
+                    await Rounds(self, self._round_started).run()
+                    nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
             logger.warning("the store is opened again: %s", first_cause(group))
         finally:

@@ -66,6 +66,7 @@ from .clients.locks import QueueLocks
 from .clients.notices import RebalanceNotifier
 from .clients.registry import Clients
 from .clients.throttles import Throttles
+from .clock.keeper import ClockKeeper
 from .cluster.answers import committed_frames
 from .cluster.assignment import Failover
 from .cluster.registration import Registration
@@ -142,6 +143,7 @@ class BrokerState:
         if (problem := config.role_problem or config.access_problem) is not None:
             raise ConfigError(problem)
         self.host = server_host(host, config, config.ha_trusted_ips)
+        self._now_ms: Callable[[], int] = self.host.wall_ms
         self.zone = zone
         self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 or config.definitions_file else None
         """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile."""
@@ -203,7 +205,7 @@ class BrokerState:
         self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
         self.locks = QueueLocks()
         self.routes = Routes()
-        self.stats = BrokerStats(self.now_ms, config.broker_cluster_name)
+        self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name)
         self.registration = Registration(self.host, config, self.topics)
         self.disk_full = DiskFullReporter(lambda: self.store.refuse_writes)
         self.write_blocked = Signal()
@@ -226,6 +228,7 @@ class BrokerState:
         """Use a store that was just opened. It is opened a second time only to repair it."""
         self.store_service: StoreService = service
         self.store: Store = service.store
+        self._now_ms = self.store.now_ms = service.clock.now_ms
         self.last_stop: str = service.report.how
         """How the previous round ended, in the words of recovery."""
         self.phy_at_start = self.store.max_phy
@@ -243,6 +246,8 @@ class BrokerState:
 
     def _add_features(self, features: Features) -> None:
         """The first put hook that takes a message decides: a delay begins at the commit, and a delay level wins over a timer."""
+        self.clock_keeper = features.add(ClockKeeper)
+        self.clock_keeper.on_change = self._clock_changed
         self.transactions = features.add(Transactions)
         self.delay = features.add(DelayService)
         self.timers = features.add(TimerService)
@@ -287,6 +292,7 @@ class BrokerState:
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
         """A slave removes unused topics with this, since only its master knows which they are."""
         self.registration.begin_round(self.config)
+        self.clock_keeper.begin_round(self.replication)
         if self.is_slave:
             self.locks = QueueLocks()
         service, holders = self.store_service, rule or self.replication.replicas
@@ -362,8 +368,8 @@ class BrokerState:
         return encode_host((self.own_ip, self.public_port))
 
     def now_ms(self) -> int:
-        """Wall clock, ms."""
-        return self.host.wall_ms()
+        """The group's clock, ms since 1970. Until the store is open, the wall clock."""
+        return self._now_ms()
 
     def clock_ms(self) -> int:
         """Monotonic clock, ms: for the expiry of locks."""
@@ -448,6 +454,10 @@ class BrokerState:
             self.lite.dispatched()
         if topic in self.system_queues:
             self.system_queues[topic](queue_id, max_offset)
+
+    def _clock_changed(self) -> None:
+        self.timers.clock_changed()
+        self.delay.worker.clock_changed()
 
     def _updates_changed(self, values: dict[str, Any]) -> None:
         self.metadata.mark(updates.PATH)

@@ -322,7 +322,7 @@ class StoreReader:
         try:
             segment.begun_ms = segment.begun_ms or self.time_at(segment.base)
         except Unreadable:
-            return now_ms + 1
+            return 2 * now_ms  # beyond any correction of the clock
         return segment.begun_ms
 
     def earliest_ms(self) -> int:

@@ -19,10 +19,10 @@ import trio
 
 from trmq.errors import DiskFailed, DiskFull, OffsetOutOfRange
 from trmq.host import Host
-from trmq.log.base.clock import SlowestClock
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.scheduling import Scheduling
 from trmq.log.durability.cleaner import Cleaner
+from trmq.log.durability.clock_file import ClockFile
 from trmq.log.durability.draining import drain, flush_all, settle_writes
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S, FlushSchedule, WriteBackSchedule
@@ -46,13 +46,15 @@ class StoreService:
         self.report = report
         self.flushed = Watermark(self.store.max_phy)
         self.written = Watermark(self.store.max_phy)
-        self.cleaner = Cleaner(host, durability)
+        self.clock_file = ClockFile(host, self.store)
+        self.clock = self.clock_file.clock
+        self.store.corrected, self.store.ages_from = self.clock.corrected, self.clock.ages_from
+        self.cleaner = Cleaner(host, durability, self.clock_file)
         self._flush_now = Signal()
         self._backlog = Signal()
         self._indexing = trio.Lock()
         self._flushing = False  # not a lock, because taking a free lock costs a task switch
         self._flush_done = Broadcast()
-        self._clock = SlowestClock()
         self._closed = False
         self._schedule = FlushSchedule(durability, self.written.advance, self._flush_now.set)
         self.request_flush = self._schedule.request
@@ -145,12 +147,7 @@ class StoreService:
 
     def now_ms(self, window_s: float, stored_ms: int = 0) -> int:
         """The time that decides whether a record stored at `stored_ms` has waited for `window_s`. No clock jump ends the wait early."""
-        self.look_at_clock()
-        return self._clock.now_ms(trio.current_time(), window_s, stored_ms)
-
-    def look_at_clock(self) -> None:
-        """Remember how the wall clock is set. Call it before storing a record that waits for a time."""
-        self._clock.look(self.host.wall_ms(), trio.current_time())
+        return self.clock.now_at(self.store.max_phy - 1)
 
     # --- role changes
 

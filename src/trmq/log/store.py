@@ -28,7 +28,7 @@ If the operating system blocks the write of a group, a thread finishes it. The n
 **A queue is opened on first use**, so a store with thousands of queues starts as fast as one with a single queue. A queue's next offset is
 the max offset of its index plus the number of its messages that wait for dispatch.
 
-Store times never decrease within the log, except after a large correction of the wall clock (`clock.stamp_ms`, ref:store#S5).
+Store times never decrease within the log, except after a large correction of the clock (`clock.stamp_ms`, ref:store#S5).
 
 Source: `DefaultMessageStore`, `CommitLog`; ref:store#1.1, #4, #14.
 """
@@ -112,7 +112,11 @@ class Store(StoreReader):
         self.paused: Callable[[], Awaitable[None]] | None = None
         """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `WouldBlock`."""
         self.closed = False
-        self._now_ms = now_ms
+        self.now_ms = now_ms
+        """Gives the store times. A broker puts its group's clock here."""
+        self.ages_from: Callable[[int, int], int] = lambda _phy, stored_ms: stored_ms
+        self.corrected: Callable[[int, int], int] = self.ages_from
+        """`StoreService` replaces both with the methods of its `GroupClock`."""
         self._queues: dict[tuple[str, int], Queue] = {}
         self.opened_queue = self._queues.get
         """Finds a queue by (topic, queue id) if it is open."""
@@ -326,7 +330,7 @@ class Store(StoreReader):
         # replicas must delete the same messages. A group that has begun may be finished: only `look_at_clock` comes here with one.
         if self.paused is not None and not self._group:
             raise WouldBlock(self.paused)
-        self.last_store_ms = self._group_ms = stamp_ms(self._now_ms(), self.last_store_ms)
+        self.last_store_ms = self._group_ms = stamp_ms(self.now_ms(), self.last_store_ms)
         return self._group_ms
 
     def look_at_clock(self) -> None:
@@ -491,7 +495,8 @@ class Store(StoreReader):
         that are not fully durable are left out, because a flush may be using them. So are segments that are not fully indexed, because a
         slave copies faster than it indexes."""
         done = min(self.flushed, self.confirm)
-        return ages([self.begun_ms(segment, now_ms) for segment in self.log.segments if segment.base <= done], now_ms)[1:]
+        begun = [(segment.base, self.begun_ms(segment, now_ms)) for segment in self.log.segments if segment.base <= done]
+        return ages([None if ms is None else self.ages_from(phy, ms) for phy, ms in begun], now_ms)[1:]
 
     # --- queues
 

@@ -47,6 +47,12 @@ class RealHost:
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
+    def uptime_ms(self) -> int:
+        if sys.platform == "linux":
+            return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000  # it also counts while the machine sleeps
+        else:
+            return time.monotonic_ns() // 1_000_000
+
     def secret_bits(self, count: int) -> int:
         return random.SystemRandom().getrandbits(count)
 

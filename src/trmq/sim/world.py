@@ -195,6 +195,9 @@ class SimHost(Endpoint):
     def wall_ms(self) -> int:
         return self.clock.now_ms()
 
+    def uptime_ms(self) -> int:
+        return int(trio.current_time() * 1000)
+
     def secret_bits(self, count: int) -> int:
         return self.random.getrandbits(count)
 

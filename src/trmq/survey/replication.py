@@ -17,6 +17,8 @@ from .settings import setup_warnings
 
 SILENT_MS = 20_000
 """A link counts as broken after this long without data. Masters send a heartbeat every 5 s (haSendHeartbeatInterval)."""
+SKEW_MAX_MS = 5000
+"""A wall clock that is further from its group's clock is a problem."""
 FOLLOWING = "following"
 """The `haState` of a trmq slave that is connected to its master."""
 
@@ -61,6 +63,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "problem": report.error or refuses(report) or _other_problem(report),
         "refused": int(report.runtime.get("haRefused") or 0) if is_master(report) else None,
         "last_refusal": report.runtime.get("haProblem", "") if is_master(report) else "",
+        **({"clock_skew_ms": int(report.runtime["trmqClockSkewMs"])} if "trmqClockSkewMs" in report.runtime else {}),
         **describe_deletions(report.runtime),
     }
 
@@ -149,6 +152,9 @@ def member_problems(member: Mapping[str, Any]) -> list[str]:
         found.append(f"{who}: {member['problem']}")
     elif (link := member["link"]) is not None and link["broken"]:
         found.append(f"{who} has lost its master: {link['state']}")
+    if abs(skew_ms := member.get("clock_skew_ms", 0)) > SKEW_MAX_MS:
+        side = "ahead of" if skew_ms > 0 else "behind"
+        found.append(f"{who}: its clock is {abs(skew_ms) / 1000:,.0f} s {side} its group's clock; synchronise the group's machines")
     for slave in member["slaves"]:
         if not slave["in_sync"]:
             found.append(f"slave {slave['address']} is not in sync: {amount(slave['lag_bytes'])} behind")

@@ -20,7 +20,6 @@ from trmq import connect, testing
 from trmq.broker.base.turns import finished
 from trmq.broker.handlers.admin import purge as purging
 from trmq.broker.operations.lag import known_topics
-from trmq.broker.retention.ages import ENDS_MAX, AgeLimit, LogEnds
 from trmq.broker.retention.holding import Holder
 from trmq.broker.retention.service import MEASURE_S, STEP_MIN_S
 from trmq.broker.tables.deletion import PURGED
@@ -254,16 +253,6 @@ async def test_a_clock_that_was_back_for_a_moment_hides_no_young_message(autojum
         await popping.fill(client, 3, first=6)
         await trio.sleep(400)
         assert await visible(await lab.client()) == [b"%d" % number for number in range(9)]
-
-
-def test_the_ends_of_a_long_run_are_few_and_still_tell_each_age():
-    ends, now = LogEnds(), 600_000
-    for at in range(0, now + 1, 10):
-        ends.note(at, at)
-    assert len(list(ends.points(now))) <= ENDS_MAX
-    for kept_s in 100, 3600, 86_400, 500_000:
-        limit = AgeLimit.of(0, kept_s * 1000, ends.points(now))
-        assert limit.old_below < now - kept_s <= limit.young_from <= limit.old_below + 10 + kept_s * 0.03
 
 
 async def test_the_lease_of_a_purged_message_does_not_lock_an_orderly_queue(autojump_clock):

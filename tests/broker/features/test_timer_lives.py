@@ -10,6 +10,7 @@ from broker.harness import BrokerRig, running
 from broker.pair import pair
 from broker.stopping import does_not_serve, stops
 from broker.timed import after, later, messages, recall
+from trmq.broker.feature import Feature
 from trmq.broker.timers.queue import TimerQueue
 from trmq.broker.timers.worker import BATCH_BYTES
 from trmq.sim.disk import SimFile
@@ -28,10 +29,10 @@ async def test_a_topic_that_a_new_master_has_not_saved_is_not_deleted(autojump_c
         old = two.lab.brokers["a"]
         assert await after(old, 6) == [b"x"]
         await old.change_role("SLAVE", 1)
-        two.lab.world.host("broker-a1").clock.skew_ms = -600_000  # so that it delivers nothing
-        new = await two.slave(broker_role="ASYNC_MASTER", broker_id=0)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Feature, "start", lambda self, nursery: None)  # so that it delivers nothing
+            new = await two.slave(broker_role="ASYNC_MASTER", broker_id=0)
         assert "T" not in new.topics
-        new.delay.stop()
         await (await two.client("a1")).send("Other")
         assert await after(old, 40) == []
         assert (await (await two.client()).ask(RequestCode.CLEAN_UNUSED_TOPIC)).code == 0

@@ -13,6 +13,7 @@ from broker.harness import BrokerRig, running
 from broker.pair import pair
 from broker.stopping import stops
 from broker.timed import RESTFUL, after, later, messages, recall
+from trmq.broker.feature import Feature
 from trmq.broker.timers import wheel, worker
 from trmq.broker.timers.heap import BLOCK, TimerHeap
 from trmq.broker.timers.wheel import Checkpoint
@@ -134,8 +135,9 @@ async def test_a_former_master_delivers_again_what_its_truncation_removed(autoju
         old = two.lab.brokers["a"]
         assert await after(old, 6) == [b"x"]
         await old.change_role("SLAVE", 1)
-        two.lab.world.host("broker-a1").clock.skew_ms = -600_000  # so that it delivers nothing
-        await two.slave(broker_role="ASYNC_MASTER", broker_id=0)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Feature, "start", lambda self, nursery: None)  # so that it delivers nothing
+            await two.slave(broker_role="ASYNC_MASTER", broker_id=0)
         await (await two.client("a1")).send("Other")
         assert await after(old, 40) == []
         two.lab.crash("a1")

@@ -90,7 +90,6 @@ class DelayService(Feature):
         level = self._asked_level(request)
         if not level:
             return None
-        self._service.look_at_clock()
         self._store.look_at_clock()
         kept = {name: value for name, value in request.properties.items() if name not in TIMERS}
         moved = request.via(SCHEDULE_TOPIC, level - 1, kept | {DELAY: str(level)})

@@ -162,7 +162,7 @@ class DelayWorker:
 
     def _wait_until(self, level: Level, unit: QueueUnit) -> float | None:
         """None if the message is due, else the Trio time at which to ask again. Its queue waits with it."""
-        wait_s, now = self._wait_s(level, unit.code), trio.current_time()
+        wait_s, now = self._wait_s(unit), trio.current_time()
         if wait_s <= 0:
             return None
         if unit.offset != level.offset:
@@ -176,11 +176,14 @@ class DelayWorker:
 
     def _skipped_is_due(self, level: Level, unit: QueueUnit, record: memoryview, skipped_s: float) -> bool:
         """Whether a message is due that was skipped `skipped_s` seconds ago and can be read now."""
-        return self._wait_s(level, unit.code) <= 0 or skipped_s >= level.delay_s + level.longer_s(record, unit.code)
+        return self._wait_s(unit) <= 0 or skipped_s >= level.delay_s + level.longer_s(record, unit.code)
 
-    def _wait_s(self, level: Level, due_ms: int) -> float:
-        """How long the message has to wait by the wall clock."""
-        return (due_ms - self._service.now_ms(level.delay_s, due_ms - int(level.delay_s * 1000))) / 1000
+    def _wait_s(self, unit: QueueUnit) -> float:
+        """How long the message has to wait by the group's clock."""
+        return (unit.code - self._service.clock.now_at(unit.phy)) / 1000
+
+    def clock_changed(self) -> None:
+        self._arrival.set()
 
     # --- one round
 

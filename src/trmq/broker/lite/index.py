@@ -142,7 +142,7 @@ class LiteIndex:
         """The last message. None if the lite topic has none, or has expired."""
         key = topic, lite_keys(name, "")[0]
         found = (self._newest.get(key) if unsettled else None) or self._find(key)
-        if found is None or not self._is_kept(topic, found) or found.store_ms < self._kept_since(topic):
+        if found is None or not self._is_kept(topic, found) or self._store.corrected(found.phy, found.store_ms) < self._kept_since(topic):
             return None
         return found
 

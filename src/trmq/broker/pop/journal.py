@@ -221,7 +221,7 @@ class Replay:
         leases, covered = progress.leases, range(one.start, one.end)
         for offset in covered if len(covered) <= len(leases) else [offset for offset in leases if offset in covered]:
             leases.pop(offset, None)
-        passed_ms = max(0, self._now_ms - store_ms)  # the clock may have been set back
+        passed_ms = max(0, self._now_ms - self._store.corrected(phy, store_ms))
         for lent in one.lent:
             if lent.holder:
                 self.holders.add((place.group, lent.holder))

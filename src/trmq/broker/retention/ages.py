@@ -1,18 +1,15 @@
 """Which records are older than a topic's time, also if some have a wrong store time. No I/O.
 
 A *point* is a log offset with an age: the records below it are at least that old, and the others at most. The ends of the segments are such
-points (`retention.ages`). So are the ends of the log that a master notes in each round, which need no wall clock.
+points (`retention.ages`). They help with the records of a master that had no group clock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from trmq.broker.feature import NOTHING
-
-ENDS_MAX, ENDS_PRECISION = 2000, 0.01
-"""With more noted ends, those go that follow the previous one by less than this share of their age."""
 
 
 class AgeLimit(NamedTuple):
@@ -35,24 +32,3 @@ class AgeLimit(NamedTuple):
         if stored_ms is not None and stored_ms > self.now_ms:  # the clock was ahead
             return phy >= self.old_below
         return stored_ms is not None and stored_ms >= self.now_ms - self.kept_ms
-
-
-class LogEnds:
-    """Where the log ended, by the steady clock."""
-
-    def __init__(self) -> None:
-        self._ends: list[tuple[int, float]] = []
-
-    def note(self, end: int, now: float) -> None:
-        if len(self._ends) >= ENDS_MAX:
-            dense, self._ends = self._ends[1:], self._ends[:1]
-            for phy, at in dense:
-                if at - self._ends[-1][1] >= (now - at) * ENDS_PRECISION:
-                    self._ends.append((phy, at))
-        self._ends.append((end, now))
-
-    def clear(self) -> None:
-        self._ends.clear()
-
-    def points(self, now: float) -> Iterator[tuple[int, int]]:
-        return ((phy, round((now - at) * 1000)) for phy, at in self._ends)

@@ -64,7 +64,10 @@ def expired_part(store: Store, topic: str, queue_id: int, limit: AgeLimit) -> tu
 
     def is_young(offset: int) -> bool:
         unit = index.unit(offset)
-        return unit is None or limit.keeps(unit[0], store.time_at(unit[0]))
+        if unit is None:
+            return True
+        stored_ms = store.time_at(unit[0])
+        return limit.keeps(unit[0], None if stored_ms is None else store.ages_from(unit[0], stored_ms))
 
     young = index.min_offset if is_young(index.min_offset) else first_true(index.min_offset, index.max_offset, is_young)
     last = index.unit(young - 1) if young > index.min_offset else None

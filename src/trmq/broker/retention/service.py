@@ -27,7 +27,7 @@ from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.retention import HOUR_MS, NO_RULE, RetentionRule
 
-from .ages import AgeLimit, LogEnds
+from .ages import AgeLimit
 from .holding import Holder, expired_part, first_needed, first_unread, queues_to_read
 
 STEP_MIN_S, STEP_MAX_S = 300.0, 3600.0
@@ -54,7 +54,7 @@ class TopicRetention:
         self._followed = broker.deleted.changes
         self._steps: dict[str, tuple[RetentionRule, float]] = {}
         """For each topic with its own time: the rule of its last step, and when the next one is due."""
-        self._ends = LogEnds()
+        self._clock = broker.store_service.clock
         self._needed: dict[Holder, int] = {}
         """The result of the last pass through the queues."""
         self._needed_in, self._needed_with = -1, tuple[object, ...]()
@@ -78,8 +78,6 @@ class TopicRetention:
         if self._broker.topics.with_retention or self.held:
             await self._expire()
             await self._measure()
-        else:
-            self._ends.clear()
         if self._followed != self._broker.deleted.changes:  # also finishes a purge whose client has disconnected
             await self.hide()
 
@@ -99,10 +97,8 @@ class TopicRetention:
         """Hide what is too old in the topics whose step is due. The slaves learn it first, so that a failover brings nothing back."""
         if not self._is_working_master():
             self._steps.clear()
-            self._ends.clear()  # a slave may get its records late, and lose some
             return
-        self._ends.note(self._store.max_phy, trio.current_time())
-        limits = dict[int, AgeLimit]()
+        limits, corrections = dict[int, AgeLimit](), self._clock.corrections
         deleted, steps, noted, pace = self._broker.deleted, dict[str, tuple[RetentionRule, float]](), False, Pace()
         async for config, rule in paced(self._rules(), pace):
             if rule.hours is None:
@@ -117,6 +113,7 @@ class TopicRetention:
                     limits[kept_ms] = await self._limit(kept_ms)
                 end = await self._expired_below(config, limits[kept_ms], rule.groups, pace)
                 is_unchanged = self._broker.topics.get(topic) is config and self._is_working_master()
+                is_unchanged &= self._clock.corrections is corrections  # else `limits` has the time of the former clock
                 if is_unchanged and deleted.hidden_below(topic) < end <= self._store.max_phy:
                     self._note(AGED + topic, end)
                     noted = True
@@ -125,10 +122,9 @@ class TopicRetention:
             await self._shared()
 
     async def _limit(self, kept_ms: int) -> AgeLimit:
-        now_ms, noted = self._cleaner.now_ms(kept_ms), list(self._ends.points(trio.current_time()))
-        ages = await self._cleaner.segment_ages(now_ms)
+        ages = await self._cleaner.segment_ages()
         ends = [(segment.end, age) for segment, age in zip(self._store.log.segments, ages, strict=False) if age is not None]
-        return AgeLimit.of(now_ms, kept_ms, noted + ends)
+        return AgeLimit.of(self._clock.now_ms(), kept_ms, ends)
 
     async def _expired_below(self, config: TopicConfig, limit: AgeLimit, groups: tuple[str, ...], pace: Pace) -> int:
         """A log offset below which each message of the topic is old enough, and read by these groups."""

@@ -16,7 +16,6 @@ from trmq.log.base.timer_code import CODE_MIN, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import TIMER_DEL_UNIQKEY
 
 from .admission import slot_ms
-from .clock import ClockSegments
 from .heap import BLOCK, Entry
 from .queue import TimerQueue
 from .wheel import DEFAULT, DELETE, TimerLog, WheelEntry, write_files
@@ -42,8 +41,8 @@ async def hand_back(service: StoreService, config: BrokerConfig) -> None:
 
 async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue) -> None:
     await service.flush()
-    pending, _ = await queue.load(ClockSegments(lambda stored_ms: stored_ms))
-    now_ms, precision_ms = service.host.wall_ms(), config.timer_slot_ms
+    pending, _ = await queue.load(service.clock)
+    now_ms, precision_ms = service.clock.now_ms(), config.timer_slot_ms
     earliest_ms = slot_ms(int(min(pending.earliest_ms, now_ms)), precision_ms)
     log = TimerLog(config.mapped_file_size_timer_log, precision_ms, now_ms, earliest_ms)
 

@@ -109,10 +109,6 @@ class TimerHeap:
         """The offsets in the lowest block, in no order."""
         return self.offsets(min(self._blocks)) if self._blocks else []
 
-    def ends(self) -> tuple[int, int]:
-        """The lowest and the highest offset. It must not be empty."""
-        return self.lowest(), max(self.offsets(max(self._blocks)))
-
     def offsets(self, number: int) -> list[int]:
         """The offsets in a block, in no order."""
         start = number << BLOCK_BITS

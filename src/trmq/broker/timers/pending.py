@@ -16,7 +16,7 @@ from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_OUT_MS, 
 from trmq.wire.recall import first_offset
 
 from .admission import QUEUE
-from .clock import ClockSegment, ClockSegments
+from .eras import Era, Eras
 from .heap import BLOCK, Entry, TimerHeap
 from .progress import Done, Progress
 
@@ -27,10 +27,12 @@ CANCELS_FOR_MS = 2 * SLOT_MS_MAX
 class Pending:
     """`scanned` is the queue offset up to which it knows the records."""
 
-    def __init__(self, progress: Progress, eras: ClockSegments) -> None:
+    def __init__(self, progress: Progress, eras: Eras) -> None:
         self.progress, self.eras = progress, eras
         self.scanned = progress.floor
-        self.timers: dict[ClockSegment, TimerHeap] = {}
+        self.era_starts = list(progress.eras)
+        """An era begins at each of these offsets, even if the log has no correction there."""
+        self.timers: dict[Era, TimerHeap] = {}
         self.unread, self.read = TimerHeap(), TimerHeap()
         """The recalls and rolled copies, before and after `note_cancel`."""
         self._cancelled: dict[int, dict[Hashable, float]] = {}
@@ -64,7 +66,7 @@ class Pending:
     def next_end(self, end: int) -> int:
         """Up to which offset `take` may get the next codes, at most `end`."""
         end = min(end, self.scanned // BLOCK * BLOCK + BLOCK)
-        return self.eras.at(self.scanned, self.progress.at(self.scanned, end)[1])[1]
+        return min([self.progress.at(self.scanned, end)[1], *(start for start in self.era_starts if start > self.scanned)])
 
     def take(self, codes: Sequence[int]) -> None:
         """The codes of the next records. A record that is no timer has 0."""
@@ -92,7 +94,7 @@ class Pending:
     def floor(self) -> int:
         return min([self.scanned, *(agenda.lowest() for agenda in self.agendas() if agenda)])
 
-    def delivered(self, era: ClockSegment, last: Entry) -> None:
+    def delivered(self, era: Era, last: Entry) -> None:
         """The entries of an era up to `last` have left its agenda."""
         self.progress.add(Done(era.start, self.eras.at(era.start, self.scanned)[1], last))
 
@@ -106,7 +108,7 @@ class Pending:
         for era in self.eras.all[1:-1]:
             if not self.timers.get(era) and self.eras.at(era.start, self.scanned + 1)[1] <= self.scanned:
                 self.timers.pop(era, None)
-                self.eras.forget(era)
+                self.eras.all.remove(era)
 
     # --- recalls and rolled copies
 

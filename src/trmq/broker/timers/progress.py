@@ -34,7 +34,11 @@ class Progress(msgspec.Struct):
     done: list[Done] = []
     owed: list[int] = []
     eras: list[int] = []
-    """The offsets at which the wall clock may have been set anew."""
+    """The offsets at which the clock may have been set anew. A master without a group clock leaves no other trace of that."""
+    own_clocks_below: int = 0
+    """Copies below this offset may have a clock of their own (`eras.CLOCK_AHEAD`)."""
+    redated_below: int = 0
+    """After a correction of the clock, `Worker` has looked through the timers below this offset for those that name a date."""
 
     def add(self, new: Done) -> None:
         def is_covered(old: Done) -> bool:
@@ -45,7 +49,7 @@ class Progress(msgspec.Struct):
 
     def end_at(self, end: int) -> None:
         """Forget what it says about the offsets from `end` on."""
-        self.floor = min(self.floor, end)
+        self.floor, self.redated_below = min(self.floor, end), min(self.redated_below, end)
         self.done = [done._replace(end=min(done.end, end)) for done in self.done if done.start < end]
         self.owed, self.eras = [offset for offset in self.owed if offset < end], [start for start in self.eras if start < end]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from bisect import bisect_left
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
@@ -14,14 +15,15 @@ from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log import Store
+from trmq.log.base.clock import GroupClock
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import record_front
-from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, timer_code
+from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, KIND_MASK, RECALL, ROLLED, timer_code
 from trmq.message import TIMER_TOPIC, StoredMessage
 
 from .admission import QUEUE
-from .clock import ClockSegments
+from .eras import CLOCK_AHEAD, Era, Eras
 from .pending import Pending
 from .progress import Done, Progress
 from .wheel import read_apache_progress
@@ -116,13 +118,13 @@ class TimerQueue:
         end = min(apache.queue_offset, self.span().stop)
         return progress, Done(0, end, (apache.read_ms, end))
 
-    async def load(self, eras: ClockSegments) -> tuple[Pending, bool]:
-        """All pending timers, and whether Apache's progress was used."""
+    async def load(self, clock: GroupClock, own_from: int | None = None) -> tuple[Pending, bool]:
+        """All pending timers, and whether Apache's progress was used. This master has stored those from offset `own_from` on."""
         progress, apache = await loaded(self._store.disk, self.last_progress)
         if apache is not None:
             progress.add(apache)
-        eras.inherit(progress.eras)
-        pending = Pending(progress, eras)
+        pending = Pending(progress, Eras(clock))
+        pending.era_starts += [] if own_from is None else [own_from]
         await self.scan(pending)
         return pending, apache is not None
 
@@ -139,14 +141,43 @@ class TimerQueue:
                 codes = [await self._code(at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
             elif not codes and start in self.span():
                 raise Unreadable(f"the queue of {TIMER_TOPIC} lacks unit {start}: run `trmq store check`")
-            pending.take(codes)
+            if codes:
+                pending.take(codes[: await self._enter_era(pending, units, codes)])
             await trio.lowlevel.checkpoint()
+
+    async def _enter_era(self, pending: Pending, units: list[tuple[int, int, int]], codes: list[int]) -> int:
+        """Make the era of the next record the last one. Returns how many of these records belong to it."""
+        eras, progress, start, phy = pending.eras, pending.progress, pending.scanned, units[0][0]
+        count, ahead_ms = bisect_left(units, eras.clock.next_step(phy), hi=len(codes), key=lambda unit: unit[0]), 0
+        may_have_own_clocks = eras.clock.corrections.steps or progress.floor < progress.own_clocks_below
+        if may_have_own_clocks and any(code & KIND_MASK for code in codes):
+            ahead_ms, same = await self._ahead_ms(start, codes[0], eras.all[-1].ahead_ms), 1
+            while same < min(count, RECORDS_A_STEP) and await self._ahead_ms(start + same, codes[same], ahead_ms) == ahead_ms:
+                same += 1
+            count = same
+        if ahead_ms:  # a crash may have kept the copies without their progress
+            progress.own_clocks_below = max(progress.own_clocks_below, start + count)
+        if start in pending.era_starts or not eras.continues(phy, ahead_ms):
+            eras.begin(Era(start, phy, ahead_ms), await self.store_ms(start) or 0)
+        return count
+
+    async def _ahead_ms(self, offset: int, code: int, previous_ms: int) -> int:
+        if code & KIND_MASK == RECALL:  # it has no clock
+            return previous_ms
+        message = await self.read(offset) if code & KIND_MASK == ROLLED else None
+        return 0 if message is None else clock_ahead_ms(message)
 
     async def _code(self, offset: int, code: int) -> int:
         if CODE_MIN <= code <= CODE_MAX:
             return code
         message = await self.read(offset)
         return 0 if message is None else timer_code(message.properties, message.store_ms) or 0
+
+
+def clock_ahead_ms(message: StoredMessage) -> int:
+    with suppress(ValueError):
+        return int(message.properties.get(CLOCK_AHEAD, 0))
+    return 0
 
 
 def decoded(record: memoryview, queue_id: int = QUEUE) -> StoredMessage | None:

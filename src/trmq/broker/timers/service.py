@@ -20,20 +20,29 @@ from trmq.common.record import record_size
 from trmq.errors import LogError, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Put
-from trmq.log.base.cold_reads import loaded
+from trmq.log.base.clock import stamp_ms
+from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
-from trmq.message import HOST_V6_SIZE, PROPERTIES_BYTES_MAX, TIMER_OUT_MS, TIMER_TOPIC, TIMERS, encode_properties
+from trmq.message import (
+    HOST_V6_SIZE,
+    PROPERTIES_BYTES_MAX,
+    TIMER_DEL_UNIQKEY,
+    TIMER_OUT_MS,
+    TIMER_TOPIC,
+    TIMERS,
+    StoredMessage,
+    encode_properties,
+)
 from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
-from trmq.wire.recall import FIRST_OFFSET
+from trmq.wire.recall import RecallHandle
 
 from .admission import QUEUE, slot_ms, timer_request
-from .clock import ClockSegments
 from .pending import Pending
-from .queue import PROGRESS_QUEUE, TimerQueue
+from .queue import PROGRESS_QUEUE, TimerQueue, clock_ahead_ms, decoded
 from .wheel import Checkpoint
-from .worker import TimerSink, Worker, steady_ms
+from .worker import PRIVATE, TimerSink, Worker
 
 if TYPE_CHECKING:
     from trmq._kernel import TimerRules
@@ -43,24 +52,25 @@ logger = logging.getLogger("trmq.broker")
 TICK_S = 0.02
 """The worker sleeps at least this long, so that timers with close times share one commit."""
 SLEEP_MAX_S = 60.0
-"""No event reports that the wall clock was corrected."""
+"""The group's clock may drift against Trio's."""
 COPY_S = 2.0
 """How long one round of retention waits for the copies of a file's timers. The copying goes on afterwards."""
 GIVE_UP_S = 60.0
 """A broker that refuses sends gives up the timers of its oldest file if it could copy none for this long. Nothing else frees space."""
+RECORDS_OF_A_KEY = 16
 ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
 
 
 class TimerService(Feature):
     topic, properties, waiting = TIMER_TOPIC, frozenset(TIMERS), "timers"
-    private_properties = frozenset({FIRST_OFFSET})
+    private_properties = PRIVATE
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
         self._service, self._store, self._queue = broker.store_service, broker.store, TimerQueue(broker.store)
         real_topics = RealTopics(broker.topics, broker.deleted, self._deliver)
-        self.outlet = TimerSink(real_topics, self._deliver_plain, broker.put, broker.commit, self._storing)
+        self.outlet = TimerSink(real_topics, self._deliver_plain, broker.put, broker.commit)
         broker.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.admitted
         broker.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.outlet.delivered
         self.pending: Pending | None = None
@@ -68,14 +78,13 @@ class TimerService(Feature):
         self.census = Census(broker.store, broker.deleted)
         """Of the timers, and of the messages with a delay level."""
         self.admitted = 0
-        self._eras = self._new_eras()
+        self._clock = broker.store_service.clock
         self._wake = Signal()
         self._roll_below = 0
         self._asked_at = 0.0
         self._holds_up: tuple[int, float] | None = None
         """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
         self._progressed, self._scans = Signal(), Broadcast()
-        self._series: tuple[ClockSegments, int, int, int] | None = None
 
     def _deliver(self, request: PutRequest) -> Put:
         put = self.broker.put(request)
@@ -94,14 +103,11 @@ class TimerService(Feature):
                 self.broker.stats.note(Event.TIMER_DUE, queue.topic, count=len(some) // UNIT_SIZE)
         return len(ends)
 
-    def _new_eras(self) -> ClockSegments:
-        return ClockSegments(lambda stored_ms: self._service.now_ms(self.broker.config.timer_max_delay_sec, stored_ms))
-
     # --- into the timer queue
 
     def put_hook(self, request: PutRequest) -> PutRequest | None:
         """Raises `RemoteProtocolError` or `MessageIllegal`."""
-        moved = timer_request(request, self.broker.config, self._service.host.wall_ms())
+        moved = timer_request(request, self.broker.config, self.broker.now_ms())
         if moved is not None:
             self.admit(moved, len(request.topic), 1)
             self.broker.stats.note(Event.TIMER_SET, request.topic, int(moved.properties[TIMER_OUT_MS]))
@@ -121,7 +127,7 @@ class TimerService(Feature):
         if (count := self._count_before(offset, limit)) >= limit * share:
             complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
-        self._storing(offset)
+        self._store.look_at_clock()
         self.admitted += 1
 
     def _count_before(self, offset: int, limit: int) -> int:
@@ -136,10 +142,9 @@ class TimerService(Feature):
         if self._count_before(queue.next_offset + count, config.timer_pending_max) >= config.timer_pending_max:
             return None
         try:
-            self._storing(queue.next_offset)
+            self._store.look_at_clock()
         except (LogError, WouldBlock):
             return None
-        self._series = None  # the kernel may take any number of them
         return config.timer_slot_ms, config.timer_max_delay_sec * 1000, config.broker_name.encode()
 
     def note_admitted(self, timers: Sequence[tuple[str, int]]) -> None:
@@ -149,15 +154,28 @@ class TimerService(Feature):
             for topic, out_ms in timers:
                 self.broker.stats.note(Event.TIMER_SET, topic, out_ms)
 
-    def _storing(self, offset: int | None = None) -> None:
-        """Note the clocks for the record that gets this queue offset. Once is enough for a series within one millisecond."""
-        offset = self._queue.next_offset() if offset is None else offset
-        eras, wall_ms, now_ms = self._eras, self._service.host.wall_ms(), steady_ms()
-        if self._series != (eras, offset, wall_ms, now_ms):
-            self._service.look_at_clock()
-            self._store.look_at_clock()
-            eras.storing(offset, wall_ms, now_ms)
-        self._series = eras, offset + 1, wall_ms, now_ms
+    def time_left_ms(self, handle: RecallHandle) -> int:
+        """For how long the timer can still be recalled, by its own clock. Raises `WouldBlock`."""
+        clock, pending = self._clock, self.pending
+        left_ms = handle.out_ms + 1 - stamp_ms(self.broker.now_ms(), self._store.last_store_ms)
+        leads = {0, *(-clock.corrected(step.phy - 1, 0) for step in clock.steps)}
+        leads.update(() if pending is None else map(pending.eras.lead_ms, pending.timers))
+        if leads == {0} or (timer := read_nowait(self._store.disk, partial(self._newest_record, handle))) is None:
+            return left_ms - max(leads)
+        offset = timer.queue_offset
+        if pending is None or offset >= pending.scanned:
+            return handle.out_ms + 1 - clock.now_at(timer.phy_offset) - clock_ahead_ms(timer)
+        return handle.out_ms + 1 - pending.eras.now_ms(pending.eras.at(offset, offset + 1)[0]) if pending.has(offset) else 0
+
+    def _newest_record(self, handle: RecallHandle) -> StoredMessage | None:
+        """None if one step of a search in the key index does not find it."""
+        search = self._store.search(TIMER_TOPIC, handle.unique_key, RECORDS_OF_A_KEY, 0, 1 << 62)
+        search.step()
+        found = (one for one in map(decoded, search.found) if one is not None and TIMER_DEL_UNIQKEY not in one.properties)
+        return next((one for one in found if one.properties[TIMER_OUT_MS] == str(handle.out_ms)), None)
+
+    def clock_changed(self) -> None:
+        self._wake.set()
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE or self.pending is None:
@@ -168,7 +186,7 @@ class TimerService(Feature):
     # --- out of it
 
     def start(self, nursery: trio.Nursery) -> None:
-        self._eras, self._roll_below = self._new_eras(), 0
+        self._roll_below = 0
         super().start(nursery)
 
     async def run(self) -> None:
@@ -179,12 +197,12 @@ class TimerService(Feature):
             self.pending = None
 
     async def _work(self) -> None:
+        own_from = await loaded(self._store.disk, self._queue.next_offset)
         await self._dispatched(PROGRESS_QUEUE)
         await self._dispatched(QUEUE)
         while not self._queue.next_offset():
             await self._wake.wait()
-        pending, from_apache = await self._queue.load(self._eras)
-        await self._inherit(pending)
+        pending, from_apache = await self._queue.load(self._clock, own_from)
         worker = Worker(self._service, pending, self.outlet)
         if from_apache:
             await worker.write([])  # slaves have only the log
@@ -214,13 +232,6 @@ class TimerService(Feature):
         while self._queue.span(queue_id).stop < min(end, self._queue.next_offset(queue_id)):
             with trio.move_on_after(SPACE_RETRY_S):  # a full disk takes records back, and then nothing arrives
                 await self._wake.wait()
-
-    async def _inherit(self, pending: Pending) -> None:
-        """Set the clocks of the inherited eras. A crash may have hidden the beginning of an era, so the earlier of two times counts."""
-        for era, agenda in pending.timers.items():
-            if era.inherited_ms == 0 and agenda:
-                stored_ms = min(filter(None, [await self._queue.store_ms(offset) for offset in agenda.ends()]), default=1)
-                era.inherited_ms, era.ahead_ms = stored_ms, stored_ms - steady_ms()
 
     # --- for retention, Apache's slaves and operators
 
@@ -290,7 +301,7 @@ class TimerService(Feature):
 
     def checkpoint(self) -> Checkpoint | None:
         """The progress in Apache's terms. None while it is unknown."""
-        now_ms, pending = self._service.host.wall_ms(), self.pending
+        now_ms, pending = self.broker.now_ms(), self.pending
         if pending is None:
             return None if self._queue.next_offset() else Checkpoint(slot_ms(now_ms, self.broker.config.timer_slot_ms), 0)
         return Checkpoint(slot_ms(int(min(pending.earliest_ms, now_ms)), self.broker.config.timer_slot_ms), pending.scanned)
@@ -299,7 +310,7 @@ class TimerService(Feature):
         """Apache has the first three keys."""
         pending, outlet = self.pending, self.outlet
         numbers = {
-            "timerReadBehind": 0 if pending is None else int(max(0, self._service.host.wall_ms() - pending.earliest_ms)) // 1000,
+            "timerReadBehind": 0 if pending is None else int(max(0, self.broker.now_ms() - pending.earliest_ms)) // 1000,
             "timerOffsetBehind": 0 if pending is None else self._queue.span().stop - pending.scanned,
             "timerCongestNum": 0 if pending is None else sum(map(len, pending.timers.values())),
             "timerDeliveredTotal": outlet.delivered,

@@ -19,16 +19,24 @@ from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
-from trmq.log.base.clock import STEP_BACK_MS
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.timer_code import SLOT_MS_MAX
-from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
+from trmq.message import (
+    REAL_QID,
+    REAL_TOPIC,
+    TIMER_DEL_UNIQKEY,
+    TIMER_DELAY_MS,
+    TIMER_DELAY_SEC,
+    TIMER_ROLL_TIMES,
+    TIMER_TOPIC,
+    StoredMessage,
+)
 from trmq.wire.recall import FIRST_OFFSET, first_offset
 
 from .admission import QUEUE
-from .clock import ClockSegment
-from .heap import TimerHeap
+from .eras import CLOCK_AHEAD, Era
+from .heap import BLOCK, TimerHeap
 from .pending import CANCELS_FOR_MS, Pending
 from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, decoded, owe
 
@@ -39,6 +47,9 @@ ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
 """A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
 OWED_RETRY_S = 10.0
 OLDEST_FRESH_S = 1.0
+PRIVATE = frozenset({FIRST_OFFSET, CLOCK_AHEAD})
+SMALL_STEP_MS = 1000
+"""A correction up to this size is not worth a copy, or a clock of its own for a copy."""
 
 
 @attrs.define
@@ -50,8 +61,6 @@ class TimerSink:
     """The kernel's `real_topics.deliver`. It gets records and where the first begins, and returns how many it has taken."""
     put: Callable[[PutRequest], object]
     commit: Callable[[], Awaitable[None]]
-    storing: Callable[[], None]
-    """Called before a record is appended to the timer queue."""
     delivered: int = 0
     cancelled: int = 0
     rolled: int = 0
@@ -65,7 +74,13 @@ def steady_ms() -> int:
 
 def _own_properties(message: StoredMessage) -> Mapping[str, str]:
     found = message.properties
-    return {name: value for name, value in found.items() if name != FIRST_OFFSET} if FIRST_OFFSET in found else found
+    return found if PRIVATE.isdisjoint(found) else {name: value for name, value in found.items() if name not in PRIVATE}
+
+
+def _names_a_right_date(message: StoredMessage, lead_ms: int) -> bool:
+    """Whether it names a date, and its producer's clock was nearer to the corrected clock than to the one that stored it."""
+    is_absolute = message.properties.keys().isdisjoint((TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_ROLL_TIMES))
+    return is_absolute and abs(message.store_ms - lead_ms - message.born_ms) < abs(lead_ms) / 2
 
 
 class Worker:
@@ -91,18 +106,20 @@ class Worker:
                 if (first := agenda.first()) is not None:
                     wake_at = min(wake_at, known_at + (first[0] - now_ms) / 1000)
         wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed(), await self._roll())
+        if await self._redate():
+            wake_at = known_at
         holds_up = self.roll_below > self._store.min_phy and pending.floor() != pending.progress.floor
-        if holds_up or not set(pending.progress.eras).issuperset(pending.eras.starts(pending.scanned)):
+        if holds_up:
             await self.write([])
         pending.forget_eras()
         return wake_at
 
-    def _now_ms(self, era: ClockSegment) -> int:
-        return self._pending.eras.now_ms(era, self._service.host.wall_ms(), steady_ms())
+    def _now_ms(self, era: Era) -> int:
+        return self._pending.eras.now_ms(era)
 
     # --- delivery
 
-    async def _deliver(self, era: ClockSegment, agenda: TimerHeap, now_ms: int) -> None:
+    async def _deliver(self, era: Era, agenda: TimerHeap, now_ms: int) -> None:
         due, count, room, last, run_max = deque[tuple[int, memoryview]](), 0, BATCH_BYTES, None, BATCH_MAX
         while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
@@ -180,7 +197,7 @@ class Worker:
         firsts = [first[0] for agenda in (pending.read, pending.unread) if (first := agenda.first())]
         if not firsts:
             return inf
-        now, now_ms = trio.current_time(), self._service.host.wall_ms()
+        now, now_ms = trio.current_time(), self._service.clock.now_ms()
         if pending.forget_cancels(now_ms, 8 * BATCH_MAX):
             return now
         if not pending.earliest_ms < now_ms + CANCELS_FOR_MS and pending.floor() != pending.progress.floor:
@@ -243,31 +260,56 @@ class Worker:
     def _rolls_in_s(self, offset: int, phy: int, store_ms: int) -> float:
         age_s = min(max(self._store.config.reserve_ms / 2000, ROLL_AGE_MIN_S), ROLL_AGE_MAX_S)
         era = self._pending.eras.at(offset, offset + 1)[0]
-        if self._has_stepped(era):  # a later master would go by the copy's store time, so only a filling disk is a reason
+        if self._has_stepped(era):  # its copies begin eras, so only a filling disk is a reason
             return age_s if phy >= self.roll_below or (self._pending.eras.crowded and self._store.writable) else 0.0
         return 0.0 if phy < self.roll_below else age_s - (self._now_ms(era) - store_ms) / 1000
 
-    def _has_stepped(self, era: ClockSegment) -> bool:
-        return abs(self._service.host.wall_ms() - self._now_ms(era)) > STEP_BACK_MS
+    def _has_stepped(self, era: Era) -> bool:
+        return abs(self._pending.eras.lead_ms(era)) > SMALL_STEP_MS
 
-    def _note_clock_of_copy(self, offset: int) -> None:
+    def _clock_of_copy(self, message: StoredMessage) -> dict[str, str]:
         """Under the present clock, the copy would be early or late. Its own store time makes it due anywhere in its slot."""
         eras = self._pending.eras
-        if self._has_stepped(era := eras.at(offset, offset + 1)[0]):
-            eras.copying(self._queue.next_offset(), era.ahead_ms if era.of_copies else self._now_ms(era) - steady_ms() - SLOT_MS_MAX)
-        else:
-            self._outlet.storing()
+        if not self._has_stepped(era := eras.at(message.queue_offset, message.queue_offset + 1)[0]):
+            return {}
+        self._pending.progress.own_clocks_below = self._queue.next_offset() + 1
+        return {CLOCK_AHEAD: str(eras.lead_ms(era) - (0 if era.ahead_ms else SLOT_MS_MAX))}
+
+    async def _redate(self) -> bool:
+        """After a correction, copy a batch of the timers that name a date, so that they follow the corrected clock. Each copy cancels its
+        original. Returns whether more may be left."""
+        pending, progress = self._pending, self._pending.progress
+        for era, agenda in () if pending.eras.clock.doubt else pending.timers.items():
+            end = pending.eras.at(era.start, pending.scanned)[1]
+            if not agenda or progress.redated_below >= end or not self._has_stepped(era):
+                continue
+            start, lead_ms = max(progress.redated_below, agenda.lowest()), pending.eras.lead_ms(era)
+            end, dated = min(end, start + BATCH_MAX, start // BLOCK * BLOCK + BLOCK), list[StoredMessage]()
+            for offset in sorted(offset for offset in agenda.offsets(start // BLOCK) if start <= offset < end):
+                if (message := await self._queue.read(offset)) is not None and _names_a_right_date(message, lead_ms):
+                    dated.append(message)
+                    if sum(one.size for one in dated) >= BATCH_BYTES:
+                        end = offset + 1
+                        break
+            progress.redated_below = end
+            if dated:
+                await self.write([partial(self._put_copy, message, {}) for message in dated])
+            return True
+        return False
 
     def _put_again(self, message: StoredMessage) -> None:
+        self._put_copy(message, self._clock_of_copy(message))
+
+    def _put_copy(self, message: StoredMessage, clock: Mapping[str, str]) -> None:
         if self._outlet.real_topics.was_deleted(message):
             self._outlet.lost += TIMER_DEL_UNIQKEY not in message.properties
             return
         times = message.properties.get(TIMER_ROLL_TIMES, "")
         properties = {**_own_properties(message), TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
-        self._note_clock_of_copy(message.queue_offset)
+        self._store.look_at_clock()
         first = {} if (offset := first_offset(message)) is None else {FIRST_OFFSET: str(offset)}
         try:
-            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, properties | first))
+            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, {**properties, **first, **clock}))
         except MessageIllegal:  # the properties have no room for it
             self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, properties))
         self._outlet.rolled += 1
@@ -295,5 +337,5 @@ class Worker:
 
     def _put_progress(self) -> None:
         progress = self._pending.progress
-        progress.floor, progress.eras = self._pending.floor(), self._pending.eras.starts(self._pending.scanned)
+        progress.floor, progress.eras = self._pending.floor(), self._pending.eras.starts()
         self._outlet.put(PutRequest(TIMER_TOPIC, PROGRESS_QUEUE, msgspec.json.encode(progress), {}))

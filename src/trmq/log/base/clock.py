@@ -1,71 +1,124 @@
-"""Store times and ages of records when the wall clock jumps.
+"""`GroupClock`: the one clock of a broker group. It gives the store times, and decides when a wait is over. No I/O.
 
-A wall clock may be set by an operator, by a time server that was wrong, or by a machine that wakes up. Three rules follow from that:
-
-- **Store times follow the wall clock.** After a small step back they stand still, so that they do not decrease within the log. After a
-  large step back they follow the clock. Otherwise one wrong time would make all later store times wrong.
-- **Ages and delays use the slowest recent clock** (`SlowestClock`). A wait of length D ends when D has passed under every setting that the
-  wall clock had during the last D. So a jump ahead makes nothing old: earlier records are measured by the earlier setting.
-- **An impossible store time is corrected by its neighbours** (`retention.ages`).
-
-The steady clock (Trio's) distinguishes jumps from elapsed time. The caller passes both clocks. The time between two processes is unknown,
-because the wall clock may have been set meanwhile. So retention saves the clock's `settings`, and `resume` treats the time between as a
-jump ahead.
+It runs with the steady clock, so a wall clock that is set does not move it. Only a master *corrects* it (`broker.clock`). A correction is
+a `Step` at a log offset. The records before that offset keep the clock under which they were stored (`now_at`). So for each record time
+passes evenly, and a correction neither shortens nor lengthens a wait.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import NamedTuple
+
+import msgspec
 
 STEP_BACK_MS = 60_000
-"""After a step back of at most this size, store times stand still until the wall clock catches up."""
+"""After a step back of at most this size, store times stand still until the clock catches up."""
 JUMP_MS = 100
-"""A larger change of the difference between the two clocks counts as a jump, not as drift."""
-PAST_MAX = 1000
+"""Two clocks agree if they differ by at most this much."""
+DRIFT_MS_A_SECOND = 1
+STEPS_MAX = 64
 
 
-def stamp_ms(wall_ms: int, last_ms: int) -> int:
+def stamp_ms(now_ms: int, last_ms: int) -> int:
     """The store time of a record that follows one stored at `last_ms`.
 
-    post: __return__ <= wall_ms + 60_000
-    post: implies(wall_ms >= last_ms - 60_000, __return__ >= last_ms)
+    post: __return__ <= now_ms + 60_000
+    post: implies(now_ms >= last_ms - 60_000, __return__ >= last_ms)
     """
-    return last_ms if wall_ms < last_ms <= wall_ms + STEP_BACK_MS else wall_ms
+    return last_ms if now_ms < last_ms <= now_ms + STEP_BACK_MS else now_ms
 
 
-class SlowestClock:
-    """The wall clock without its recent jumps ahead. Call `look` every few seconds."""
+class Step(NamedTuple):
+    """The clock went ahead by `ms` when the log ended at `phy`, and that does not count as time."""
 
-    def __init__(self) -> None:
-        self._settings: list[tuple[int, float]] = []
-        """(ms ahead of the steady clock, steady time at which the setting ended). Both increase. The last entry is the present setting."""
+    phy: int
+    ms: int
 
-    def look(self, wall_ms: int, steady_s: float) -> None:
-        """Record a reading of both clocks."""
-        ahead = wall_ms - int(steady_s * 1000)
-        past = self._settings
-        if past and abs(ahead - past[-1][0]) <= JUMP_MS:
-            past.pop()  # the same setting, or a drift
-        elif past:
-            past[-1] = (past[-1][0], steady_s)  # it was set at some time since the last look
-        while past and past[-1][0] >= ahead:
-            past.pop()
-        past.append((ahead, steady_s))
-        if len(past) > PAST_MAX:  # a clock that runs too fast: the slower setting counts for longer
-            past[:2] = [(past[0][0], past[1][1])]
 
-    def settings(self, steady_s: float) -> list[tuple[int, float]]:
-        """The state for `resume`: (the present time under a setting, seconds since that setting ended)."""
-        return [(ahead + int(steady_s * 1000), steady_s - until) for ahead, until in self._settings]
+def sum_after(steps: Iterable[Step], phy: int) -> int:
+    return sum(step.ms for step in steps if step.phy > phy)
 
-    def resume(self, settings: Sequence[tuple[int, float]], steady_s: float) -> None:
-        """Go on as if no time had passed since an earlier process asked for its `settings`."""
-        self._settings = [(reading - int(steady_s * 1000), steady_s - over_s) for reading, over_s in settings]
 
-    def now_ms(self, steady_s: float, window_s: float, stored_ms: int = 0) -> int:
-        """The time under the slowest setting of the last `window_s` that can have produced `stored_ms`. Call `look` first. After a small
-        step back, store times are ahead of the clock."""
-        for ahead, until in self._settings:
-            if until >= steady_s - window_s and stored_ms <= ahead + until * 1000 + STEP_BACK_MS:
-                return ahead + int(steady_s * 1000)
-        return self._settings[-1][0] + int(steady_s * 1000)
+def fitted(steps: Iterable[Step], start: int, end: int) -> tuple[Step, ...]:
+    """The steps that matter to a log from `start` to `end`, in order, and at most `STEPS_MAX`."""
+    sizes: dict[int, int] = {}
+    for phy, ms in sorted(steps):
+        sizes[min(phy, end)] = sizes.get(min(phy, end), 0) + ms
+    kept = [Step(phy, ms) for phy, ms in sizes.items() if phy > start and ms]
+    while len(kept) > STEPS_MAX:
+        smallest = min(range(1, len(kept) - 1), key=lambda at: abs(kept[at].ms))
+        ms = kept.pop(smallest).ms
+        neighbour = smallest if ms > 0 else smallest - 1  # the records between the two become younger, never older
+        kept[neighbour] = Step(kept[neighbour].phy, kept[neighbour].ms + ms)
+    return tuple(kept)
+
+
+class Corrections(msgspec.Struct, frozen=True):
+    """`count` and `total_ms` cover the group's whole life. With them a broker converts a time that was read before a correction."""
+
+    count: int = 0
+    total_ms: int = 0
+    steps: tuple[Step, ...] = ()
+
+
+class GroupClock:
+    """It begins at the time of the wall clock."""
+
+    def __init__(self, wall_ms: Callable[[], int], steady_s: Callable[[], float]) -> None:
+        self._wall_ms, self._steady_s = wall_ms, steady_s
+        self.corrections = Corrections()
+        self.doubt: Step | None = None
+        """After a reboot, the time of the outage for which only this machine's wall clock vouches. No wait counts it yet."""
+        self.stops: tuple[Step, ...] = ()
+        """The times for which this broker was stopped. Retention does not count them."""
+        self.on_skew: Callable[[], None] = lambda: None
+        """Called when the wall clock was set."""
+        self._reported_skew_ms = 0
+        self.set(wall_ms())
+
+    def set(self, now_ms: int) -> None:
+        self._drifted_s = self._steady_s()
+        self._ahead_ms, self._reported_skew_ms = now_ms - int(self._drifted_s * 1000), 0
+
+    def now_ms(self) -> int:
+        """The group's time. While the wall clock agrees, it is exactly that clock's time."""
+        wall_ms, steady_s = self._wall_ms(), self._steady_s()
+        skew_ms = wall_ms - self._ahead_ms - int(steady_s * 1000)
+        if -JUMP_MS <= skew_ms <= JUMP_MS:
+            if steady_s >= self._drifted_s + 1:
+                most_ms = int(steady_s - self._drifted_s) * DRIFT_MS_A_SECOND
+                self._ahead_ms += max(-most_ms, min(skew_ms, most_ms))
+                self._drifted_s = steady_s
+            self._reported_skew_ms = 0
+            return wall_ms
+        if abs(skew_ms - self._reported_skew_ms) > JUMP_MS:
+            self._reported_skew_ms = skew_ms
+            self.on_skew()
+        return wall_ms - skew_ms
+
+    def skew_ms(self) -> int:
+        """How far the wall clock is ahead of the group's. 0 if they agree."""
+        skew_ms = self._wall_ms() - self.now_ms()
+        return skew_ms if abs(skew_ms) > JUMP_MS else 0
+
+    @property
+    def steps(self) -> tuple[Step, ...]:
+        return self.corrections.steps if self.doubt is None else (*self.corrections.steps, self.doubt)
+
+    def now_at(self, phy: int) -> int:
+        """The time by the clock under which the record at this log offset was stored."""
+        return self.now_ms() - sum_after(self.steps, phy)
+
+    def next_step(self, phy: int) -> float:
+        """The log offset up to which the records share their clock with the one at `phy`."""
+        return min((step.phy for step in self.steps if step.phy > phy), default=inf)
+
+    def corrected(self, phy: int, ms: int) -> int:
+        """A time in the record at `phy`, as the present clock would have shown it."""
+        return ms + sum_after(self.steps, phy)
+
+    def ages_from(self, phy: int, stored_ms: int) -> int:
+        """The time from which retention counts the age of the record at `phy`."""
+        return stored_ms + sum_after(self.corrections.steps, phy) + sum_after(self.stops, phy)

@@ -1,10 +1,6 @@
 """Applies retention: each round removes old segments, then their index entries. `retention` and `clock` decide which segments.
 
-**A message ages only while the broker runs**, because only the wall clock could measure the other time. `trmq/clock.json` lists the recent
-settings of the clock. Each entry has the present time under that setting, and the seconds since the setting ended.
-
-    {"settings": [[1800000000000, 120.5], [1800288000000, 0.0]]}
-
+**A message ages only while the broker runs**, or follows a master, because after a reboot only the wall clock could measure the stop.
 So a log holds at most the messages of `fileReservedTime` of running time, however often and long its broker was stopped.
 
 Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Upholds P-CLEAN-1 to P-CLEAN-4.
@@ -18,34 +14,30 @@ from datetime import datetime
 from functools import partial
 from math import inf
 
-import msgspec
 import trio
 
-from trmq.errors import ConfigError, DiskFull, StoreMismatch
+from trmq.errors import ConfigError, DiskFull
 from trmq.host import Host
-from trmq.log.base.clock import SlowestClock
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.config_file import load_json_text, persist
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deletable, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import segment_name
+from trmq.log.durability.clock_file import ClockFile
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.retention_policy import RetentionPolicy
 from trmq.runtime.signals import paced
 
-PATH = "trmq/clock.json"
 NOTE_S = 600.0
-"""How often the settings of the clock are written: a crash makes messages younger by this at most."""
+"""How often the clock is saved: a crash makes messages younger by this at most."""
 UNINDEXED_BYTES_MAX = 1 << 30
 """Puts are refused when the indexes of this much log are in memory only. The indexes may be on another, full disk."""
-_settings = msgspec.json.Decoder(dict[str, list[tuple[int, float]]])
 
 
 class Cleaner:
     """The retention of one open store."""
 
-    def __init__(self, host: Host, durability: Durability) -> None:
+    def __init__(self, host: Host, durability: Durability, clock_file: ClockFile) -> None:
         self.policy = RetentionPolicy()
         """A broker replaces it with its own before the first round."""
         self.rounds = 0
@@ -57,18 +49,8 @@ class Cleaner:
         self._durability = durability
         self._store = durability.store
         self._cleaning = trio.Lock()
-        self._clock = SlowestClock()
-        self._clock.resume(self._known_settings(), trio.current_time())
+        self._clock_file, self._clock = clock_file, clock_file.clock
         self._noted_s = -inf
-
-    def _known_settings(self) -> list[tuple[int, float]]:
-        """The clock settings of the store's last run. Without a readable file, the last message's store time is used."""
-        with suppress(StoreMismatch, msgspec.DecodeError, KeyError):
-            text = load_json_text(self._host.disk, PATH)
-            if text is not None:
-                return _settings.decode(text)["settings"]
-        last_ms = self._store.last_store_ms
-        return [(last_ms, 0.0)] if last_ms else []
 
     async def run(self) -> None:
         while True:
@@ -99,39 +81,32 @@ class Cleaner:
                 await trio.lowlevel.checkpoint()
 
     async def note_clock(self) -> None:
-        """Save the recent clock settings. Raises `DiskFull`, `DiskFailed`."""
-        now = self._noted_s = trio.current_time()
-        self._clock.look(self._host.wall_ms(), now)
-        await persist(self._host.disk, PATH, msgspec.json.encode({"settings": self._clock.settings(now)}))
+        """Raises `DiskFull`, `DiskFailed`."""
+        self._noted_s = trio.current_time()
+        await self._clock_file.save()
 
     async def expire(self, *, any_hour: bool = False) -> int:
-        """Run one round now. The wall clock gives the hour of the day, and the `SlowestClock` gives the ages."""
-        due = any_hour or self._is_hour(self._host.wall_ms())
-        return await self.clean(self.now_ms(self._store.config.reserve_ms), at_once=False, due=due)
-
-    def now_ms(self, kept_ms: int) -> int:
-        """The time that decides whether a message is older than `kept_ms`."""
-        now = trio.current_time()
-        self._clock.look(self._host.wall_ms(), now)
-        return self._clock.now_ms(now, kept_ms / 1000)
+        """Run one round now. The wall clock gives the hour of the day, and the group's clock gives the ages."""
+        return await self.clean(None, due=any_hour or self._is_hour(self._host.wall_ms()))
 
     async def expired_end(self) -> int:
         """The end of the segments that are older than the store's own time, whoever holds them."""
         store = self._store
-        ages = await self.segment_ages(self.now_ms(store.config.reserve_ms))
+        ages = await self.segment_ages()
         return store.min_phy + count_expired(store.config, ages) * store.log.segment_size
 
     def _is_hour(self, wall_ms: int) -> bool:
         return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
 
-    async def clean(self, now_ms: int, *, at_once: bool = False, due: bool | None = None) -> int:
+    async def clean(self, now_ms: int | None, *, at_once: bool = False, due: bool | None = None) -> int:
         """One round: refuse or allow puts by disk usage, remove old segments, then their index entries. Returns the number removed.
         `at_once` treats all segments but the last as expired, and skips `may_remove` and `on_removed`. `due` says whether it is the hour of
-        deletion (None: decide by `now_ms`)."""
+        deletion (None: decide by the time). `now_ms` stands in for the group's clock."""
+        is_hour = self._is_hour(now_ms or self._clock.now_ms())  # so an idle broker also notices a wall clock that was set
         async with self._cleaning:
-            return await self._clean(now_ms, at_once, self._is_hour(now_ms) if due is None else due)
+            return await self._clean(now_ms, at_once, is_hour if due is None else due)
 
-    async def _clean(self, now_ms: int, at_once: bool, due: bool) -> int:
+    async def _clean(self, now_ms: int | None, at_once: bool, due: bool) -> int:
         self.rounds += 1
         level = self._admit().level
         if level is not Pressure.NONE:
@@ -179,11 +154,11 @@ class Cleaner:
     async def _still_forced(self) -> bool:
         return not self.policy.can_refuse_force or (await self.policy.may_force() and self._pressure().level is Pressure.FORCE)
 
-    async def segment_ages(self, now_ms: int) -> list[int | None]:
+    async def segment_ages(self, now_ms: int | None = None) -> list[int | None]:
         store = self._store
         async for segment in paced([segment for segment in store.log.segments if segment.begun_ms is None]):
-            await loaded(store.disk, partial(store.begun_ms, segment, now_ms))
-        return store.segment_ages(now_ms)
+            await loaded(store.disk, partial(store.begun_ms, segment, 0))
+        return store.segment_ages(self._clock.now_ms() if now_ms is None else now_ms)
 
     async def _remove_oldest(self, truncations: int, *, forced: bool) -> bool:
         """Remove the first segment, unless its queue units find no room, a new slave needs it, or the log was truncated meanwhile."""

@@ -1,0 +1,70 @@
+"""`Eras`: the ranges of the timer queue whose timers share a clock.
+
+A timer is due by the group's clock as it was set when the timer was stored (`log.base.clock`). So each correction begins a new *era*. A
+rolled copy keeps the clock of its original, with the property `CLOCK_AHEAD`. Each master finds the same eras in the log.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from trmq.log.base.clock import STEP_BACK_MS, GroupClock
+
+CLOCK_AHEAD = "TRMQ_CLOCK"
+"""By how many ms the clock of a copy is ahead of the one under which it was stored."""
+CROWDED = 32
+ROUNDING_MS = 2
+"""A correction compares two clocks that are read in whole milliseconds, and not at the same instant."""
+
+
+@attrs.define(eq=False)
+class Era:
+    """It begins at queue offset `start`, with the record at log offset `phy`."""
+
+    start: int
+    phy: int
+    ahead_ms: int = 0
+    """The `CLOCK_AHEAD` of its timers."""
+    future_ms: int = 0
+    """How far its first store time lay in the future. Only a master without a group clock leaves such a time."""
+
+
+class Eras:
+    def __init__(self, clock: GroupClock) -> None:
+        self.clock = clock
+        self.all = [Era(0, -1)]
+        """The first has no timers."""
+
+    def starts(self) -> list[int]:
+        return [era.start for era in self.all[2:]][-CROWDED:]
+
+    def continues(self, phy: int, ahead_ms: int) -> bool:
+        """Whether the next record of the queue belongs to the last era."""
+        last = self.all[-1]
+        return last.phy >= 0 and last.ahead_ms == ahead_ms and phy < self.clock.next_step(last.phy)
+
+    def begin(self, era: Era, stored_ms: int) -> None:
+        if (future_ms := stored_ms - self.clock.now_at(era.phy)) > STEP_BACK_MS and not self.clock.doubt:
+            era.future_ms = future_ms
+        self.all.append(era)
+
+    @property
+    def crowded(self) -> bool:
+        """Copies and new timers that take turns begin an era each time."""
+        return len(self.all) >= CROWDED and not self.all[-1].ahead_ms
+
+    def at(self, offset: int, end: int) -> tuple[Era, int]:
+        """The era of an offset, and where it ends, at most at `end`."""
+        for era in reversed(self.all):
+            if era.start <= offset:
+                return era, end
+            end = min(end, era.start)
+        raise AssertionError("the first era begins at 0")
+
+    def lead_ms(self, era: Era) -> int:
+        """How far the era's clock is ahead of the group's. After a small step back, a timer waits for the time that it names."""
+        lead_ms = era.ahead_ms + era.future_ms - self.clock.corrected(era.phy, 0)
+        return 0 if 0 <= lead_ms <= STEP_BACK_MS else lead_ms - ROUNDING_MS
+
+    def now_ms(self, era: Era) -> int:
+        return self.clock.now_ms() + self.lead_ms(era)

@@ -1,0 +1,76 @@
+"""`trmq/clock.json`: lets the group's clock go on after a restart.
+
+    {"now_ms": 1800000000000, "boot_id": "9f1c...", "uptime_ms": 5400000, "corrections": {...}, "stops": [[4096, 30000]]}
+
+The machine's uptime measures the stop, whatever happened to the wall clock. After a reboot only the wall clock can, so that time is in
+doubt until another clock confirms it (`broker.clock`).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from trmq.errors import StoreMismatch
+from trmq.host import Host
+from trmq.log.base.clock import Corrections, GroupClock, Step, fitted
+from trmq.log.base.config_file import load_json_text, persist
+from trmq.log.store import Store
+
+PATH = "trmq/clock.json"
+
+
+class Saved(msgspec.Struct, omit_defaults=True):
+    now_ms: int = 0
+    boot_id: str = ""
+    """Empty if the clock was in doubt."""
+    uptime_ms: int = 0
+    corrections: Corrections = Corrections()
+    stops: tuple[Step, ...] = ()
+    settings: tuple[tuple[int, float], ...] = ()
+    """Earlier releases wrote only this. The first number is the time by which they found ages."""
+
+
+class ClockFile:
+    def __init__(self, host: Host, store: Store) -> None:
+        self._host, self._store, self._writing = host, store, trio.Lock()
+        self.clock = GroupClock(host.wall_ms, trio.lowlevel.current_clock().current_time)
+        self._saved = Saved()
+        with suppress(StoreMismatch, msgspec.DecodeError):
+            self._saved = msgspec.json.decode(load_json_text(host.disk, PATH) or "{}", type=Saved)
+        self.resume(self._saved.corrections)
+
+    @property
+    def was_found(self) -> bool:
+        """False for a store that is new, or was written by Apache's broker or an earlier release."""
+        return self._saved.now_ms > 0
+
+    def resume(self, corrections: Corrections) -> None:
+        """Set the clock before the first append. The log may have later `corrections` than the file."""
+        host, store, clock, saved = self._host, self._store, self.clock, self._saved
+        clock.corrections, clock.doubt = corrections, None
+        saved_ms = saved.now_ms + corrections.total_ms - saved.corrections.total_ms
+        if not self.was_found:
+            stopped_ms = saved.settings[0][0] if saved.settings else store.last_store_ms or host.wall_ms()
+            now_ms = host.wall_ms()
+        else:
+            stopped_ms = saved_ms
+            now_ms = max(host.wall_ms(), saved_ms, clock.corrected(store.max_phy - 1, store.last_store_ms))
+        if saved.boot_id and saved.boot_id == host.boot_id and saved.uptime_ms <= host.uptime_ms():
+            now_ms = saved_ms + host.uptime_ms() - saved.uptime_ms
+        else:
+            clock.doubt = Step(store.max_phy, max(0, now_ms - stopped_ms))
+        clock.set(now_ms)
+        clock.stops = fitted([*saved.stops, Step(store.max_phy, max(0, now_ms - stopped_ms))], store.min_phy, store.max_phy)
+
+    async def save(self) -> None:
+        """Raises `DiskFull`, `DiskFailed`."""
+        host, clock = self._host, self.clock
+        async with self._writing:
+            saved = Saved(clock.now_ms(), host.boot_id, host.uptime_ms(), clock.corrections, clock.stops)
+            if (doubt := clock.doubt) is not None:  # the next start must find the whole outage again
+                saved.now_ms, saved.boot_id = saved.now_ms - doubt.ms, ""
+                saved.stops += (Step(doubt.phy, -doubt.ms),)
+            await persist(host.disk, PATH, msgspec.json.encode(saved))
