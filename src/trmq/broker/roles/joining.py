@@ -224,7 +224,7 @@ class Joining:
 
     def _has_expired(self, stored_ms: int) -> bool:
         kept_s = self._broker.config.file_reserved_time * 3600
-        return self._broker.store_service.now_ms(kept_s, stored_ms) >= stored_ms + kept_s * 1000
+        return self._broker.now_ms() >= stored_ms + kept_s * 1000
 
     def _truncate(self, truncation: TruncationNeeded) -> NoReturn:
         until, why = self._broker.rounds.truncation_failure

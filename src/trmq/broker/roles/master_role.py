@@ -69,6 +69,7 @@ class MasterRole:
 
     def _members_changed(self) -> None:
         self._look.set()
+        self._broker.clock_keeper.compare_soon()
         self._broker.group_file.note_slaves(self._replication.replicas.present)
         if self._broker.group_file.unsaved:
             self._unsaved.set()

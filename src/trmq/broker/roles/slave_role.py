@@ -191,6 +191,7 @@ class SlaveRole:
             self._of_this_log.cancel()
             self._progress.link_began()
             self._broker.replication.linked.set()
+            self._broker.clock_keeper.compare_soon()
             self._broker.nursery.start_soon(self._note_role)
             self._due.update(dict.fromkeys(self._tables))
         else:

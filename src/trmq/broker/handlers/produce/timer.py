@@ -73,7 +73,7 @@ def _checked_handle(broker: BrokerState, header: RecallMessage) -> RecallHandle:
         raise _failed(f"topic not match: the recallHandle is for topic {handle.topic}")
     if handle.broker_name != config.broker_name:
         raise _failed(f"broker service not available: send the recallHandle to {handle.broker_name}")
-    if not 0 < handle.out_ms + 1 - broker.now_ms() < config.timer_max_delay_sec * 1000 + 1:
+    if not 0 < broker.timers.time_left_ms(handle) < config.timer_max_delay_sec * 1000 + 1:
         raise _failed("timestamp invalid: the message is due within a second, was delivered, or is beyond timerMaxDelaySec")
     return handle
 
