@@ -93,6 +93,7 @@ class MemberState(Body, omit_defaults=True, gc=False):
     """By topic, without the retry topic. It has only the first topics, and the start of a long filter."""
     digest: int = 0
     """Of all its topics and filters. 0 if they are unknown."""
+    broadcasts: bool = False
 
 
 class Wishes(NamedTuple):

@@ -65,15 +65,7 @@ BROKER_GROUPS = (
 )
 """The system groups that every broker has in its table from the start."""
 SYSTEM_GROUPS = frozenset(
-    {
-        *BROKER_GROUPS,
-        INNER_PRODUCER_GROUP,
-        "DEFAULT_PRODUCER",
-        "DEFAULT_CONSUMER",
-        "SCHEDULE_CONSUMER",
-        "__MONITOR_CONSUMER",
-        "SELF_TEST_P_GROUP",
-    }
+    {*BROKER_GROUPS, INNER_PRODUCER_GROUP, "DEFAULT_PRODUCER", "SCHEDULE_CONSUMER", "__MONITOR_CONSUMER", "SELF_TEST_P_GROUP"}
 )
 SYSTEM_GROUP_PREFIX = "CID_RMQ_SYS_"
 REVIVE_GROUP = "CID_RMQ_SYS_REVIVE_GROUP"
@@ -108,7 +100,7 @@ def is_system_topic(name: str) -> bool:
 
 
 def is_system_group(name: str) -> bool:
-    """Groups that exist without being created."""
+    """Groups that exist without being created. Apache also reserves DEFAULT_CONSUMER, but Go's applications consume under that name."""
     return name in SYSTEM_GROUPS or name.startswith(SYSTEM_GROUP_PREFIX)
 
 

@@ -15,6 +15,7 @@ from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 
 from .registry import Clients
+from .subscription import Subscription
 
 RATE_S = 60.0
 
@@ -36,6 +37,15 @@ class Age(NamedTuple):
     age_ms: int
 
 
+class Unwanted(NamedTuple):
+    """Offsets of a queue whose messages a subscription rejects. With `is_whole`, it selects the next one."""
+
+    queue_number: int
+    subscription: Subscription
+    offsets: range
+    is_whole: bool
+
+
 class Track(Struct, gc=False):
     """Of one group in one topic."""
 
@@ -48,6 +58,8 @@ class Track(Struct, gc=False):
     moved: dict[int, float] = field(default_factory=dict)
     ages: dict[tuple[int, bool], Age] = field(default_factory=dict)
     """By queue id, and by whether the message is the oldest unfetched one. So a group that stands still costs no reads."""
+    unwanted: dict[int, Unwanted] = field(default_factory=dict)
+    """By queue id: what follows the group's offset, and is no lag."""
 
     def still_s(self, queue_id: int, offset: int, now: float) -> float:
         """For how long the committed offset has surely been `offset`."""

@@ -67,6 +67,7 @@ class ClientMembership(Generic[C]):
     wishes: Wishes = NO_WISHES
     holder: int = 0
     """What the leases of a gRPC push consumer name it by."""
+    broadcasts: bool = False
 
 
 @attrs.define
@@ -85,6 +86,7 @@ class ConsumerGroup(Generic[C]):
     """The member whose heartbeat last set the subscriptions."""
     conflicts: str = ""
     """The first topics found on which the members' subscriptions or filters differ."""
+    _broadcasters: int = 0
     _wishes: Wishes = NO_WISHES  # the last that were announced, so that members share equal ones
     _listed: bytes | None = None
 
@@ -106,6 +108,8 @@ class ConsumerGroup(Generic[C]):
             self._listed = None
         if before is not None:  # later heartbeats may omit the subscriptions
             member.since_ms, member.wishes, member.holder = before.since_ms, before.wishes, before.holder
+            self._broadcasters -= before.broadcasts
+        self._broadcasters += member.broadcasts
         self.members[member.conn] = member
         return before is None
 
@@ -114,11 +118,17 @@ class ConsumerGroup(Generic[C]):
         self._listed = None
         if conn in self.members:
             self.conflicts = ""  # it may have been the one that differed; if not, the next heartbeats show that
+            self._broadcasters -= self.members[conn].broadcasts
         return self.members.pop(conn, None) is not None
 
     @property
     def broadcasting(self) -> bool:
         return self.message_model == BROADCASTING
+
+    @property
+    def all_broadcast(self) -> bool:
+        """Whether no member uses the group's offsets. `broadcasting` only follows the last heartbeat."""
+        return self._broadcasters == len(self.members)
 
     def subscribe(self, announced: Iterable[Subscription], announcer: C) -> bool:
         """Apply the subscriptions of a heartbeat. Returns True if a topic was added or removed."""
@@ -261,7 +271,7 @@ class Clients(Generic[C]):
         group.consume_type = data.consume_type
         group.message_model = data.message_model
         group.consume_from_where = data.consume_from_where
-        member.since_ms = since_ms(data)
+        member.since_ms, member.broadcasts = since_ms(data), group.broadcasting
         changed = group.add(member)
         self._weight += after - before
         group.weight = after

@@ -84,7 +84,7 @@ class StateReader:
         state.refusal = broker.guard.of_groups.recent(name, now)
         if (online := broker.clients.consumers.get(name)) is not None:
             _add_members(state, online)
-            for topic in islice(online.subscriptions if online.broadcasting else (), SHOWN_TOPICS_MAX):
+            for topic in islice(online.subscriptions if online.all_broadcast else (), SHOWN_TOPICS_MAX):
                 if refusal := _refusal(broker, name, topic):  # it has no lag, so no other topic is listed
                     state.topics.append(TopicState(topic, 0, refusal=refusal))
         for topic in topics:
@@ -102,6 +102,10 @@ class StateReader:
         is_popped = False
         for queue_id in range(queue_count):
             found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
+            while found is not None and found[1].may_shrink and self._reads < READS_MAX:
+                self._reads += 1
+                yield
+                found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
             if found is not None and (self._all_queues or found[1].in_flight or found[1].ready):
                 state.queues.append((yield from self._queue(group, *found, track, may_read=may_read)))
             elif self._all_queues:  # it has never had a message, or is damaged
@@ -184,9 +188,9 @@ def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, tr
 def _add_members(state: GroupState, online: ConsumerGroup[Connection]) -> None:
     for member in islice(online.members.values(), MEMBERS_MAX):
         address, wishes = address_text(*member.conn.peer), member.wishes
-        state.members.append(MemberState(member.client_id, address, member.language, wishes.filters, wishes.digest))
+        state.members.append(MemberState(member.client_id, address, member.language, wishes.filters, wishes.digest, member.broadcasts))
     state.member_count = len(online.client_ids)
-    state.pops, state.broadcasts = online.consume_type == "CONSUME_POP", online.broadcasting
+    state.pops, state.broadcasts = online.consume_type == "CONSUME_POP", online.all_broadcast
 
 
 def _puller(broker: BrokerState, group: str, topic: str, queue_id: int) -> str:
