@@ -6,12 +6,35 @@ Source: ref:features#2.4; `RecallMessageHandle`.
 from __future__ import annotations
 
 from base64 import b64decode, urlsafe_b64encode
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from trmq.message import TIMER_ROLL_TIMES, StoredMessage
 
 FIRST_OFFSET = "TRMQ_TIMER_FIRST"
 """In the copy of a timer or recall that was rolled out of an old log file: the queue offset of the original."""
+MOVED_TIMERS = "trmq.state.timers.moved"
+"""A topic's attribute with its `MovedTimers`."""
+
+
+class MovedTimers(NamedTuple):
+    """The timers of a topic that a drain has begun to move: their TIMER_OUT_MS is from `first_ms` to `last_ms`, and their first record is
+    below the offset `below` of the timer queue. A recall here would not reach their copies."""
+
+    first_ms: int
+    last_ms: int
+    below: int
+
+    @classmethod
+    def of(cls, attributes: Mapping[str, str]) -> MovedTimers | None:
+        parts = attributes.get(MOVED_TIMERS, "").split(":")
+        return cls(*map(int, parts)) if len(parts) == len(cls._fields) and all(one.isdecimal() and len(one) < 19 for one in parts) else None
+
+    def encode(self) -> str:
+        return ":".join(map(str, self))
+
+    def spans(self, out_ms: int) -> bool:
+        return self.first_ms <= out_ms <= self.last_ms
 
 
 class RecallHandle(NamedTuple):

@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
 from trmq.message import DLQ_PREFIX, PAUSED, PREPARED, RETRY_PREFIX, SENDS_STATE
-from trmq.wire import limits, lite, retention
+from trmq.wire import limits, lite, recall, retention
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
@@ -29,6 +29,7 @@ TOPIC_VALUES: dict[str, Values] = {
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
     limits.SEND_RATE: limits.RATES,
     SENDS_STATE: frozenset({PREPARED, PAUSED}),
+    recall.MOVED_TIMERS: None,
 }
 """The supported topic attributes and their allowed values (None: any)."""
 FIXED = {QUEUE_TYPE: "SimpleCQ", "cleanup.policy": "DELETE"}
