@@ -54,6 +54,7 @@ TIMER_PROPERTIES = frozenset(
 DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: the error of the handler's last try, or why a typed consumer refused it
 DEAD_LETTER_ID = "DEAD_LETTER_ID"  # trmq's own: the dead letter of which this message is a copy
 DEAD_LETTER_AGAIN = "DEAD_LETTER_AGAIN"  # trmq's own: tells a wanted further copy from a duplicate
+DEAD_LETTER_ORIGINAL = "DEAD_LETTER_ORIGINAL"  # trmq's own: what a dead letter that a drain has copied knows of its original
 MOVED_FROM = "TRMQ_MOVED_FROM"  # trmq's own: the timer or dead letter of a drained broker group of which this message is a copy
 CHECKER = "TRMQ_CHECKER"  # trmq's own: a hash of the name of the checker of a producer without a group
 KEY_SEPARATOR = " "

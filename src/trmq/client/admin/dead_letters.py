@@ -1,7 +1,8 @@
 """`DeadLetters`: reads a group's dead-letter topic, and sends its messages again.
 
 A dead letter stays in its topic until retention deletes it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
-the property DEAD_LETTER_ID. So the key index tells whether a dead letter was resent, and an interrupted run can be repeated.
+the property DEAD_LETTER_ID. So the key index tells whether a dead letter was resent, and an interrupted run can be repeated. A dead
+letter that a drain has moved goes by the name of its `Original`, so the two count as one.
 
 The copy goes to the group's retry topic, because other groups have handled the message. If the group only pops, the broker moves the copy
 on (`pop_resend`). Neither works for a group that consumes in order, or for a `LiteConsumer`.
@@ -13,32 +14,64 @@ from collections import deque
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from enum import StrEnum
-from typing import Protocol, Self
+from typing import NamedTuple, Protocol, Self
 
 import attrs
 
 from trmq import message as names
+from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.instance import Instance
+from trmq.client.core.routes import TopicRoute
 from trmq.client.fetch.pull_source import plain_pull, read_at
 from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message, Received, SendStatus
 from trmq.client.values.retry import BROKER_ADDS
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properties
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, StoredMessage, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.fate import FOR_POPS
 from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.pop import RETRY_V2, real_topic
 
+from .key_query import KeyQuery
 from .results import QueueStats
 
 PAGE = 32
 NOT_RESENT = frozenset(
     {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.TRAN_MSG, names.POP_CK, names.WAIT, names.DEAD_LETTER_REASON}
-    | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES}
+    | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES, names.MOVED_FROM, names.DEAD_LETTER_ORIGINAL}
     | names.TIMER_PROPERTIES
 )
 """The properties that describe the former way of a message. They would delay the copy, or make it a dead letter at once."""
+
+
+class Original(NamedTuple):
+    """The offset message id of a dead letter before any drain. `resent_to` is the topic that had its copy at the last move, if any did."""
+
+    id: str
+    resent_to: str = ""
+
+    @classmethod
+    def of(cls, properties: Mapping[str, str], born_ms: int, own_id: str) -> Original:
+        """Another tool may send a moved dead letter again with all its properties. If that message dies, its born time tells it apart."""
+        born, *rest = properties.get(names.DEAD_LETTER_ORIGINAL, "").split(":", 2)
+        return cls(*rest) if rest and born == str(born_ms) else cls(own_id)
+
+    def encode(self, born_ms: int) -> str:
+        return f"{born_ms}:{self.id}:{self.resent_to}"
+
+    def is_resent_as(self, message: Received | StoredMessage) -> bool:
+        return message.properties.get(names.DEAD_LETTER_ID) == self.id
+
+
+def resend_topics(group: str, origin: str) -> dict[str, str]:
+    """The topics that may have the copy of a dead letter. Each has a topic whose route leads there, as it may have no route yet."""
+    retries = RETRY_PREFIX + group
+    return {retries: retries, real_topic(origin, group, RETRY_V2): retries, origin: origin}
+
+
+def _original(letter: Received) -> Original:
+    return Original.of(letter.properties, letter.born_ms, letter.offset_message_id)
 
 
 class DeadLetter(Received):
@@ -98,9 +131,11 @@ class Selection:
 class Queries(Protocol):
     """The part of `Admin` that `DeadLetters` uses."""
 
+    _groups: BrokerGroups
+
     async def _dead_letter_queues(self, group: str) -> list[QueueStats]: ...
     async def message_by_id(self, offset_message_id: str) -> Received: ...
-    async def _has_copy(self, topic: str, letter: Received, route_of: str | None = None) -> bool: ...
+    async def route(self, topic: str) -> TopicRoute: ...
     async def _way_for_pops(self, group: str, letter: DeadLetter, origin: str) -> bool: ...
     async def _retry_obstacle(self, group: str) -> str | None: ...
 
@@ -140,6 +175,8 @@ class DeadLetters:
         self._retry_topic_works = False
         self._for_pops: set[tuple[str, str]] = set()
         """The topics that the group is known to pop, each with a broker group."""
+        self._done: dict[tuple[str, bool], tuple[str, str | None]] = {}
+        """By the original's id and `dry_run`: the id of the dead letter that was resent, and where to."""
 
     def __aiter__(self) -> Self:
         return self
@@ -184,6 +221,16 @@ class DeadLetters:
         `to_origin`: send it to its original topic, where every group gets it. `again`: send it even if it was resent before. `dry_run`:
         make all checks, and send nothing.
         """
+        key = _original(letter).id, dry_run
+        done_id, topic = self._done.get(key, (letter.offset_message_id, None))
+        if done_id != letter.offset_message_id:  # while a drained broker group runs, the list has a dead letter and its moved copy
+            return Resent(Outcome.ALREADY_RESENT, topic)
+        resent = await self._resend(letter, to_origin=to_origin, again=again, dry_run=dry_run)
+        if resent.outcome in (Outcome.RESENT, Outcome.WOULD_RESEND):
+            self._done[key] = letter.offset_message_id, resent.topic
+        return resent
+
+    async def _resend(self, letter: DeadLetter, *, to_origin: bool, again: bool, dry_run: bool) -> Resent:
         if letter.origin_topic is None:
             return Resent(Outcome.FAILED, None, f"it has no property {names.RETRY_TOPIC}, so its original topic is unknown")
         topic = letter.origin_topic if to_origin else RETRY_PREFIX + self._group
@@ -197,18 +244,28 @@ class DeadLetters:
             elif (obstacle := await self._obstacle(topic)) is not None:
                 return Resent(Outcome.FAILED, topic, obstacle)
             queue = MessageQueue(copy.topic, letter.queue.broker_name, 0) if for_pops else None  # the group pops the topic there
+            queue = queue or await self._queue_beside(letter, topic)
             return Resent(Outcome.WOULD_RESEND, topic) if dry_run else await self._send(copy, topic, queue)
         except TrmqError as error:
             return Resent(Outcome.UNKNOWN if isinstance(error, SendFailed) and error.unknown else Outcome.FAILED, topic, str(error))
 
     async def _earlier_copy(self, letter: DeadLetter, origin: str) -> str | None:
         """The topic that has a copy of this dead letter."""
-        retries = RETRY_PREFIX + self._group
-        for topic, route_of in (retries, retries), (real_topic(origin, self._group, RETRY_V2), retries), (origin, origin):
+        if (original := _original(letter)).resent_to:
+            return original.resent_to
+        for topic, route_of in resend_topics(self._group, origin).items():
             with suppress(RouteNotFound):
-                if await self._admin._has_copy(topic, letter, route_of):
+                query = KeyQuery(letter.message_id, unique=True, topic=topic)
+                if await query.any_is(original.is_resent_as, self._admin._groups, await self._admin.route(route_of)):
                     return topic
         return None
+
+    async def _queue_beside(self, letter: DeadLetter, topic: str) -> MessageQueue | None:
+        """The copy is the only sign of the resend. In another broker group, it could be retired before the dead letter."""
+        if letter.origin_topic == topic and (letter.lite_topic or letter.sharding_key):
+            return None
+        queues = [queue for queue in (await self._instance.route(topic)).publish if queue.broker_name == letter.queue.broker_name]
+        return queues[letter.offset % len(queues)] if queues else None
 
     async def _is_for_pops(self, letter: DeadLetter, origin: str) -> bool:
         """Raises `ConfigError` if the group pops, but cannot get a copy."""
@@ -242,7 +299,7 @@ class DeadLetters:
 def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *, for_pops: bool) -> Message:
     """`again_key` makes the copy differ from earlier ones, or a window for duplicates would drop it. Raises `MessageIllegal`."""
     properties = {name: value for name, value in letter.properties.items() if name not in NOT_RESENT}
-    properties |= {names.UNIQ_KEY: letter.message_id, names.DEAD_LETTER_ID: letter.offset_message_id, names.WAIT: "true"}
+    properties |= {names.UNIQ_KEY: letter.message_id, names.DEAD_LETTER_ID: _original(letter).id, names.WAIT: "true"}
     if again_key is not None:
         properties[names.DEAD_LETTER_AGAIN] = again_key
     if topic != origin:

@@ -6,8 +6,8 @@ It uses only requests that Apache 4.9, Apache 5 and trmq all have. Source: ref:p
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
-from typing import NamedTuple, TypeVar
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -41,6 +41,8 @@ class Connections(NamedTuple):
     client_ids: list[str]
     topics: list[str]
     broadcasts: bool
+    languages: frozenset[str] = frozenset()
+    subscriptions: Sequence[Mapping[str, Any]] = ()
 
 
 class BrokerTables:
@@ -116,7 +118,9 @@ class BrokerTables:
                 raise
             told = {}
         client_ids = sorted(str(one["clientId"]) for one in told.get("connectionSet") or ())
-        return Connections(client_ids, list(told.get("subscriptionTable") or ()), told.get("messageModel") == "BROADCASTING")
+        languages = frozenset(str(one.get("language")) for one in told.get("connectionSet") or ())
+        by_topic = told.get("subscriptionTable") or {}
+        return Connections(client_ids, list(by_topic), told.get("messageModel") == "BROADCASTING", languages, list(by_topic.values()))
 
 
 def attribute_changes(before: Mapping[str, str], wanted: Mapping[str, str], without: Collection[str] = ()) -> dict[str, str]:
