@@ -3,9 +3,14 @@
 import pytest
 import trio
 
+import trmq
 from client.lab import running, take
-from trmq.errors import ConfigError, SendFailed
+from trmq.client.admin.access import by_broker_group
+from trmq.errors import ConfigError, ConnectionLost, SendFailed
 from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups
+from trmq.wire.codes import RequestCode
+from trmq.wire.limits import SEND_RATE
+from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
 from trmq_lab.moving_shop import Lines
 
 
@@ -123,3 +128,63 @@ async def test_a_wrong_name_gets_its_cause(autojump_clock, name, like, sentence)
         await lab.start_broker("b", broker_cluster_name="Other")
         with pytest.raises(ConfigError, match=sentence):
             await add_group(Session(mq, Lines()), name, like=like)
+
+
+async def test_the_new_group_gets_the_keys_that_a_command_has_set_unless_it_has_its_own(autojump_clock):
+    async with running("a") as lab, lab.connect() as mq:
+        new = await lab.start_broker("b")
+        await mq.admin.update_broker_config(lab.address("a"), {"transactionCheckMax": "100", "holdMsMax": "9000", "brokerPermission": "4"})
+        await mq.admin.update_broker_config(lab.address("b"), {"holdMsMax": "8000"})
+        await add_group(Session(mq, lines := Lines()), "b")
+        assert new.config.transaction_check_max == 100
+        assert new.writable
+        assert [line for line in lines.said if "warning" in line] == ["warning: holdMsMax is 8000 in b, but 9000 in a"]
+
+
+async def test_rules_reach_the_dead_letter_topic_and_a_topic_that_the_new_group_has_already(autojump_clock):
+    rules = {"orders": {UNTIL_READ: "billing", SEND_RATE: "5"}, "%DLQ%billing": {RESERVE_TIME: "720"}}
+    async with running("a") as lab, lab.connect() as mq:
+        for topic, attributes in rules.items():
+            await mq.admin.create_topic(topic, attributes=attributes)
+        new = await lab.start_broker("b")
+        await mq.admin.create_topic("orders", broker=lab.address("b"))
+        await add_group(Session(mq, Lines()), "b")
+        assert {topic: new.topics.get(topic).attributes for topic in rules} == rules
+
+
+async def test_the_new_group_gets_the_bans_of_each_other_group(autojump_clock):
+    async with running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_group("billing")
+        for name, topic in ("a", "orders"), ("b", "prices"):
+            await mq.admin.create_topic(topic)
+            ban = {"group": "billing", "topic": topic, "readable": "false"}
+            await mq.admin._instance.ask(lab.address(name), RequestCode.UPDATE_AND_GET_GROUP_FORBIDDEN, ban)
+        new = await lab.start_broker("c")
+        await add_group(Session(mq, Lines()), "c")
+        assert [new.groups.forbids_reading("billing", topic) for topic in ("orders", "prices")] == [True, True]
+
+
+async def test_no_group_is_added_while_another_is_down(autojump_clock):
+    async with running("a", "b", "c") as lab, lab.connect() as mq:
+        lab.crash("b")
+        await trio.sleep(1)
+        with pytest.raises(ConnectionLost, match="ha retire b"):
+            await add_group(Session(mq, Lines()), "c")
+
+
+async def test_a_group_that_would_allow_more_than_the_others_is_not_added(autojump_clock):
+    root = {"inner_client_authentication_credentials": '{"accessKey":"root","secretKey":"secret-1"}'}
+    async with running("open") as lab, lab.connect(credentials=trmq.Credentials("root", "secret-1")) as mq:
+        for name in "ab":
+            await lab.start_broker(name, authentication_enabled=True, authorization_enabled=True, **root)
+        access = await by_broker_group(mq.admin.access, None, None)
+        for name in "ab":
+            await access[name].create_user("shop", "secret-2")
+            await access[name].allow("shop", "Topic:*", "Sub")
+        await access["a"].deny("shop", "Topic:salaries", "All")
+        with pytest.raises(ConfigError, match="authenticationEnabled=true"):
+            await add_group(Session(mq, Lines()), "open", like="a")
+        with pytest.raises(ConfigError, match="other rights or limits for the users shop"):
+            await add_group(Session(mq, Lines()), "b", like="a")
+        await access["b"].deny("shop", "Topic:salaries", "All")
+        await add_group(Session(mq, Lines()), "b", like="a")

@@ -1,44 +1,21 @@
 """`drain_groups` in a simulated cluster. `trmq_lab.features.moving` plays it under faults."""
 
-from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
 import trio
 
-from client.lab import running, take
+from client.lab import take
+from moving.steps import DAY_S, OLD, SLAVE_OF_B, drain, timer_keys, two_groups
 from trmq.cli.tools.ha_cluster import forget_group
-from trmq.client.admin.key_query import KeyQuery
-from trmq.errors import ConfigError, ConnectionLost, SendFailed
+from trmq.client.admin.tables import BrokerTables
+from trmq.errors import ConfigError, SendFailed
 from trmq.message import BENCHMARK_TOPIC, TIMER_TOPIC, MessageQueue
 from trmq.moving import DrainOptions, Ordered, Session, add_group, copies, drain_groups, timers, undo_drain
 from trmq.moving.broker_group import BrokerGroup
+from trmq.moving.lease import Lease
 from trmq.survey.waiting import pending_timers
 from trmq_lab.moving_shop import Lines
-
-OLD = MessageQueue("orders", "a", 0)
-DAY_S = 86_400
-SLAVE_OF_B = {"broker_name": "b", "broker_role": "SLAVE", "broker_id": 1}
-
-
-@asynccontextmanager
-async def two_groups(**new_keys):
-    async with running("a") as lab, lab.connect() as mq, mq.producer() as producer:
-        await lab.start_broker("b", **new_keys)
-        await mq.admin.create_topic("orders", queues=1)
-        yield lab, mq, producer
-
-
-async def drain(mq, name="a", seconds=90, **options):
-    """What the command has told, and whether it has ended."""
-    lines = Lines()
-    with trio.move_on_after(seconds) as scope:
-        await drain_groups(Session(mq, lines), [name], DrainOptions(**options))
-    return lines, not scope.cancelled_caught
-
-
-async def timer_keys(mq):
-    return sorted((row["broker"], *row["keys"]) for row in (await pending_timers(mq, "orders"))["rows"])
 
 
 async def test_a_drained_group_refuses_sends_and_can_be_retired_until_the_drain_is_undone(autojump_clock):
@@ -131,20 +108,6 @@ async def test_a_timer_whose_file_expires_between_scan_and_copy_still_moves(auto
         assert await timer_keys(mq) == [("b", "far")]
 
 
-async def test_a_drain_that_fails_between_copy_and_recall_makes_no_second_copy(autojump_clock, monkeypatch):
-    async with two_groups() as (_, mq, producer):
-        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
-
-        async def lost(*arguments):
-            raise ConnectionLost("the master has died")
-
-        with monkeypatch.context() as patch:
-            patch.setattr(timers, "_recall", lost)
-            assert not (await drain(mq, seconds=10))[1]
-        assert (await drain(mq))[1]
-        assert await timer_keys(mq) == [("b", "far")]
-
-
 async def test_a_timer_can_move_back_and_forth(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
@@ -215,14 +178,18 @@ def before_first_copy(monkeypatch, action):
 
 
 async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_clock, monkeypatch):
-    """Two drains run at once. One sends the copy, and the other finds it."""
-    delays_s, any_is = iter([0, 10]), KeyQuery.any_is
+    """Two drains run at once, as after a failover that has lost the lease. One sends the copy, and the other finds it."""
+    delays_s, has_record = iter([0, 10]), BrokerGroup.has_record
 
-    async def look_late(*arguments):
-        await trio.sleep(next(delays_s, 0))
-        return await any_is(*arguments)
+    async def look_late(broker, topic, *arguments):
+        await trio.sleep(next(delays_s, 0) if topic == TIMER_TOPIC else 0)
+        return await has_record(broker, topic, *arguments)
 
-    monkeypatch.setattr(KeyQuery, "any_is", look_late)
+    async def granted(lease):
+        pass
+
+    monkeypatch.setattr(BrokerGroup, "has_record", look_late)
+    monkeypatch.setattr(Lease, "hold", granted)
     async with two_groups(broker_role="SYNC_MASTER") as (lab, mq, producer):
         await lab.start_broker("b1", **SLAVE_OF_B)
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
@@ -297,11 +264,6 @@ async def test_a_dead_letter_that_returns_to_its_first_group_is_there_once_and_m
         assert [(stats.queue.broker_name, stats.max_offset) for stats in letters] == [("a", 1), ("c", 1)]
 
 
-async def test_a_running_broadcasting_group_is_named(autojump_clock):
-    async with two_groups() as (_, mq, _), mq.consumer("orders", group="caches", broadcasting=True):
-        assert any("broadcasting group caches" in line for line in (await drain(mq))[0].said)
-
-
 async def test_in_a_pause_no_group_takes_a_send_under_a_route_between_the_old_and_the_new(autojump_clock, monkeypatch):
     async with two_groups() as (lab, mq, _):
         await mq.admin.create_topic("steps", queues=1, order=True)
@@ -331,3 +293,28 @@ async def test_a_drain_outlasts_the_restart_of_the_only_name_server(autojump_clo
 
         nursery.start_soon(restart)
         assert (await drain(mq, seconds=200))[1]
+
+
+async def test_a_drain_can_be_undone_while_the_other_group_is_down(autojump_clock):
+    async with two_groups() as (lab, mq, _):
+        await drain(mq, seconds=1)
+        lab.crash("b")
+        await trio.sleep(1)
+        await undo_drain(Session(mq, Lines()), ["a"])
+        await trio.sleep(1)
+        assert OLD in (await mq.admin.route("orders")).publish
+
+
+async def test_timers_move_from_a_broker_whose_table_lacks_their_topic(autojump_clock, monkeypatch):
+    """As Apache's does before 5.3.1."""
+    topics = BrokerTables.topics
+
+    async def without_timers(tables):
+        (found := await topics(tables)).topic_config_table.pop(TIMER_TOPIC)
+        return found
+
+    monkeypatch.setattr(BrokerTables, "topics", without_timers)
+    async with two_groups() as (_, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+        await drain(mq, seconds=5)
+        assert await timer_keys(mq) == [("b", "far")]

@@ -6,34 +6,32 @@ keeps its own offsets, and begins at the end of a queue.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
 from trmq.client.admin.tables import definition
 from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.message import PREPARED, WRITE
+from trmq.message import DLQ_PREFIX, PREPARED, RETRY_PREFIX, WRITE
 from trmq.wire import fastjson
-from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.access import UserInfo
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.limits import SEND_RATE
 from trmq.wire.names import is_system_group, retry_topic
+from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
 
 from .broker_group import BrokerGroup
 from .order import Ordered
 from .routes import RouteChange, change_routes, check_order
 from .session import Groups, Session, listed
+from .settings import check_access, copy_settings, differences
 
 REBALANCE_SHARE = 0.6
 """A Java consumer takes the queues of a new route at its next rebalance, within 20 s. This is that time as a share of `routes_s`."""
-SEEN_BY_CLIENTS = (
-    *("maxMessageSize", "messageDelayLevel", "enablePropertyFilter", "timerMaxDelaySec", "traceTopicEnable"),
-    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "authenticationEnabled", "fileReservedTime"),
-)
-"""With another value of these keys, applications see the new group behave differently."""
+RULES = (SEND_RATE, RESERVE_TIME, UNTIL_READ)
+"""The attributes that an operator adds to a topic later."""
 
 
 async def add_group(session: Session, name: str, *, like: str | None = None, ordered: Ordered | None = None) -> None:
@@ -55,13 +53,17 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
         groups = await session.groups(names)
         new, others = groups[name], [groups[model] for model in models]
         changing = (await plan(groups)).topics(groups)
+        for key, value in (await copy_settings(new, others)).items():
+            session.report.say(f"{name} gets the setting {key}={value}")
         await _copy_definitions(new, others)
         return bool(changing) and await _has_running_consumers(others)
 
-    await _check_users(groups[name], [groups[model] for model in models])
+    await check_access(groups[name], [groups[model] for model in models])
     in_order = await check_order(session, names, plan, ordered)
+    has_consumers = await session.patiently(prepare)
+    groups = await session.patiently(lambda: session.groups(names))
     _tell_differences(session, groups[name], [groups[model] for model in models])
-    if await session.patiently(prepare):
+    if has_consumers:
         await session.wait(session.routes_s * (1 + REBALANCE_SHARE), "consumers find the new queues")
         await session.patiently(prepare)  # a failover may have lost a definition meanwhile
     await change_routes(session, names, plan, in_order, ordered)
@@ -96,13 +98,13 @@ def _topics_of(models: Sequence[BrokerGroup]) -> dict[str, TopicConfig]:
 
 
 async def _copy_definitions(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
-    """A topic that the new group has stays as it is. A consumer group does not: a heartbeat may have made it with the defaults."""
+    """A topic that the new group has only gets the rules that it lacks. A consumer group is replaced: a heartbeat may have made it."""
     wanted: dict[str, SubscriptionGroupConfig] = {}
-    forbidden: dict[str, dict[str, int]] = {}
+    forbidden: set[tuple[str, str]] = set()
     for model in reversed(models):
         table = await model.tables.groups()
         wanted |= {name: config for name, config in table.subscription_group_table.items() if not is_system_group(name)}
-        forbidden |= table.forbidden_table
+        forbidden |= {(group, topic) for group, marks in table.forbidden_table.items() for topic, mark in marks.items() if mark}
     present = (await new.tables.groups()).subscription_group_table
 
     async def copy_group(name: str) -> None:
@@ -113,15 +115,26 @@ async def _copy_definitions(new: BrokerGroup, models: Sequence[BrokerGroup]) -> 
                 await new.tables.write_group(config, present.get(name))
 
     topics = {topic: new.closed(config, PREPARED) if config.perm & WRITE else config for topic, config in _topics_of(models).items()}
-    # While Apache's broker is drained, it refuses failed messages. Their consumers then send them to the retry topic of another group.
+    # Some consumers send a failed message to their retry topic themselves, so it needs a queue outside a drained group.
     topics |= {topic: definition(model.topics[topic]) for model in models for topic in map(retry_topic, wanted) if topic in model.topics}
+    for model in models:  # a broker would create these without their rules
+        ruled = {topic: config for topic, config in model.topics.items() if _rules(config)}
+        topics |= {topic: definition(config) for topic, config in ruled.items() if topic.startswith((RETRY_PREFIX, DLQ_PREFIX))}
+    for topic in sorted(topics.keys() & new.topics.keys()) if new.separates_routes else ():
+        own = new.topics[topic]
+        if (attributes := _rules(topics[topic]) | own.attributes) != own.attributes:
+            await new.write_topic(msgspec.structs.replace(own, attributes=attributes))
     await ask_together([config for topic, config in topics.items() if topic not in new.topics], new.write_topic)
     await ask_together(wanted, copy_group)
-    for group, topic in ((group, topic) for group, marks in forbidden.items() for topic, mark in marks.items() if mark):
+    for group, topic in sorted(forbidden):
         if group in wanted and topic in new.topics:
             await new.ask(RequestCode.UPDATE_AND_GET_GROUP_FORBIDDEN, {"group": group, "topic": topic, "readable": "false"})
     for model in models:
         await _copy_request_modes(new, model)
+
+
+def _rules(config: TopicConfig) -> dict[str, str]:
+    return {name: value for name, value in config.attributes.items() if name in RULES}
 
 
 async def _copy_request_modes(new: BrokerGroup, model: BrokerGroup) -> None:
@@ -138,37 +151,13 @@ async def _copy_request_modes(new: BrokerGroup, model: BrokerGroup) -> None:
 
 async def _has_running_consumers(models: Sequence[BrokerGroup]) -> bool:
     """A broadcasting group has no offsets, so this asks about every group."""
-    for model in models:
-        for group in (await model.tables.groups()).subscription_group_table:
-            if not is_system_group(group) and (await model.tables.connections(group)).client_ids:
-                return True
-    return False
+    consumers = [online for model in models for online in (await model.consumers()).values()]
+    return any(online.client_ids for online in consumers)
 
 
-async def _check_users(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
-    """No broker tells a password, so users cannot be copied. Without them, the new group would refuse the applications."""
-    if new.config.get("authenticationEnabled") != "true":
-        return
-    present = await _users(new)
-    for model in models:
-        if model.config.get("authenticationEnabled") == "true" and (missing := await _users(model) - present):
-            raise ConfigError(
-                f"nothing was changed: {new.name} lacks the users {listed(missing)}; run `trmq user export -b {model.name} > users.json` "
-                f"and `trmq user apply users.json -b {new.name} --passwords FILE`"
-            )
-
-
-async def _users(broker: BrokerGroup) -> set[str]:
-    body = (await broker.ask(RequestCode.AUTH_LIST_USER)).body
-    return {user.username or "" for user in decode_body(body, list[UserInfo])} if body else set()
-
-
-def _tell_differences(session: Session, new: BrokerGroup, models: Collection[BrokerGroup]) -> None:
-    for key in SEEN_BY_CLIENTS:
-        for model in models:
-            if key in new.config and model.config.get(key, new.config[key]) != new.config[key]:
-                session.report.say(f"warning: {key} is {new.config[key]} in {new.name}, but {model.config[key]} in {model.name}")
-                break
+def _tell_differences(session: Session, new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+    for warning in differences(new, models):
+        session.report.say(warning)
     for model in models:
         if model.config.get("aclEnable") == "true":
             session.report.say(

@@ -2,28 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
+from typing import Any
 
 import attrs
 import msgspec
 
 from trmq.client.admin import Admin
-from trmq.client.admin.tables import TABLE_S, BrokerTables, is_users_topic
+from trmq.client.admin.key_query import UNCUT, KeyQuery
+from trmq.client.admin.tables import TABLE_S, BrokerTables, Connections, is_users_topic
 from trmq.client.core.broker_groups import GroupAddresses
 from trmq.client.core.parallel import ask_together
 from trmq.client.core.routes import MASTER
 from trmq.client.fetch.pull_source import plain_pull
+from trmq.common.message_filter import ALL_TAGS, TAG
 from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost, RemoteRefused
-from trmq.message import PAUSED, PREPARED, READ, SENDS_STATE, WRITE, MessageQueue, StoredMessage
+from trmq.message import PAUSED, PREPARED, READ, RETRY_PREFIX, SENDS_STATE, UNIQ_KEY, WRITE, MessageQueue, StoredMessage
 from trmq.wire import fastjson
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.names import is_system_group
 
 PERMISSION, ANNOUNCE = "brokerPermission", "announceWritable"
 PAGE = 32
+WITHDRAWN = 1 << 20
+"""A bit of topicSysFlag, which Apache's broker stores and does not use: a drain has taken the topic out of the routes."""
 Spans = dict[tuple[str, int], range]
 """(topic, queue id) -> the offsets that the queue has."""
 
@@ -36,7 +42,10 @@ class BrokerGroup:
     config: Mapping[str, str]
     tables: BrokerTables
     topics: dict[str, TopicConfig]
+    """Those in `withdrawn` are here as they were before."""
     static_topics: frozenset[str]
+    withdrawn: set[str] = attrs.Factory(set)
+    """The topics of Apache's broker that a drain has taken out of the routes."""
     is_settled: bool = False
     """Whether all that the master had stored when it was read is known to be safe. After a failure, read the group again."""
 
@@ -46,7 +55,10 @@ class BrokerGroup:
         if config.get("brokerRole") == "SLAVE" or config.get("brokerName", name) != name:  # the name servers are a moment behind
             raise ConnectionLost(f"the broker at {members[MASTER]} is not the master of {name} any more", definite=True)
         table = await tables.topics()
-        return cls(admin, name, members, config, tables, table.topic_config_table, frozenset(table.topic_queue_mapping_detail_map))
+        topics = {topic: _restored(one) for topic, one in table.topic_config_table.items()}
+        marked = {topic: one for topic, one in table.topic_config_table.items() if one.topic_sys_flag & WITHDRAWN}
+        withdrawn = {topic for topic, one in marked.items() if one == _withdrawn(one)}  # an operator may have opened one since
+        return cls(admin, name, members, config, tables, topics, frozenset(table.topic_queue_mapping_detail_map), withdrawn)
 
     @property
     def cluster(self) -> str:
@@ -68,6 +80,22 @@ class BrokerGroup:
             cause = error.remark or "its slaves or its disk do not have it yet"
             raise RemoteRefused(error.code, f"{self.name} refuses {what}: {cause}") from None
 
+    async def configure(self, values: Mapping[str, str]) -> None:
+        """trmq's slaves copy a setting. Each of Apache's brokers has its own, and a failover would bring the old one back."""
+        for address in [self.members[MASTER]] if self.separates_routes else [self.members[at] for at in sorted(self.members, reverse=True)]:
+            await self.admin.update_broker_config(address, values)
+        self.config = {**self.config, **values}
+
+    async def consumers(self) -> dict[str, Connections]:
+        """For each consumer group of an application, also a stopped one."""
+        found: dict[str, Connections] = {}
+
+        async def ask(group: str) -> None:
+            found[group] = await self.tables.connections(group)
+
+        await ask_together([name for name in (await self.tables.groups()).subscription_group_table if not is_system_group(name)], ask)
+        return dict(sorted(found.items()))
+
     # --- routes
 
     @property
@@ -83,7 +111,20 @@ class BrokerGroup:
     @property
     def is_open(self) -> bool:
         """Whether the routes send producers to it."""
-        return bool(_permission(self.config) & WRITE) and self.config.get(ANNOUNCE) != "false"
+        is_withdrawn = self.config.get(ANNOUNCE) == "false" or bool(self.withdrawn and not self.routed_topics)
+        return self.is_writable and not is_withdrawn
+
+    @property
+    def is_writable(self) -> bool:
+        return bool(_permission(self.config) & WRITE)
+
+    @property
+    def routed_topics(self) -> list[str]:
+        return [topic for topic in self.users_topics if self.takes(topic) and topic not in self.withdrawn]
+
+    @property
+    def has_key_index(self) -> bool:
+        return self.config.get("messageIndexEnable") != "false"
 
     def takes(self, topic: str) -> bool:
         """Whether the topic's own settings put it into the producers' routes."""
@@ -106,25 +147,43 @@ class BrokerGroup:
         marked = config.attributes | ({SENDS_STATE: state} if self.separates_routes else {})
         return msgspec.structs.replace(config, perm=config.perm & ~WRITE, attributes=marked)
 
-    async def withdraw_routes(self) -> None:
-        """Clients with an old route can still send. Apache's broker accepts them although brokerPermission lacks write."""
+    async def withdraw_routes(self) -> bool:
+        """Returns whether that is a change. Clients with an old route can still send.
+
+        Apache's broker leaves the routes topic by topic. With a brokerPermission that lacks write, it would refuse the messages that
+        consumers fail, and Go's client would drop them."""
         if not self.separates_routes:
-            await self._set_permission(writable=False)
-        elif self.config[ANNOUNCE] != "false":
+            await self.withdraw_topics(routed := self.routed_topics)
+            return bool(routed)
+        if self.config[ANNOUNCE] != "false":
             await self.admin.update_broker_config(self.members[MASTER], {ANNOUNCE: "false"})
+        return self.is_open
+
+    async def withdraw_topics(self, topics: Collection[str]) -> None:
+        """For Apache's broker, which accepts sends whatever a topic's settings say."""
+        for topic in sorted(set(topics) - self.withdrawn):
+            self.withdrawn.add(topic)
+            await self.write_topic(self.topics[topic])
 
     async def refuse_sends(self) -> bool:
         """Returns whether that is a change."""
         await self._set_permission(writable=False)
-        return bool(_permission(self.config) & WRITE)
+        return self.is_writable
+
+    async def accept_sends(self) -> None:
+        """Withdrawn routes stay so."""
+        await self._set_permission(writable=True)
 
     async def open(self) -> None:
-        await self._set_permission(writable=True)
+        for topic in sorted(self.withdrawn):
+            self.withdrawn.remove(topic)
+            await self.write_topic(self.topics[topic])
+        await self.accept_sends()
         if self.config.get(ANNOUNCE) == "false":
             await self.admin.update_broker_config(self.members[MASTER], {ANNOUNCE: "true"})
 
     async def _set_permission(self, *, writable: bool) -> None:
-        """trmq's slaves copy a setting. Each of Apache's brokers has its own, and a failover would bring the old one back."""
+        """Like `configure`, but each broker keeps its other bits."""
         for member, address in [(MASTER, self.members[MASTER])] if self.separates_routes else sorted(self.members.items()):
             before = _permission(self.config if member == MASTER else await self.admin.broker_config(address))
             if (wanted := before | WRITE if writable else before & ~WRITE) != before:
@@ -133,8 +192,9 @@ class BrokerGroup:
     # --- topics and queues
 
     async def write_topic(self, config: TopicConfig, *, without: Collection[str] = ()) -> None:
+        stored = _withdrawn(config) if config.topic_name in self.withdrawn else config
         with self.naming(f"the topic {config.topic_name}"):
-            await self.tables.write_topic(config, self.topics.get(config.topic_name), without=without)
+            await self.tables.write_topic(stored, self.topics.get(config.topic_name), without=without)
         self.topics[config.topic_name] = config
 
     async def permit(self, topic: str, bits: int) -> None:
@@ -168,6 +228,8 @@ class BrokerGroup:
 
     async def records(self, topic: str, queue_id: int, offset: int, count: int = PAGE) -> tuple[list[StoredMessage], int]:
         """Some records from `offset` on, as they are stored, and the offset behind them. Expired ones are skipped."""
+        if topic not in self.topics:
+            return await self._records_by_units(topic, queue_id, offset, count)
         if not self.topics[topic].perm & READ:  # Apache 4 makes its dead-letter topics write-only
             await self.permit(topic, READ)
         try:
@@ -179,6 +241,64 @@ class BrokerGroup:
                 raise
             return [], first
         return list(decode_records(answer.body)), int(answer.ext["nextBeginOffset"])
+
+    async def _records_by_units(self, topic: str, queue_id: int, offset: int, count: int) -> tuple[list[StoredMessage], int]:
+        """Before 5.3.1, Apache's table of topics lacks the timers' topic, so it serves no pull of it."""
+        fields = {"topic": topic, "queueId": str(queue_id), "index": str(offset), "count": str(count)}
+        body, found = (await self.ask(RequestCode.QUERY_CONSUME_QUEUE, fields)).body, list[StoredMessage]()
+        if not (units := fastjson.loads(body).get("queueData") if body else None):
+            if (first := (await self.span(topic, queue_id)).start) <= offset:
+                raise RemoteRefused(ResponseCode.PULL_NOT_FOUND, f"{self.name} has no offset {offset} in {topic}")
+            return [], first
+
+        async def view(phy_offset: int) -> None:
+            found.extend(decode_records((await self.ask(RequestCode.VIEW_MESSAGE_BY_ID, {"topic": topic, "offset": str(phy_offset)})).body))
+
+        await ask_together([unit["physicOffset"] for unit in units], view)
+        return sorted(found, key=lambda record: record.queue_offset), offset + len(units)
+
+    async def has_record(self, topic: str, key: str, wanted: Callable[[StoredMessage], bool]) -> bool:
+        """Whether the master's key index has such a record with this UNIQ_KEY. An answer has only the newest, so this goes back in time."""
+        query = KeyQuery(key, UNCUT, unique=True)
+        while True:
+            try:
+                records = list(decode_records((await self.ask(RequestCode.QUERY_MESSAGE, query.fields(topic))).body))
+            except RemoteRefused as error:
+                if error.code != ResponseCode.QUERY_NOT_FOUND:
+                    raise
+                return False
+            if any(record.properties.get(UNIQ_KEY) == key and wanted(record) for record in records):
+                return True
+            if not (times_ms := [one.store_ms for one in records if one.store_ms <= query.end_ms]):  # Apache's index has seconds
+                return False
+            query = attrs.evolve(query, end_ms=min(times_ms) - 1)
+
+    async def selects_any(self, subscription: Mapping[str, Any], queue_id: int, offsets: range) -> bool:
+        """False if a subscription, as clients report it, surely rejects all these messages of its topic."""
+        expression, offset = subscription.get("subString") or ALL_TAGS, offsets.start
+        while expression != ALL_TAGS and offset < offsets.stop:
+            fields = plain_pull(MessageQueue(subscription["topic"], self.name, queue_id), offset, 1)
+            fields |= {"subscription": expression, "expressionType": subscription.get("expressionType") or TAG}
+            answer = await self.admin._instance.remoting.request(self.members[MASTER], RequestCode.PULL_MESSAGE, fields, timeout=TABLE_S)
+            if answer.code != ResponseCode.PULL_RETRY_IMMEDIATELY or int(answer.ext["nextBeginOffset"]) <= offset:
+                break
+            offset = int(answer.ext["nextBeginOffset"])
+        return offset < offsets.stop
+
+
+def _withdrawn(config: TopicConfig) -> TopicConfig:
+    """A retry topic must keep its WRITE, or Apache's broker refuses failed messages."""
+    marked = msgspec.structs.replace(config, topic_sys_flag=config.topic_sys_flag | WITHDRAWN)
+    if config.topic_name.startswith(RETRY_PREFIX):
+        return msgspec.structs.replace(marked, write_queue_nums=0)
+    return msgspec.structs.replace(marked, perm=config.perm & ~WRITE)
+
+
+def _restored(config: TopicConfig) -> TopicConfig:
+    if not config.topic_sys_flag & WITHDRAWN:
+        return config
+    flags, queues = config.topic_sys_flag & ~WITHDRAWN, config.write_queue_nums or config.read_queue_nums
+    return msgspec.structs.replace(config, topic_sys_flag=flags, perm=config.perm | WRITE, write_queue_nums=queues)
 
 
 def _permission(config: Mapping[str, str]) -> int:

@@ -1,61 +1,112 @@
 """Sends a stored message to another broker group, once.
 
-The copy keeps the message's id, keys, tag, body and born time. Its property TRMQ_MOVED_FROM names the original. So the key index tells
-whether an interrupted drain has sent it already.
+The copy keeps the message's id, keys, tag, body and born time. Its property TRMQ_MOVED_FROM names the original. So the key indexes
+tell whether an interrupted drain has sent it already. All groups are asked, because that drain may have had other targets.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import zlib
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import trio
 
 from trmq import message as names
-from trmq.client.admin.key_query import KeyQuery
-from trmq.client.core.routes import MASTER, TopicRoute
+from trmq.client.core.broker_groups import without_master
 from trmq.client.send.sender import Sender
 from trmq.client.values.forwarding import CONTROL
-from trmq.client.values.messages import Message, Received
+from trmq.client.values.messages import Message
+from trmq.errors import ConnectionLost, RemoteRefused
 from trmq.message import MessageQueue, StoredMessage, encode_properties
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import MOVED
 from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.recall import FIRST_OFFSET
 
 from .broker_group import BrokerGroup
+from .lease import Lease
 
-NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET}) - {names.DEAD_LETTER_REASON, names.DEAD_LETTER_ID}
+NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET}) - {
+    names.DEAD_LETTER_REASON,
+    names.DEAD_LETTER_ID,
+    names.DEAD_LETTER_ORIGINAL,
+}
 """These describe the way through the old broker. They would delay the copy, or make it a half message."""
 BODY_FLAGS = names.COMPRESSED | names.COMPRESSION_MASK | names.MULTI_TAGS
+CATCH_UP_S, CATCH_UP_STEP_S = 15.0, 0.1
+"""How long to wait until a broker shows a record that it has acknowledged."""
 
 
-def place_of(broker_name: str, message: StoredMessage | Received) -> str:
+class Move(NamedTuple):
+    """`peers` are all broker groups but the `source` and the `absent` ones, which do not answer."""
+
+    source: BrokerGroup
+    peers: Sequence[BrokerGroup]
+    lease: Lease
+    absent: Sequence[str] = ()
+
+
+def way_mark(origin: str) -> str:
+    """The end of the origin of a timer's next move."""
+    return f":{zlib.crc32(origin.encode())}"
+
+
+def place_of(broker_name: str, message: StoredMessage) -> str:
     return f"{broker_name}:{message.phy_offset}:{message.store_ms}"
 
 
-async def copy_once(target: BrokerGroup, queue: MessageQueue, original: StoredMessage, origin: str, due_ms: int | None = None) -> None:
-    """`origin` tells this message from all others with its id. With `due_ms`, the copy is a timer."""
-    key = original.properties.get(names.UNIQ_KEY) or names.message_id(names.encode_host(original.store_host), original.phy_offset)
+def _key_of(message: StoredMessage) -> str:
+    return message.properties.get(names.UNIQ_KEY) or names.message_id(names.encode_host(message.store_host), message.phy_offset)
 
-    def is_copy(message: Received) -> bool:
-        """Or the very original: a dead letter may return to the group that it came from."""
-        return origin in (message.properties.get(names.MOVED_FROM), place_of(target.name, message))
 
-    if not target.is_settled:
-        await _settle(target)  # the key index does not show a copy of an earlier try while it waits for a slow slave
-    stored_in = queue.topic if due_ms is None else names.TIMER_TOPIC
-    only_there = TopicRoute(stored_in, (), (), {target.name: {MASTER: target.tables.address}})
-    if await KeyQuery(key, unique=True).any_is(is_copy, target.admin._groups, only_there):
-        await _settle(target)  # a delayed request may have stored the copy since, and the original is given up next
+async def has_copy(move: Move, original: StoredMessage, origin: str) -> bool:
+    """`origin` tells this message from all others with its id. A copy that is found is as safe as an acknowledged message."""
+    is_timer = original.topic == names.TIMER_TOPIC
+
+    def is_copy(broker_name: str, message: StoredMessage) -> bool:
+        """Or the copy's copy. Or the very original: a dead letter may return to the group that it came from."""
+        moved_from = message.properties.get(names.MOVED_FROM, "")
+        return origin in (moved_from, place_of(broker_name, message)) or (is_timer and moved_from.endswith(way_mark(origin)))
+
+    if move.absent:
+        raise ConnectionLost(f"{without_master(move.absent)}, and may have copies from {move.source.name} already", definite=True)
+    await move.lease.hold()
+    topic = original.properties.get(names.REAL_TOPIC) if is_timer else original.topic
+    # A drained group keeps the dead letters that it has passed on, maybe to the source, and is stopped with them.
+    for peer in (one for one in move.peers if topic in one.topics and (is_timer or one.is_open)):
+        if not peer.is_settled:
+            await _settle(peer)  # the key index does not show a copy of an earlier try while it waits for a slow slave
+        if await peer.has_record(original.topic, _key_of(original), partial(is_copy, peer.name)):
+            await _settle(peer)  # a delayed request may have stored the copy since, and the original is given up next
+            return True
+    return False
+
+
+async def copy_once(
+    move: Move, target: BrokerGroup, queue: MessageQueue, original: StoredMessage, origin: str, added: Mapping[str, str]
+) -> None:
+    """The copy also gets the properties `added`."""
+    if await has_copy(move, original, origin):
         return
+    await move.lease.hold()
     properties = {name: value for name, value in original.properties.items() if name not in NOT_COPIED}
-    properties |= {names.UNIQ_KEY: key, names.MOVED_FROM: origin} | ({} if due_ms is None else {names.TIMER_DELIVER_MS: str(due_ms)})
+    properties |= {names.UNIQ_KEY: _key_of(original), names.MOVED_FROM: origin, **added}
     kept = {"f": original.sys_flag & BODY_FLAGS, "g": original.born_ms, "h": original.flag, "j": original.reconsume_times}
     await send(target, queue, original.body, properties, {name: str(value) for name, value in kept.items()})
 
 
 async def _settle(target: BrokerGroup) -> None:
-    """Returns when all that the master has stored is as safe as an acknowledged message. SEND_OK for a later record shows that."""
-    barrier = {names.UNIQ_KEY: target.admin._instance.new_key()}
-    await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", barrier, {})
+    """Returns when all that the master has stored is as safe as an acknowledged message, and in its key index. A later record shows it."""
+    if not target.is_writable:  # it has been drained since it got its last copy
+        return
+    key, until = target.admin._instance.new_key(), trio.current_time() + CATCH_UP_S
+    await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", {names.UNIQ_KEY: key}, {})
+    while target.has_key_index and not await target.has_record(names.BENCHMARK_TOPIC, key, lambda record: True):
+        if trio.current_time() > until:
+            raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the key index of {target.name} is behind its log")
+        await trio.sleep(CATCH_UP_STEP_S)
     target.is_settled = True
 
 

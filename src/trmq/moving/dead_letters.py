@@ -6,16 +6,29 @@ from collections.abc import Callable
 
 import msgspec
 
+from trmq.client.admin.dead_letters import Original, resend_topics
 from trmq.client.admin.tables import definition
 from trmq.client.core.parallel import ask_together
-from trmq.message import DLQ_PREFIX, MOVED_FROM, READ, WRITE, MessageQueue, StoredMessage
+from trmq.message import (
+    DEAD_LETTER_ORIGINAL,
+    DLQ_PREFIX,
+    MOVED_FROM,
+    READ,
+    RETRY_TOPIC,
+    UNIQ_KEY,
+    WRITE,
+    MessageQueue,
+    StoredMessage,
+    encode_host,
+    message_id,
+)
 from trmq.wire.bodies.group import SubscriptionGroupConfig
-from trmq.wire.names import SYSTEM_GROUP_PREFIX
 
 from .broker_group import BrokerGroup, Spans
-from .copies import copy_once, place_of
+from .copies import Move, copy_once, place_of
+from .lease import DRAIN_GROUP
 
-PROGRESS_GROUP = SYSTEM_GROUP_PREFIX + "TRMQ_DRAIN"
+PROGRESS_GROUP = DRAIN_GROUP
 
 
 async def unmoved(source: BrokerGroup, spans: Spans) -> Spans:
@@ -36,14 +49,30 @@ async def forget_progress(broker: BrokerGroup) -> None:
             await broker.tables.commit(group, topic, queue_id, 0)
 
 
-async def move_dead_letters(source: BrokerGroup, target: BrokerGroup, letters: Spans, on_moved: Callable[[int], None]) -> None:
+async def _with_resend(source: BrokerGroup, letter: StoredMessage, original: Original) -> Original:
+    """The sign of a resend in the source's key index goes when the source stops."""
+    if not original.resent_to and (origin := letter.properties.get(RETRY_TOPIC)):
+        key = letter.properties.get(UNIQ_KEY, original.id)
+        for topic in resend_topics(letter.topic.removeprefix(DLQ_PREFIX), origin):
+            if topic in source.topics and await source.has_record(topic, key, original.is_resent_as):
+                return original._replace(resent_to=topic)
+    return original
+
+
+async def move_dead_letters(move: Move, target: BrokerGroup, letters: Spans, on_moved: Callable[[int], None]) -> None:
+    source = move.source
     if letters and PROGRESS_GROUP not in (await source.tables.groups()).subscription_group_table:
         await source.tables.write_group(SubscriptionGroupConfig(PROGRESS_GROUP), None)
 
     async def copy(letter: StoredMessage) -> None:
-        origin = letter.properties.get(MOVED_FROM) or place_of(source.name, letter)
+        await move.lease.hold()
+        own_id = message_id(encode_host(letter.store_host), letter.phy_offset)
+        original = await _with_resend(source, letter, Original.of(letter.properties, letter.born_ms, own_id))
+        # A dead letter that has never moved may have inherited the property from a moved timer, and shares it with others then.
+        origin = (original.id != own_id and letter.properties.get(MOVED_FROM)) or place_of(source.name, letter)
+        added = {DEAD_LETTER_ORIGINAL: original.encode(letter.born_ms)}
         with target.naming(f"a dead letter of {letter.topic}"):
-            await copy_once(target, MessageQueue(letter.topic, target.name, 0), letter, origin)
+            await copy_once(move, target, MessageQueue(letter.topic, target.name, 0), letter, origin, added)
 
     for (topic, queue_id), span in letters.items():
         if topic not in target.topics:

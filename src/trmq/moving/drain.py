@@ -14,15 +14,19 @@ from functools import partial
 import attrs
 import trio
 
+from trmq.client.admin.tables import definition
 from trmq.errors import ConfigError, TrmqError
-from trmq.message import CHECK_MAX_TOPIC, TIMER_TOPIC
+from trmq.message import CHECK_MAX_TOPIC, DLQ_PREFIX, RETRY_PREFIX, TIMER_TOPIC
 
 from .broker_group import BrokerGroup, Spans
+from .copies import Move
 from .dead_letters import move_dead_letters, unmoved
+from .lease import lease_of
 from .marks import set_mark
+from .members import Broadcasters
 from .order import Ordered
 from .readers import readers_of
-from .remains import DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
+from .remains import BROADCASTS, DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
 from .routes import RouteChange, change_routes, check_order
 from .session import LOOK_S, Groups, Session, listed
 from .timers import PendingTimers
@@ -35,7 +39,8 @@ WRITTEN_S = 5.0
 
 @attrs.frozen
 class DrainOptions:
-    """Timers that are due within `move_timers_after_s` are waited for. `force` goes on although the drain cannot vouch for some topics."""
+    """Timers that are due within `move_timers_after_s` are waited for. `force` goes on although the drain cannot vouch for some topics,
+    and does not wait for broadcasting consumers."""
 
     ordered: Ordered | None = None
     move_timers_after_s: float = MOVE_AFTER_S
@@ -55,6 +60,7 @@ async def drain_groups(session: Session, drained: Sequence[str], options: DrainO
             )
         if not options.force:
             await _check_countable(broker)
+            await _check_key_indexes(broker, _others(groups, drained))
     plan = partial(_plan, drained)
     in_order = await check_order(session, list(groups), plan, options.ordered)
     await change_routes(session, list(groups), plan, in_order, options.ordered)
@@ -68,10 +74,32 @@ async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | 
     async def plan(groups: Groups) -> RouteChange:
         return RouteChange(opened=names)
 
+    async def finish_moves() -> None:
+        groups = await session.groups(everyone)
+        for source in (groups[name] for name in names):
+            timers = PendingTimers()
+            await timers.scan(source, await source.span(TIMER_TOPIC, 0), partial(_show_scan, session))
+            async with lease_of(source, session.name) as lease:
+                await timers.finish_moves(Move(source, _peers(groups, source), lease), (), lambda count: session.note_progress())
+
     await session.check_names(names)
-    everyone = list(await session.patiently(session.groups))
+    # The queues may be needed just because another group is down. Only a pause must reach that one too.
+    everyone = list(await session.patiently(partial(session.groups, None if ordered is Ordered.pause else names)))
     await change_routes(session, everyone, plan, await check_order(session, everyone, plan, ordered), ordered)
     session.report.say(f"the routes send producers to {listed(names)} again")
+    await session.patiently(finish_moves)
+    if absent := await session.absent(everyone):
+        session.report.say(
+            f"warning: if a drain was interrupted, {listed(absent)} may have copies of timers; repeat --undo when it is back"
+        )
+
+
+def _show_scan(session: Session, left: int) -> None:
+    session.report.status(f"reading timers: {left:,} to go")
+
+
+def _peers(groups: Groups, source: BrokerGroup) -> list[BrokerGroup]:
+    return [one for one in groups.values() if one is not source]
 
 
 async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
@@ -115,6 +143,29 @@ async def _check_countable(broker: BrokerGroup) -> None:
             raise ConfigError(f"nothing was changed: {broker.name} {problem.format(listed(found))}, and give --force")
 
 
+async def _check_key_indexes(source: BrokerGroup, others: Sequence[BrokerGroup]) -> None:
+    if lacking := [one.name for one in others if not one.has_key_index]:
+        letters = await source.spans([topic for topic in source.topics if topic.startswith(DLQ_PREFIX)])
+        if any(letters.values()) or await source.span(TIMER_TOPIC, 0):
+            raise ConfigError(
+                f"nothing was changed: {listed(lacking)} has no key index, so after an interruption the timers and dead letters of "
+                f"{source.name} would be copied twice; set messageIndexEnable=true there, or give --force"
+            )
+
+
+async def _keep_out_of_routes(source: BrokerGroup, others: Sequence[BrokerGroup]) -> bool:
+    """Returns whether it was in them. An earlier master may have taken the setting with it, or this one was down when it was made."""
+    if source.separates_routes:
+        return await source.withdraw_routes()
+    for topic in source.routed_topics:  # a producer's first send can still create a topic at Apache's broker
+        if others and not any(topic in one.topics for one in others):
+            await others[0].write_topic(definition(source.topics[topic]))
+    # Some consumers send a failed message to any queue of their retry topic.
+    retries = [topic for topic in source.topics if topic.startswith(RETRY_PREFIX) and source.takes(topic)]
+    await source.withdraw_topics([topic for topic in retries if any(one.takes(topic) for one in others)])
+    return await source.withdraw_routes()
+
+
 @attrs.define
 class Watch:
     """What the looks at one master have seen. `grew_at` has the time of each topic's last growth."""
@@ -143,15 +194,18 @@ class Drain:
         self._session, self._names, self._options = session, names, options
         self._watches: dict[str, Watch] = {}
         self._moved = Counter[str]()
+        self._broadcasters = {name: Broadcasters() for name in names}
         self._most = 1
+        self._is_closing = False
+        """The last look has found the groups drained."""
 
     async def run(self) -> None:
         session = self._session
         while True:
             began_at = trio.current_time()
-            is_drained = await session.patiently(self._look)
+            self._is_closing = await session.patiently(self._look)
             # A send may arrive just before the group refuses them, so one more look follows.
-            if is_drained and not await session.patiently(self._refuse_sends):
+            if self._is_closing and not await session.patiently(self._refuse_sends):
                 break
             await trio.sleep(max(LOOK_S, min(trio.current_time() - began_at, session.routes_s / 4)))
         await session.patiently(self._conclude)
@@ -160,7 +214,7 @@ class Drain:
         """Returns whether all groups are drained."""
         groups, remains = await self._session.groups(self._names), Remains()
         for name in self._names:
-            remains += await self._look_at(groups[name], _others(groups, self._names))
+            remains += await self._look_at(groups[name], groups)
         now, total = trio.current_time(), remains.counts.total()
         quiet_left_s = max(watch.quiet_since for watch in self._watches.values()) + self._session.routes_s - now
         written = {topic for watch in self._watches.values() for topic, at in watch.grew_at.items() if now - at < WRITTEN_S}
@@ -170,31 +224,45 @@ class Drain:
         elif quiet_left_s > 0:
             parts.append(f"waiting for late sends: {quiet_left_s:.0f} s")
         parts += [watch.timers.obstacle for watch in self._watches.values() if watch.timers.obstacle]
+        if remains.counts[BROADCASTS]:
+            behind = {member for seen in self._broadcasters.values() for member in seen.behind()}
+            parts.append(f"broadcasting to {listed(behind, 2)}; --force would not wait")
         self._most = max(self._most, total)
         self._session.report.status("; ".join(parts) or "nothing remains", 1 - total / self._most)
         return not total and quiet_left_s <= 0
 
-    async def _look_at(self, source: BrokerGroup, others: Sequence[BrokerGroup]) -> Remains:
-        session = self._session
+    async def _look_at(self, source: BrokerGroup, groups: Groups) -> Remains:
+        session, others = self._session, _others(groups, self._names)
         master = source.tables.address, (await session.admin.broker_runtime(source.tables.address)).get("bootTimestamp", "")
         watch = self._watches.get(source.name)
-        # An earlier master may have taken the setting with it, or this one may have been down when it was made.
-        await source.withdraw_routes()
-        if watch is None or watch.master != master or source.is_open:
+        if await _keep_out_of_routes(source, others) or watch is None or watch.master != master:
             watch = self._watches[source.name] = Watch(master, trio.current_time())
         watch.see(spans := await watched_queues(source))
-        homes = {topic: [one for one in others if one.takes(topic)] for topic in source.users_topics}
-        try:
-            await watch.timers.scan(source, spans[TIMER_TOPIC, 0], lambda left: session.report.status(f"reading timers: {left:,} to go"))
-            await watch.timers.move(source, homes, self._far_ms, partial(self._count_moved, TIMERS))
-        except TrmqError:
-            del self._watches[source.name]  # the same master may return with a shorter log, or a scanned record has expired
-            raise
-        if others:
-            await move_dead_letters(source, others[0], await unmoved(source, spans), partial(self._count_moved, DEAD_LETTERS))
+        if not (source.separates_routes or source.is_writable) and not self._is_closing:
+            await source.accept_sends()  # a pause or an earlier drain has left it read-only, so it refuses failed messages
+        async with lease_of(source, session.name) as lease:
+            move = Move(source, _peers(groups, source), lease, await session.absent(groups))
+            try:
+                await watch.timers.scan(source, spans[TIMER_TOPIC, 0], partial(_show_scan, session))
+                await self._move_timers(move, watch.timers, others)
+            except TrmqError:
+                del self._watches[source.name]  # the same master may return with a shorter log, or a scanned record has expired
+                raise
+            if others:
+                await move_dead_letters(move, others[0], await unmoved(source, spans), partial(self._count_moved, DEAD_LETTERS))
         remains = await remains_of(source, spans, watch.timers.by_topic())
         remains.counts[DEAD_LETTERS] = sum(map(len, (await unmoved(source, spans)).values()))
+        await self._broadcasters[source.name].look(source, spans)
+        if not self._options.force:
+            remains.counts[BROADCASTS] = sum(self._broadcasters[source.name].behind().values())
         return remains
+
+    async def _move_timers(self, move: Move, timers: PendingTimers, others: Sequence[BrokerGroup]) -> None:
+        homes = {topic: [one for one in others if one.takes(topic)] for topic in move.source.users_topics}
+        far, on_moved = timers.far(homes, self._far_ms()), partial(self._count_moved, TIMERS)
+        await timers.finish_moves(move, far, on_moved)
+        await timers.end_recalls(move.source, far, self._session.report.say)
+        await timers.move(move, homes, self._far_ms, on_moved)
 
     def _far_ms(self) -> float:
         return self._session.instance.host.wall_ms() + self._options.move_timers_after_s * 1000
@@ -212,26 +280,29 @@ class Drain:
     async def _conclude(self) -> None:
         groups, lines = await self._session.groups(self._names), []
         for name in self._names:
-            lines += await _left_behind(groups[name], self._watches[name].spans or {})
+            lines += await _left_behind(groups[name], self._watches[name].spans or {}, self._broadcasters[name])
             await set_mark(self._session.instance, name)
         if self._moved[TIMERS]:
-            lines.append(f"timers moved: {self._moved[TIMERS]:,}; their recall handles cancel them no more")
+            lines.append(f"timers moved: {self._moved[TIMERS]:,}; they cannot be recalled any more")
         if self._moved[DEAD_LETTERS]:
             lines.append(f"dead letters moved: {self._moved[DEAD_LETTERS]:,}")
         for line in [*lines, *(f"{name} is drained: stop its brokers, and run `trmq ha retire {name}`" for name in self._names)]:
             self._session.report.say(line)
 
 
-async def _left_behind(broker: BrokerGroup, spans: Spans) -> list[str]:
+async def _left_behind(broker: BrokerGroup, spans: Spans, broadcasters: Broadcasters) -> list[str]:
     """Sentences about messages that the drain has not waited for."""
     found, own, readers = [], broker.users_topics, await readers_of([broker])
     if unread := {topic for (topic, _), span in spans.items() if span and topic in own and topic not in readers}:
         found.append(f"warning: no consumer group has an offset in {listed(unread)}; their messages stay in {broker.name}")
-    for group in (await broker.tables.groups()).subscription_group_table:
-        if (await broker.tables.connections(group)).broadcasts:
-            found.append(
-                f"warning: no broker knows the lag of the broadcasting group {group}; let it catch up before you stop {broker.name}"
-            )
+    if behind := broadcasters.behind():
+        found.append(f"warning: the broadcasting members {listed(behind)} have not finished the messages of {broker.name}")
+    stopped = {group for group, online in (await broker.consumers()).items() if not online.client_ids}
+    if unknown := stopped.difference(broadcasters.lags, *readers.values()):
+        found.append(
+            f"warning: the groups {listed(unknown)} are stopped and have no offsets; if they broadcast, let them catch up before you stop "
+            f"{broker.name}"
+        )
     if given_up := await broker.span(CHECK_MAX_TOPIC, 0):
         found.append(f"warning: {len(given_up):,} transactions that had too many checks stay in {broker.name}, in {CHECK_MAX_TOPIC}")
     return found

@@ -8,7 +8,6 @@ route when the pause ends, and it does not matter that the broker groups end it 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 from enum import StrEnum
 
 import msgspec
@@ -16,16 +15,16 @@ import trio
 
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
-from trmq.errors import ConfigError, RemoteRefused, RequestTimeout
+from trmq.errors import ConfigError, RemoteRefused
 from trmq.message import PAUSED, WRITE
 from trmq.route.kv import ORDER_TOPICS
-from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable, TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import GroupLimit
 
 from .broker_group import BrokerGroup, Spans
+from .members import running_info
 from .readers import lags_of, readers_of
 from .session import LOOK_S, Groups, Session, listed
 
@@ -62,11 +61,9 @@ async def _orderly_groups(broker: BrokerGroup, names: Collection[str]) -> set[st
 
     async def ask_a_member(group: str) -> None:
         for client_id in (await broker.tables.connections(group)).client_ids[:1]:
-            with suppress(RemoteRefused, RequestTimeout):  # not every client reports its state
-                fields = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}
-                told = fastjson.loads((await broker.ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields)).body)
-                if (told.get("properties") or {}).get("PROP_CONSUMEORDERLY") == "true":
-                    found.add(group)
+            told = await running_info(broker, group, client_id)
+            if (told.get("properties") or {}).get("PROP_CONSUMEORDERLY") == "true":
+                found.add(group)
 
     await ask_together(set(names) - found, ask_a_member)
     return found
@@ -87,6 +84,22 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
                         f"nothing was changed: the pause of {topic} would last until the {state} group {group} has read it; "
                         "let that group run, or delete it"
                     )
+
+
+async def check_send_backs(broker: BrokerGroup) -> None:
+    """Raises `ConfigError` if a pause at Apache's broker could lose messages.
+
+    It pauses only by becoming read-only, and then refuses the messages that consumers fail. Go's client drops such a message."""
+    consumers = await broker.consumers()
+    if of_go := [group for group, online in consumers.items() if "GO" in online.languages and not online.broadcasts]:
+        cause, remedy = f"the Go consumers of {listed(of_go)} would drop them", "give --ordered ignore"
+    elif stopped := {lag.group for lag in await lags_of(broker, await broker.spans(broker.users_topics))} - {
+        group for group, online in consumers.items() if online.client_ids
+    }:
+        cause, remedy = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them", "start these groups first"
+    else:
+        return
+    raise ConfigError(f"nothing was changed: during a pause, Apache's {broker.name} refuses failed messages, and {cause}; {remedy}")
 
 
 async def check_order_flags(instance: Instance, topics: Collection[str]) -> None:

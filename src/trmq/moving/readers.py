@@ -6,9 +6,12 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from trmq.client.admin.group_states import GroupStates
+from trmq.client.admin.tables import Offsets
 from trmq.client.core.parallel import ask_together
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
-from trmq.wire.names import is_system_group
+from trmq.wire.group_state import GroupState
+from trmq.wire.names import is_system_group, retry_topic
+from trmq.wire.retention import RetentionRule
 
 from .broker_group import BrokerGroup, Spans
 
@@ -28,14 +31,21 @@ class Lag(NamedTuple):
 
 
 async def readers_of(brokers: Iterable[BrokerGroup]) -> Readers:
-    """The consumer groups that exist, and have an offset in each topic."""
+    """The consumer groups that exist, and have an offset in each topic; and those that it is kept for."""
     found: Readers = {}
     for broker in brokers:
         existing = (await broker.tables.groups()).subscription_group_table
         for topic, group in await broker.tables.offsets():
             if group in existing and not is_system_group(group):
                 found.setdefault(topic, set()).add(group)
+        for topic, group in _kept_for(broker):
+            found.setdefault(topic, set()).add(group)
     return found
+
+
+def _kept_for(broker: BrokerGroup) -> set[tuple[str, str]]:
+    """Topics, each with a group of its `--until-read`. Such a group need not exist yet."""
+    return {(topic, group) for topic, config in broker.topics.items() for group in RetentionRule.of(config.attributes).groups}
 
 
 async def give_offsets(broker: BrokerGroup, topics: Collection[str], readers: Mapping[str, Collection[str]]) -> None:
@@ -53,33 +63,57 @@ async def give_offsets(broker: BrokerGroup, topics: Collection[str], readers: Ma
     await ask_together(missing, lambda place: broker.tables.commit(*place))
 
 
-async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
-    """In the topics of `spans`. A running group has no lag in a topic that it has left. Dead letters are no lag."""
-    topics = {topic for topic, _ in spans if not topic.startswith(DLQ_PREFIX)}
+async def states_of(broker: BrokerGroup) -> list[GroupState] | None:
+    """Of the applications' groups. None if the broker does not count their lag itself."""
     states = await GroupStates(broker.admin._groups, broker.name, {0: broker.tables.address}).of_all() if broker.separates_routes else None
-    if states is None:
+    return None if states is None else [state for state in states if not is_system_group(state.group)]
+
+
+async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
+    """In the topics of `spans`. A running group has no lag in a topic that it has left. Dead letters are no lag.
+
+    Broadcasting members keep their own offsets: see `members`."""
+    topics = {topic for topic, _ in spans if not topic.startswith(DLQ_PREFIX) and topic in broker.topics}
+    if (states := await states_of(broker)) is None:
         return await _lags_by_offsets(broker, topics, spans)
-    return [
+    found = [
         Lag(state.group, topic.topic, queue.queue_id, queue.offset, queue.lag, queue.in_flight if queue.is_popped else 0)
         for state in states
         for topic in state.topics
         for queue in topic.queues
-        if queue.lag and topic.topic in topics and not is_system_group(state.group)
+        if queue.lag and topic.topic in topics
     ]
+    # A broker lists only the groups that exist.
+    if unlisted := _kept_for(broker) - {(topic.topic, state.group) for state in states for topic in state.topics}:
+        offsets, broadcasting = await broker.tables.offsets(), {state.group for state in states if state.broadcasts}
+        for topic, group in sorted(unlisted):
+            if topic in topics and group not in broadcasting:
+                found += _behind_offsets(broker, group, topic, offsets, spans)
+    return found
+
+
+def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offsets, spans: Spans) -> list[Lag]:
+    found = []
+    for queue_id in range(broker.topics[topic].read_queue_nums):
+        span = spans.get((topic, queue_id), range(0))
+        if (offset := max(offsets.get((topic, group), {}).get(queue_id, 0), span.start)) < span.stop:
+            found.append(Lag(group, topic, queue_id, offset, span.stop - offset))
+    return found
 
 
 async def _lags_by_offsets(broker: BrokerGroup, topics: Collection[str], spans: Spans) -> list[Lag]:
-    existing, found = (await broker.tables.groups()).subscription_group_table, list[Lag]()
-    for (topic, group), offsets in (await broker.tables.offsets()).items():
-        if topic in topics and group in existing and not is_system_group(group):
-            for queue_id in range(broker.topics[topic].read_queue_nums):
-                span = spans.get((topic, queue_id), range(0))
-                if (offset := max(offsets.get(queue_id, 0), span.start)) < span.stop:
-                    found.append(Lag(group, topic, queue_id, offset, span.stop - offset))
-    subscribed: dict[str, Collection[str]] = {}
-
-    async def ask(group: str) -> None:
-        subscribed[group] = (await broker.tables.connections(group)).topics
-
-    await ask_together({lag.group for lag in found}, ask)
-    return [lag for lag in found if not subscribed[lag.group] or lag.topic in subscribed[lag.group] or lag.topic.startswith(RETRY_PREFIX)]
+    offsets, committed, found = await broker.tables.offsets(), dict[str, set[str]](), list[Lag]()
+    for topic, group in offsets:
+        committed.setdefault(group, set()).add(topic)
+    for group, online in (await broker.consumers()).items():
+        if online.broadcasts and group not in committed:
+            continue
+        known = {*committed.get(group, ()), retry_topic(group)}
+        # A running group may not have committed yet, while it works on its first messages.
+        consumed = {*online.topics, *(topic for topic in known if topic.startswith(RETRY_PREFIX))} if online.topics else known
+        filters = {one.get("topic"): one for one in online.subscriptions}
+        for topic in sorted(consumed.intersection(topics)):
+            for lag in _behind_offsets(broker, group, topic, offsets, spans):
+                if await broker.selects_any(filters.get(topic, {}), lag.queue_id, range(lag.offset, lag.offset + lag.size)):
+                    found.append(lag)
+    return found

@@ -20,7 +20,8 @@ from .readers import lags_of
 
 LAG, RETRIES, DELAYS, TIMERS = "lag", "retries", "delays", "timers"
 TRANSACTIONS, POPPED, DEAD_LETTERS = "transactions", "popped", "dead letters"
-KINDS = LAG, RETRIES, DELAYS, TIMERS, TRANSACTIONS, POPPED, DEAD_LETTERS
+BROADCASTS = "broadcasts"
+KINDS = LAG, BROADCASTS, RETRIES, DELAYS, TIMERS, TRANSACTIONS, POPPED, DEAD_LETTERS
 POP_RECORD = "ck"
 """The tag of a pop in Apache's revive topic."""
 

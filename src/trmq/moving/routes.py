@@ -67,6 +67,9 @@ async def _check_order(session: Session, names: Collection[str], plan: Plan, cho
         )
     if ordered and choice is Ordered.pause:
         await order.check_pause(groups, ordered, [taker for topic in ordered for taker in change.takers(groups, topic)])
+        for name in change.closed:
+            if not groups[name].separates_routes:
+                await order.check_send_backs(groups[name])
     if ordered and choice is Ordered.ignore and not all(groups[name].separates_routes for name in change.closed):
         await order.check_order_flags(session.instance, ordered)
     return ordered
@@ -111,6 +114,8 @@ async def _apply(session: Session, groups: Groups, change: RouteChange, ordered:
             await groups[name].permit(topic, WRITE)
     for name in change.opened:
         await groups[name].open()
+    if paused:
+        await ask_together([broker for broker in leaving if not broker.separates_routes], BrokerGroup.refuse_sends)
     await ask_together([groups[name] for name in change.closed], BrokerGroup.withdraw_routes)
     for name, topics in change.new_homes.items():  # only now: Apache's brokers took sends until their routes were withdrawn
         for topic in sorted(set(topics).intersection(paused)):

@@ -16,6 +16,7 @@ from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 from trmq.wire.codes import ResponseCode
 
 from .broker_group import BrokerGroup
+from .marks import has_mark
 
 T = TypeVar("T")
 ROUTES_S = 35.0
@@ -43,6 +44,8 @@ class Session:
 
     def __init__(self, mq: Client, report: Reporter, routes_s: float = ROUTES_S) -> None:
         self.admin, self.instance, self.report, self.routes_s = mq.admin, mq.admin._instance, report, routes_s
+        self.name = self.instance.new_key()
+        """Tells this command from all others."""
         self._give_up_at = inf
 
     async def groups(self, needed: Collection[str] | None = None) -> dict[str, BrokerGroup]:
@@ -61,6 +64,11 @@ class Session:
             if name in failures:
                 raise failures[name]
         return found
+
+    async def absent(self, present: Collection[str]) -> list[str]:
+        """The other broker groups of the name servers' list, except those that were drained."""
+        known = await self.admin._groups.concerned()
+        return [name for name in sorted(known) if name not in present and not await has_mark(self.instance, name)]
 
     async def check_names(self, names: Collection[str]) -> None:
         known = await self.admin._broker_groups()

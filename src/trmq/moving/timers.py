@@ -1,7 +1,8 @@
 """`PendingTimers`: reads a broker's timer queue, and moves the timers that are far away to other broker groups.
 
-A timer is first copied, and then recalled. So an interruption loses none, and the next run finds the copy. Apache's broker and trmq's have
-the same records in that queue: timers, recalls, and *rolled* copies of both, which outlive the log's old files.
+A move has three steps: the broker refuses applications' recalls of the timer, the timer is copied, and the drain recalls it. So an
+interruption loses none, and the next run finds the copy. Apache's broker and trmq's have the same records in that queue: timers, recalls,
+and *rolled* copies of both, which outlive the log's old files.
 Source: ref:features#2.
 """
 
@@ -9,23 +10,29 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
+
+import trio
 
 from trmq import message as names
 from trmq.client.core.parallel import ask_together
 from trmq.errors import RemoteRefused
 from trmq.message import TIMER_TOPIC, MessageQueue, StoredMessage
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.recall import RecallHandle, first_offset
+from trmq.wire.limits import MOVED
+from trmq.wire.recall import MovedTimers, RecallHandle, first_offset
 
 from .broker_group import BrokerGroup
-from .copies import copy_once, send
+from .copies import CATCH_UP_S, CATCH_UP_STEP_S, Move, copy_once, has_copy, send, way_mark
+from .recalls import RECALLS, may_be_copied, refuse_recalls
 from .session import is_final
 
 SLOT_MS = 1000
 """The longest slot of a timer wheel. A timer is due within this time after its TIMER_OUT_MS."""
+RECALL_MS = 2000
+"""A timer that is due sooner cannot be recalled in time."""
 
 
 class Slot(NamedTuple):
@@ -51,6 +58,8 @@ class PendingTimers:
         self._scanned = 0
         self._timers: dict[Slot, dict[str, Timer]] = {}
         self._recalled_below: dict[Slot, float] = {}
+        self._unrecallable: set[Slot] = set()
+        self._without_copy: set[Slot] = set()
         self.obstacle = ""
         """Why the last `move` has left a far timer."""
 
@@ -95,34 +104,81 @@ class PendingTimers:
     def by_topic(self) -> Counter[str]:
         return Counter(timer.topic for timers in self._timers.values() for timer in timers.values())
 
+    def far(self, homes: Mapping[str, Sequence[BrokerGroup]], after_ms: float) -> list[Slot]:
+        """The timers that are due after this time, and can move to the `homes` of their topic."""
+        far = (slot for slot in self._timers if slot.out_ms > after_ms and slot.key)
+        return [slot for slot in far if all(homes.get(timer.topic) for timer in self._timers[slot].values())]
+
+    async def end_recalls(self, source: BrokerGroup, slots: Sequence[Slot], warn: Callable[[str], None]) -> None:
+        """Make the broker refuse the recalls of these timers, and read those that it has accepted until then."""
+        times_ms: dict[str, list[int]] = {}
+        for slot in slots:
+            for timer in () if slot in self._unrecallable else self._timers[slot].values():
+                times_ms.setdefault(timer.topic, []).append(slot.out_ms)
+        if not times_ms:
+            return
+        for topic, own in times_ms.items():
+            if await refuse_recalls(source, topic, MovedTimers(min(own), max(own), self._scanned)):
+                warn(f"warning: {source.name} now has {RECALLS}=false, because no recall reaches a moved timer; --undo leaves it so")
+        # The queue may not show an accepted recall yet. It does when it shows this later one, which cancels nothing.
+        last_ms, topic = max((max(own), topic) for topic, own in times_ms.items())
+        barrier, until = Slot(source.admin._instance.new_key(), last_ms), trio.current_time() + CATCH_UP_S
+        await _recall(source, topic, barrier)
+        while barrier not in self._recalled_below:
+            if trio.current_time() > until:
+                raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the timer queue of {source.name} is behind its log")
+            await trio.sleep(CATCH_UP_STEP_S)
+            await self.scan(source, await source.span(TIMER_TOPIC, 0), lambda left: None)
+        self._unrecallable.update(slots)
+
     async def move(
-        self,
-        source: BrokerGroup,
-        homes: Mapping[str, Sequence[BrokerGroup]],
-        after_ms: Callable[[], float],
-        on_moved: Callable[[int], None],
+        self, move: Move, homes: Mapping[str, Sequence[BrokerGroup]], after_ms: Callable[[], float], on_moved: Callable[[int], None]
     ) -> None:
-        """Move the timers that are due after `after_ms()`, each to one of the `homes` of its topic."""
+        """Move the timers of `end_recalls` that are still due after `after_ms()`, each to one of the `homes` of its topic."""
         self.obstacle = ""
 
         async def move_slot(slot: Slot) -> None:
-            timers = list(self._timers[slot].values())
-            if slot.out_ms <= after_ms() or not slot.key or not all(homes.get(timer.topic) for timer in timers):
+            await trio.lowlevel.checkpoint()
+            if slot.out_ms <= after_ms():
                 return
+            await move.lease.hold()
             try:
-                for timer in timers:
-                    await _copy(source, timer, slot, homes[timer.topic])
-                for topic in {timer.topic for timer in timers}:
-                    await _recall(source, topic, slot)
+                with trio.CancelScope(shield=True):  # Ctrl-C, or the failure of another timer, must not leave this one in two groups
+                    for timer in self._timers[slot].values():
+                        await _copy(move, timer, slot, homes[timer.topic])
+                    on_moved(await self._give_up(move.source, slot))
             except RemoteRefused as error:
                 if not is_final(error):
                     raise
                 self.obstacle = error.remark or str(error)  # such as a shorter timerMaxDelaySec; the other timers can still move
-                return
-            del self._timers[slot]
-            on_moved(len(timers))
 
-        await ask_together([slot for slot in self._timers if slot.out_ms > after_ms()], move_slot)
+        await ask_together([slot for slot in self.far(homes, after_ms()) if slot in self._unrecallable], move_slot)
+
+    async def finish_moves(self, move: Move, far: Collection[Slot], on_moved: Callable[[int], None]) -> None:
+        """Recall the timers that an interrupted drain has copied, except the `far` ones, which `move` handles."""
+        source, own = move.source, move.source.users_topics
+
+        async def finish(slot: Slot) -> None:
+            if slot.out_ms <= source.admin._instance.host.wall_ms() + RECALL_MS:
+                return
+            for timer in self._timers[slot].values():
+                if timer.topic not in own or not may_be_copied(source, timer.topic, slot.out_ms):
+                    return
+                record = await _record_of(source, timer)
+                if not await has_copy(move, record, _origin(source, record, slot)):
+                    self._without_copy.add(slot)
+                    return
+            on_moved(await self._give_up(source, slot))
+
+        staying = (self._timers.keys() - self._without_copy).difference(far)
+        await ask_together(sorted((slot for slot in staying if slot.key), key=lambda slot: (slot.out_ms, slot.key)), finish)
+
+    async def _give_up(self, source: BrokerGroup, slot: Slot) -> int:
+        """Recall the originals, and return their number."""
+        for topic in sorted({timer.topic for timer in self._timers[slot].values()}):
+            await _recall(source, topic, slot)
+        self._unrecallable.discard(slot)
+        return len(self._timers.pop(slot))
 
 
 def _identity(record: StoredMessage) -> str:
@@ -131,19 +187,22 @@ def _identity(record: StoredMessage) -> str:
     return f"{properties.get(names.REAL_TOPIC)}:{properties.get(names.REAL_QID)}:{record.born_ms}:{record.body_crc}"
 
 
-async def _copy(source: BrokerGroup, timer: Timer, slot: Slot, homes: Sequence[BrokerGroup]) -> None:
-    target = homes[zlib.crc32(slot.key.encode()) % len(homes)]  # a repeated run must look for the copy in the same group
-    record = await _record_of(source, timer)
+def _origin(source: BrokerGroup, record: StoredMessage, slot: Slot) -> str:
+    """A timer may leave this group twice. The copy of its first stay has been recalled since, and must not count."""
+    return f"{source.name}:{slot.out_ms}:{_identity(record)}{way_mark(record.properties.get(names.MOVED_FROM, ''))}"
+
+
+async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGroup]) -> None:
+    target = homes[zlib.crc32(slot.key.encode()) % len(homes)]
+    record = await _record_of(move.source, timer)
     asked = record.properties.get(names.TIMER_DELIVER_MS, "")
     due_ms = int(asked) if asked.isdecimal() and 0 < int(asked) - slot.out_ms <= SLOT_MS else slot.out_ms + SLOT_MS
     if not target.separates_routes:
         due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
     queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums
-    # A timer may leave this group twice. The copy of its first stay has been recalled since, and must not count.
-    way_here = zlib.crc32(record.properties.get(names.MOVED_FROM, "").encode())
-    origin = f"{source.name}:{slot.out_ms}:{_identity(record)}:{way_here}"
+    queue, origin = MessageQueue(timer.topic, target.name, queue_id), _origin(move.source, record, slot)
     with target.naming(f"a timer of {timer.topic}"):
-        await copy_once(target, MessageQueue(timer.topic, target.name, queue_id), record, origin, due_ms)
+        await copy_once(move, target, queue, record, origin, {names.TIMER_DELIVER_MS: str(due_ms)})
 
 
 async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
@@ -158,14 +217,14 @@ async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
 async def _recall(source: BrokerGroup, topic: str, slot: Slot) -> None:
     """Apache's brokers refuse RECALL_MESSAGE by default. But any broker with timers takes the record of a recall as a message."""
     with source.naming(f"the recall of a timer of {topic}"):
-        if source.config.get("recallMessageEnable") == "true":
+        if source.config.get(RECALLS) == "true":
             handle = RecallHandle(topic, source.name, slot.out_ms, slot.key).encode()
-            await source.ask(RequestCode.RECALL_MESSAGE, {"topic": topic, "recallHandle": handle})
+            await source.ask(RequestCode.RECALL_MESSAGE, {"topic": topic, "recallHandle": handle, MOVED: "true"})
             return
         with_topic = source.config.get("appendTopicForTimerDeleteKey")
         # Before that key existed, some releases of Apache compared the topic too, and others did not.
         keys = {"true": [f"{topic}+{slot.key}"], "false": [slot.key]}.get(with_topic or "", [slot.key, f"{topic}+{slot.key}"])
-        # While it is drained, Apache's broker refuses sends to a topic with order=true. It takes a recall in any topic.
+        # While it is read-only, Apache's broker refuses sends to a topic with order=true. It takes a recall in any topic.
         via = source.name if source.topics[topic].order and not source.separates_routes else topic
         for key in keys:
             properties = {names.TIMER_DEL_UNIQKEY: key, names.TIMER_DELIVER_MS: str(slot.out_ms + 1)}

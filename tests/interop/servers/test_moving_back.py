@@ -1,12 +1,16 @@
-"""What the drain must know about Apache's broker in particular: its pops, its recalls, and the way back to it."""
+"""What the drain must know about Apache's broker in particular: its pops, send-backs and recalls, and the way back to it."""
 
+import pytest
 import trio
 
 import trmq
 from interop.moving import WITH_TIMERS, site
+from trmq.client.admin.tables import BrokerTables
+from trmq.errors import ConfigError, RemoteRefused
 from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups
+from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
 from trmq.survey.waiting import pending_timers
+from trmq.wire.codes import RequestCode
 from trmq_lab.moving_shop import Lines
 
 ROUTES_S = 3
@@ -17,7 +21,7 @@ async def shows(lines, words):
         await trio.sleep(0.1)
 
 
-async def story(namesrv, start_trmq):
+async def pop_and_timer(namesrv, start_trmq):
     async def timers():
         return [(row["broker"], *row["keys"]) for row in (await pending_timers(mq, "orders"))["rows"]]
 
@@ -53,7 +57,43 @@ async def story(namesrv, start_trmq):
         assert await timers() == [("trmq-a", "far")]
 
 
-def test_a_drain_waits_for_a_pop_and_a_timer_moves_back_and_forth(tmp_path):
+async def send_back_and_recall(namesrv, start_trmq):
+    """Go's client takes any answer to a send-back for a success."""
+    async with trmq.connect(namesrv) as mq, mq.producer() as producer:
+        await mq.admin.create_topic("orders", queues=1)
+        await mq.admin.create_topic("archive", perm=4)
+        await mq.admin.create_topic("steps", queues=1, order=True)
+        address, session = (await mq.admin.masters())[0].address, Session(mq, lines := Lines(), ROUTES_S)
+        tables = BrokerTables(session.instance, address)
+        await mq.admin.update_broker_config(address, {"recallMessageEnable": "true"})
+        await mq.admin.create_group("billing")
+        await mq.admin.create_topic("%RETRY%billing", queues=1)
+        await tables.commit("billing", "orders", 0, 0)
+        far, failed = await producer.send("orders", b"far", delay=86_400), await producer.send("orders", b"failed")
+        await trio.to_thread.run_sync(start_trmq)
+        await add_group(session, "trmq-a", ordered=Ordered.later)
+        before = (await tables.topics()).topic_config_table
+        with pytest.raises(ConfigError, match="stopped groups billing may have Go consumers"):
+            await drain_groups(session, ["broker-a"], DrainOptions(Ordered.pause))
+
+        async with mq.consumer("orders", group="billing"), trio.open_nursery() as nursery:
+            nursery.start_soon(drain_groups, session, ["broker-a"], DrainOptions(Ordered.pause))
+            await shows(lines, "lag 1")
+            nursery.cancel_scope.cancel()
+        for topic in "orders", "%RETRY%billing":
+            assert {queue.broker_name for queue in (await mq.admin.route(topic)).publish} == {"trmq-a"}
+        fields = {"group": "billing", "offset": str(int(failed.offset_message_id[-16:], 16)), "delayLevel": "0", "maxReconsumeTimes": "16"}
+        await session.instance.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
+        with pytest.raises(RemoteRefused, match="recall failed"):
+            await producer.recall(far)
+
+        await undo_drain(session, ["broker-a"], Ordered.ignore)
+        after = (await tables.topics()).topic_config_table
+        assert [topic for topic in ("orders", "archive", "%RETRY%billing") if after[topic] != before[topic]] == []
+
+
+@pytest.mark.parametrize("story", [pop_and_timer, send_back_and_recall])
+def test_a_drain_of_apaches_broker(tmp_path, story):
     with site(tmp_path, "trmq") as cluster:
 
         def start(name, kind):

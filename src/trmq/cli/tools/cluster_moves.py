@@ -70,7 +70,8 @@ def drain_cluster(
     move_timers_after
         Timers that are due later than in so many seconds move to other groups, and cannot be recalled then. The others are waited for.
     force
-        Go on although the groups have static, compaction or lite topics, or keep messages in RocksDB.
+        Go on although the groups have static, compaction or lite topics, or keep messages in RocksDB, or the others have no key index.
+        Do not wait for broadcasting consumers.
     route_seconds
         How long your clients may keep an old route.
     """

@@ -1,0 +1,94 @@
+"""What only the members of a consumer group know: whether they consume in order, and how far each broadcasting one has come."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from trmq.client.core.parallel import ask_together
+from trmq.errors import RemoteProtocolError, RemoteRefused, RequestTimeout
+from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.wire import fastjson
+from trmq.wire.codes import RequestCode
+
+from .broker_group import BrokerGroup, Spans
+from .readers import Lag, states_of
+from .session import LOOK_S
+
+EMPTY_REPORTS_S = 12.0
+"""For ten seconds soon after its first message, Go's client cannot encode its statistics, and reports nothing."""
+
+
+async def running_info(broker: BrokerGroup, group: str, client_id: str) -> dict[str, Any]:
+    """Empty if the member does not report its state. Not every client does."""
+    fields, until = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}, trio.current_time() + EMPTY_REPORTS_S
+    with suppress(RemoteRefused, RequestTimeout, RemoteProtocolError):
+        while not (body := (await broker.ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields)).body):
+            if trio.current_time() >= until:
+                return {}
+            await trio.sleep(LOOK_S)
+        if isinstance(told := fastjson.loads(body), dict):
+            return told
+    return {}
+
+
+class Broadcasters:
+    """The broadcasting members that a drain has seen at one broker group."""
+
+    def __init__(self) -> None:
+        self.lags: dict[str, dict[str, list[Lag]]] = {}
+        """By consumer group and client id."""
+
+    async def look(self, broker: BrokerGroup, spans: Spans) -> None:
+        """A member that has left with a lag keeps it until one joins, because a restart changes the client id."""
+        online = await _broadcasting_members(broker)
+        found: dict[str, dict[str, list[Lag]]] = {group: {} for group in online}
+
+        async def ask(member: tuple[str, str]) -> None:
+            group, client_id = member
+            found[group][client_id] = await _lags_of_member(broker, group, client_id, spans)
+
+        await ask_together([(group, client_id) for group, client_ids in online.items() for client_id in client_ids], ask)
+        for group, members in found.items():
+            before = self.lags.get(group, {})
+            joined = len(members.keys() - before.keys())
+            gone = sorted(before.keys() - members.keys(), key=lambda client_id: (bool(before[client_id]), client_id))
+            members |= {client_id: before[client_id] for client_id in gone[joined:]}
+        self.lags = {group: members for group, members in found.items() if members}
+
+    def behind(self) -> dict[str, int]:
+        """The lag of each member that has one, under its description."""
+        return {
+            f"{client_id} of group {group}": sum(lag.size for lag in lags)
+            for group, members in self.lags.items()
+            for client_id, lags in members.items()
+            if lags
+        }
+
+
+async def _broadcasting_members(broker: BrokerGroup) -> Mapping[str, Collection[str]]:
+    """Their client ids, for each group that exists."""
+    if (states := await states_of(broker)) is None:
+        return {group: online.client_ids if online.broadcasts else () for group, online in (await broker.consumers()).items()}
+    found = {state.group: [member.client_id for member in state.members if member.broadcasts] for state in states}
+    # A state lists only the first members of a large group.
+    return found | {state.group: (await broker.tables.connections(state.group)).client_ids for state in states if state.broadcasts}
+
+
+async def _lags_of_member(broker: BrokerGroup, group: str, client_id: str, spans: Spans) -> list[Lag]:
+    """A member has read nothing of a queue that it does not report."""
+    told, found = await running_info(broker, group, client_id), []
+    for subscription in told.get("subscriptionSet") or (await broker.tables.connections(group)).subscriptions:
+        topic = subscription.get("topic")
+        if topic not in broker.topics or topic.startswith(RETRY_PREFIX):
+            continue
+        for queue_id in range(broker.topics[topic].read_queue_nums):
+            span = spans.get((topic, queue_id), range(0))
+            reported = (told.get("mqTable") or {}).get(MessageQueue(topic, broker.name, queue_id), {})
+            unfinished = range(max(span.start, int(reported.get("commitOffset", 0))), span.stop)
+            if await broker.selects_any(subscription, queue_id, unfinished):
+                found.append(Lag(group, topic, queue_id, unfinished.start, len(unfinished)))
+    return found

@@ -1,0 +1,84 @@
+"""What a new broker group needs beside topics and consumer groups: the keys of `trmq config set`, and the same access control."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from trmq.client.admin.access import by_broker_group
+from trmq.config.updates import GROUP_KEYS, PATH, read_updates
+from trmq.errors import ConfigError
+from trmq.wire.codes import RequestCode
+
+from .broker_group import ANNOUNCE, PERMISSION, BrokerGroup
+from .session import listed
+
+SEEN_BY_CLIENTS = (
+    *("maxMessageSize", "messageDelayLevel", "enablePropertyFilter", "timerMaxDelaySec", "traceTopicEnable"),
+    *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "authenticationEnabled", "fileReservedTime"),
+)
+"""With another value of these keys, applications see the new group behave differently."""
+COPIED = GROUP_KEYS - {PERMISSION, ANNOUNCE}
+"""The other two say whether one group is in use."""
+AUTHENTICATION, AUTHORIZATION = "authenticationEnabled", "authorizationEnabled"
+
+
+async def copy_settings(new: BrokerGroup, models: Sequence[BrokerGroup]) -> dict[str, str]:
+    """Copy the keys that a command has set in the `models`, if these agree and no command has set it in `new`. Returns the changes."""
+    keys = {key for model in models for key in await _set_by_command(model)} - await _set_by_command(new)
+    agreed = {key: models[0].config[key] for key in sorted(keys) if len({model.config.get(key) for model in models}) == 1}
+    if changes := {key: value for key, value in agreed.items() if new.config.get(key, value) != value}:
+        with new.naming(f"the settings {listed(changes)}"):
+            await new.configure(changes)
+    return changes
+
+
+async def _set_by_command(broker: BrokerGroup) -> set[str]:
+    """Apache's broker writes such a change into its file."""
+    if not broker.separates_routes:
+        return set()
+    updates = read_updates((await broker.ask(RequestCode.TRMQ_GET_TABLE, {"path": PATH})).body)
+    return {key for key, update in updates.items() if key in COPIED and broker.config.get(key) == update.value}
+
+
+def differences(new: BrokerGroup, models: Sequence[BrokerGroup]) -> Iterator[str]:
+    """A warning for each key that matters and differs."""
+    for key in sorted(COPIED.union(SEEN_BY_CLIENTS).intersection(new.config)):
+        if other := next((model for model in models if model.config.get(key, new.config[key]) != new.config[key]), None):
+            yield f"warning: {key} is {new.config[key]} in {new.name}, but {other.config[key]} in {other.name}"
+
+
+async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+    """Raises `ConfigError` if the new group would refuse the applications, or allow them more than the others do.
+
+    No broker tells a password, so users cannot be copied."""
+    for key in AUTHENTICATION, AUTHORIZATION:
+        if new.config.get(key) == "false" and all(model.config.get(key) == "true" for model in models):
+            raise ConfigError(f"nothing was changed: {new.name} would allow what {models[0].name} forbids; start it with {key}=true")
+    guarded = [model for model in models if model.config.get(AUTHENTICATION) == "true"]
+    if new.config.get(AUTHENTICATION) != "true" or not guarded:
+        return
+    has_rates = all(one.separates_routes for one in (new, *guarded))
+    has_policies = all(one.config.get(AUTHORIZATION) == "true" for one in (new, *guarded))
+    present, *wanted = [await _accounts(one, has_rates=has_rates, has_policies=has_policies) for one in (new, *guarded)]
+    for model, accounts in zip(guarded, wanted, strict=True):
+        if missing := accounts.keys() - present.keys():
+            problem = f"lacks the users {listed(missing)}"
+        elif unlike := [name for name in accounts if all(present[name] != theirs.get(name) for theirs in wanted)]:
+            problem = f"has other rights or limits for the users {listed(unlike)}"
+        else:
+            continue
+        raise ConfigError(
+            f"nothing was changed: {new.name} {problem}; run `trmq user export -b {model.name} > users.json` "
+            f"and `trmq user apply users.json -b {new.name} --passwords FILE`"
+        )
+
+
+async def _accounts(broker: BrokerGroup, *, has_rates: bool, has_policies: bool) -> dict[str, set[object]]:
+    """By user: the facts that decide what it may do."""
+    access = (await by_broker_group(broker.admin.access, None, broker.name))[broker.name]
+    users = {user.name: user for user in await access.users()}
+    found: dict[str, set[object]] = {name: {(user.is_super, user.enabled, has_rates and user.send_rate)} for name, user in users.items()}
+    for one in await access.permissions() if has_policies else ():
+        if one.user in users and not users[one.user].is_super:
+            found[one.user].add((one.resource, frozenset(one.actions), one.allows, frozenset(one.source_ips), one.is_default))
+    return found
