@@ -12,6 +12,8 @@ from trmq.moving import Session, add_group, timers, undo_drain
 from trmq.wire.recall import MOVED_TIMERS
 from trmq_lab.moving_shop import Lines
 
+pytestmark = pytest.mark.slow
+
 
 async def die_before_the_recall(mq, monkeypatch):
     async def lost(*arguments):

@@ -13,6 +13,8 @@ from trmq.moving import readers
 from trmq.wire.command import encode_response
 from trmq.wire.retention import UNTIL_READ
 
+pytestmark = pytest.mark.slow
+
 
 async def lag_of(mq, group):
     return sum(queue.lag for queue in await mq.admin.progress(group))
