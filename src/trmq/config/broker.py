@@ -138,6 +138,7 @@ class BrokerConfig(ServerConfig):
     authentication_whitelist: str = f.codes("request codes that need no signature, separated by ','")
     authorization_whitelist: str = f.codes("request codes that need no policy, separated by ','")
     signature_nonce_required: bool = f.flag(False, "refuse signatures that can be replayed, which are those of all but trmq's clients")
+    bind_replies_to_user: bool = f.flag(False, "mark each request, so that only its user gets the reply; all brokers must know this key")
     admin_listen_port: int = f.whole(0, "the only port that serves admin commands; 0: all ports do", 0, 65535)
     admin_bind_address: str = f.text("", "address of that port; empty: bindAddress")
     admin_requests: str = f.codes("request codes that only adminListenPort serves; empty: all changes, and all about users")
@@ -315,6 +316,8 @@ class BrokerConfig(ServerConfig):
             if self.authorization_enabled or self.signature_nonce_required or first is not None:
                 keys = "authorizationEnabled, signatureNonceRequired and initAuthenticationUser"
                 return f"{keys} protect nothing without authenticationEnabled=true: set that, or remove them"
+            if self.bind_replies_to_user:
+                return "bindRepliesToUser protects nothing without authenticationEnabled=true: set that, or remove it"
         elif inner is None:
             return "authenticationEnabled=true needs innerClientAuthenticationCredentials: set it, to one value for all brokers of a group"
         elif first is not None and first.access_key == inner.access_key and first != inner:

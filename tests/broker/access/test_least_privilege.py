@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pytest
+import trio
 from trio.testing import MockClock
 
 from broker.harness import running
 from broker.popping import ack, change, pop
 from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing, user
+from trmq.broker.access import client_ids
 from trmq.common.record import decode_records
 from trmq.message import TRACE_TOPIC, decode_properties
 from trmq.wire.codes import RequestCode
@@ -54,7 +56,7 @@ async def test_another_user_cannot_take_over_the_replies_of_a_connected_client(a
 
 async def test_a_reply_goes_to_the_user_who_asked_although_another_has_taken_the_client_id(autojump_clock: MockClock) -> None:
     """The broker of the reply has never seen the request, as after a restart or in another broker group."""
-    async with running(**SECURED) as lab:
+    async with running(**SECURED, bind_replies_to_user=True) as lab:
         root, shop = await signing(lab, ROOT), await member(lab, "shop", "Topic:T Pub")
         await root.send("T")
         await shop.send("T", b"request", TO_CLIENT)
@@ -72,6 +74,45 @@ async def test_a_reply_goes_to_the_user_who_asked_although_another_has_taken_the
         await root.send("C_REPLY_TOPIC", b"secret", to_requester, REPLY)
         assert thief.told == []
         assert [decode_properties(push.ext["properties"])["REPLY_TO_CLIENT"] for push in shop.told] == [shop.name]
+
+
+@pytest.mark.parametrize(
+    ("binds", "more"),
+    [(False, {}), (True, {"CLUSTER": "C"}), (True, {"RETRY_TOPIC": "T"}), (True, {"TRMQ_MOVED_FROM": "a"})],
+    ids=["default", "forwarded", "retried", "moved"],
+)
+async def test_a_request_gets_no_mark_by_default_or_from_a_resend(autojump_clock: MockClock, binds: bool, more: dict[str, str]) -> None:
+    async with running(**SECURED | ({"bind_replies_to_user": True} if binds else {})) as lab:
+        root, shop = await signing(lab, ROOT), await member(lab, "shop")
+        await shop.heartbeat("", producer="p")
+        await root.send("T", b"request", TO_CLIENT | more)
+        (request,) = decode_records((await root.pull("T")).body)
+        assert request.properties["REPLY_TO_CLIENT"] == shop.name
+
+
+@pytest.mark.parametrize(("name", "after_s", "replies"), [("shop", 60, 1), ("other", 60, 0), ("other", client_ids.RESERVED_S + 1, 1)])
+async def test_a_client_id_stays_reserved_after_a_disconnect(autojump_clock: MockClock, name: str, after_s: float, replies: int) -> None:
+    async with running(**SECURED) as lab:
+        await member(lab, "other")
+        shop = await member(lab, "shop")
+        await shop.heartbeat("", producer="p")
+        shop.conn.close_soon("the network fails")
+        await trio.sleep(after_s)
+        root, successor = await signing(lab, ROOT), await signing(lab, user(name))
+        await successor.heartbeat("", producer="p")
+        await root.send("C_REPLY_TOPIC", b"secret", TO_CLIENT, REPLY)
+        assert len(successor.told) == replies
+
+
+def test_a_user_with_too_many_client_ids_pushes_out_none_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_ids, "IDS_OF_USER_MAX", 2)
+    ids, later = client_ids.ClientIds(), client_ids.RESERVED_S
+    ids.reserve("a", "shop", 0)
+    for client_id in "bbcd":
+        ids.reserve(client_id, "greedy", 0)
+    assert [ids.owner(client_id, 1) for client_id in "abcd"] == ["shop", "greedy", "greedy", None]
+    ids.reserve("d", "greedy", later)
+    assert ids.owner("d", later) == "greedy"
 
 
 async def test_only_a_super_user_replicates_also_without_policies(autojump_clock: MockClock) -> None:

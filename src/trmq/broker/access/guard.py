@@ -29,6 +29,7 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command
 from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
 
+from .client_ids import ClientIds
 from .policy import SUPER, Need, on_topic
 from .users import Account, UserTable
 
@@ -58,6 +59,8 @@ class Guard:
         self._needs_stamp = config.signature_nonce_required
         self.unsigned_codes, self.open_codes = parse_codes(config.authentication_whitelist), parse_codes(config.authorization_whitelist)
         self.sessions: dict[Connection, Session] = {}
+        self.client_ids = ClientIds()
+        self.marks_requests = config.bind_replies_to_user
         self._refused, self._untold = Counter[str](), Counter[str]()
         self._quiet_until: dict[str, float] = {}
         self.of_groups = GroupRefusals()
@@ -167,10 +170,18 @@ class Guard:
         names = self.sessions[conn].subscribers if conn in self.sessions else ()
         return any(allows(self._users.account(name), on_topic(actions, topic), conn) for name in names)
 
-    def is_of_another_user(self, conn: Connection | None, command: Command) -> bool:
-        """Whether `conn` is open, and only other users than that of the request have sent heartbeats on it."""
-        caller = self.caller(command) if conn in self.sessions else None
-        return conn is not None and caller is not None and caller.user.name not in self.sessions[conn].subscribers
+    def claim_client_id(self, client_id: str, holder: Connection | None, heartbeat: Command) -> bool:
+        """Reserve the id for the heartbeat's user. False if it is another user's. `holder` is the connection that gets its replies."""
+        if (caller := self.caller(heartbeat)) is None:
+            return True
+        user, now = caller.user.name, trio.current_time()
+        if holder is not None and holder in self.sessions:
+            granted = user in self.sessions[holder].subscribers
+        else:
+            granted = self.client_ids.owner(client_id, now) in (None, user)
+        if granted:
+            self.client_ids.reserve(client_id, user, now)
+        return granted
 
     def _disconnect(self, name: str) -> None:
         for conn, session in self.sessions.items():

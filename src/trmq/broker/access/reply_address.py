@@ -1,14 +1,17 @@
 """Ties the reply to the user who sent the request. A client chooses its id freely, so the id alone proves nothing.
 
-The broker appends a *mark* of the user to the request's REPLY_TO_CLIENT. Each replier copies that property into its reply. So any broker
-knows whose reply it is without a table, also after a restart or a failover.
+With `bindRepliesToUser`, the broker appends a *mark* of the user to the request's REPLY_TO_CLIENT. Each replier copies that property into
+its reply. So any broker knows whose reply it is without a table, also after a restart or a failover. Marks are understood without the key
+too. It is off by default, because Apache's brokers and older ones of trmq would take the mark for a part of the client id.
 """
 
 from __future__ import annotations
 
 import hashlib
 
-from trmq.message import NAME_SEPARATOR, PROPERTY_SEPARATOR, property_of
+import trio
+
+from trmq.message import CLUSTER, DEAD_LETTER_ID, MOVED_FROM, NAME_SEPARATOR, PROPERTY_SEPARATOR, RETRY_TOPIC, property_of
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.reply import REPLY_TO_CLIENT
@@ -16,6 +19,8 @@ from trmq.wire.reply import REPLY_TO_CLIENT
 from .guard import Guard
 
 BEFORE_MARK = "#trmq-user:"
+OF_A_COPY = (CLUSTER, RETRY_TOPIC, DEAD_LETTER_ID, MOVED_FROM)
+"""A message that is sent with one of these properties has been stored before."""
 
 
 def user_mark(guard: Guard, command: Command) -> str:
@@ -31,14 +36,23 @@ def may_be_request(send: Command) -> bool:
 
 
 def mark_request(guard: Guard, send: Command) -> None:
-    """Change the send's properties. A request that is forwarded, retried or moved by another user keeps its first mark."""
+    """Change the send's properties. A request that is forwarded, retried or moved by another user keeps its mark, or stays without one."""
     for field in "i", "properties":
         properties = send.ext.get(field, "")
         address = property_of(properties, REPLY_TO_CLIENT)
-        if address and BEFORE_MARK not in address and (mark := user_mark(guard, send)):
+        if address and BEFORE_MARK not in address and _is_requester(guard, send, address, properties) and (mark := user_mark(guard, send)):
             pair = REPLY_TO_CLIENT + NAME_SEPARATOR + address
             ended = properties.removesuffix(PROPERTY_SEPARATOR) + PROPERTY_SEPARATOR
             send.ext[field] = ended.replace(pair + PROPERTY_SEPARATOR, pair + BEFORE_MARK + mark + PROPERTY_SEPARATOR)
+
+
+def _is_requester(guard: Guard, send: Command, client_id: str, properties: str) -> bool:
+    """The client id alone cannot decide: after a failover, a request may come before its client's first heartbeat."""
+    if not any(name in properties and property_of(properties, name) for name in OF_A_COPY):
+        return True
+    # A service may give its own request the properties of a message that it has received.
+    caller = guard.caller(send)
+    return caller is not None and guard.client_ids.owner(client_id, trio.current_time()) == caller.user.name
 
 
 def requester_of(guard: Guard, address: str) -> tuple[str, str]:

@@ -74,7 +74,7 @@ class Gate:
             account = guard.authenticate(conn, command)
             if code in self._subscribing:
                 guard.sessions[conn].subscribers.add(account.user.name)
-            if code in SEND_CODES and may_be_request(command):
+            if guard.marks_requests and code in SEND_CODES and may_be_request(command):
                 mark_request(guard, command)
             if not account.user.is_super and code in self._rules and code not in guard.open_codes:
                 rule = self._rules[code]
@@ -98,7 +98,7 @@ class Gate:
             return False
         if code in SEND_CODES and self._broker.send_limits.limited_sender(command) is not None:  # the kernel counts nothing
             return False
-        if code in SEND_CODES and may_be_request(command):  # the kernel would store it without its user's mark
+        if guard.marks_requests and code in SEND_CODES and may_be_request(command):  # the kernel would store it without its user's mark
             return False
         if code in self._subscribing:
             guard.sessions[conn].subscribers.add(account.user.name)
