@@ -35,11 +35,11 @@ class Authority:
         Path(key).write_bytes(secret.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))  # Java reads only this form
         return certificate, key
 
-    def revocation_list(self, *certificates: str) -> bytes:
+    def revocation_list(self, *certificates: str, expired: bool = False) -> bytes:
         """A list in PEM format that revokes the certificates at these paths."""
         own, yesterday = x509.load_pem_x509_certificate(self._ca.cert_pem.bytes()), datetime.now(UTC) - timedelta(days=1)
         draft = x509.CertificateRevocationListBuilder().issuer_name(own.subject)
-        draft = draft.last_update(yesterday).next_update(yesterday + timedelta(days=7))
+        draft = draft.last_update(yesterday).next_update(yesterday + timedelta(hours=1 if expired else 7 * 24))
         for path in certificates:
             number = x509.load_pem_x509_certificate(Path(path).read_bytes()).serial_number
             draft = draft.add_revoked_certificate(x509.RevokedCertificateBuilder().serial_number(number).revocation_date(yesterday).build())

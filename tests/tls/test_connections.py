@@ -6,6 +6,7 @@ import hmac
 import random
 import shutil
 import ssl
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -22,12 +23,18 @@ from trmq.config import NamesrvConfig
 from trmq.remoting import RemotingClient
 from trmq.route.service import NameServer
 from trmq.sim.world import World
-from trmq.tls import accepting, client_host, contexts, server_host
+from trmq.tls import accepting, client_host, contexts, server_host, trust_watch
 from trmq.tls.stream import RECORD_BYTES
 from trmq.wire.codes import RequestCode
 
 IP = "10.9.0.1"
 ADDRESS = (IP, 9876)
+
+
+@pytest.fixture(autouse=True)
+def patient_with_files(monkeypatch):
+    """A busy machine must not look like a volume that hangs."""
+    monkeypatch.setattr(trust_watch, "WAIT_S", 60.0)
 
 
 @attrs.define
@@ -156,8 +163,59 @@ async def test_only_the_client_that_is_no_longer_trusted_loses_its_connection(au
         trust.write_bytes(own + other + lists if how == "revoked" else own)
         await trio.sleep(2)
         assert [await port.ask(client) == "ok" for client in clients] == [True, True, False]
-        assert "it refuses the certificate" in await port.ask(stolen)
+        assert await port.ask(stolen) != "ok"
         assert await port.ask(ca.client()) == "ok"
+
+
+@pytest.mark.parametrize("expired", [False, True])
+async def test_a_list_of_one_authority_refuses_only_what_it_revokes(autojump_clock, ca, other_ca, tmp_path, caplog, expired):
+    trust, stolen, foreign = tmp_path / "trust.pem", ca.client(), attrs.evolve(other_ca.client(), trust=ca.path)
+    revoked = ca.revocation_list(stolen.certificate, foreign.certificate, expired=expired)  # two authorities may use one serial number
+    trust.write_bytes(Path(ca.path).read_bytes() + Path(other_ca.path).read_bytes() + revoked)
+    async with serving(**ca.mutual(IP, tls_trust_path=str(trust))) as port:
+        assert [await port.ask(tls) == "ok" for tls in (ca.client(), foreign, stolen)] == [True, True, False]
+    assert "its certificate is revoked" in caplog.text
+
+
+async def test_an_authority_may_have_the_label_that_openssl_gives_trusted_ones(autojump_clock, ca, tmp_path):
+    trust = tmp_path / "trust.pem"
+    trust.write_text(Path(ca.path).read_text().replace(" CERTIFICATE", " TRUSTED CERTIFICATE"))
+    async with serving(**ca.server(IP)) as port:
+        assert await port.ask(Tls(trust=trust)) == "ok"
+
+
+async def test_a_revocation_applies_while_the_key_of_the_server_cannot_be_loaded(autojump_clock, ca):
+    keys, trust, stolen = ca.mutual(IP), Path(ca.path), ca.client()
+    async with serving(**keys) as port:
+        early = port.client(stolen)
+        assert await port.ask(early) == "ok"
+        Path(keys["tls_key_path"]).unlink()
+        trust.write_bytes(trust.read_bytes() + ca.revocation_list(stolen.certificate))
+        await trio.sleep(2)
+        assert [await port.ask(client) == "ok" for client in (early, stolen, ca.client())] == [False, False, True]
+
+
+async def test_a_trust_file_that_hangs_stops_no_connection(autojump_clock, ca, monkeypatch):
+    loop, volume_is_back = threading.current_thread(), threading.Event()
+
+    def hanging(paths):
+        assert threading.current_thread() is not loop
+        volume_is_back.wait()
+        return []
+
+    async with serving(**ca.mutual(IP)) as port:
+        client = port.client(ca.client())
+        assert await port.ask(client) == "ok"
+        monkeypatch.setattr(trust_watch, "WAIT_S", 0.0)
+        for module in trust_watch, contexts:
+            monkeypatch.setattr(module, "file_stamps", hanging)
+        try:
+            await trio.sleep(2)
+            assert await port.ask(client) == "ok"
+            await client.close(ADDRESS)
+            assert await port.ask(client) == "ok"
+        finally:
+            volume_is_back.set()
 
 
 async def test_nothing_is_sent_to_a_server_whose_certificate_is_revoked(autojump_clock, ca):

@@ -1,7 +1,7 @@
 """`Contexts`: makes an `ssl.SSLContext` from PEM files, and a new one when they change.
 
-Each handshake looks at the files, and so does traffic on open connections, so nothing polls. If the new files cannot be used, the old
-context stays: a certificate and its key are not replaced in the same instant.
+Each handshake looks at the files, so nothing polls. If the new files cannot be used, the old context stays: a certificate and its key are
+not replaced in the same instant. A revocation applies even then.
 
 OpenSSL reads files and the date from the machine, not from a `Host`. So this module does too, also in a simulation.
 """
@@ -9,7 +9,6 @@ OpenSSL reads files and the date from the machine, not from a `Host`. So this mo
 from __future__ import annotations
 
 import logging
-import math
 import os
 import re
 import ssl
@@ -26,13 +25,12 @@ from .certificates import CLIENT, SERVER, in_use
 from .der import from_pem, validity
 from .settings import Tls
 from .trust import Trust
+from .trust_watch import TrustWatch, file_stamps
 
 log = logging.getLogger("trmq.tls")
 
 RETRY_S = 10.0
 """Files that could not be used are tried again after this time, even if they are the same."""
-LOOK_EVERY_S = 1.0
-"""Traffic looks at the files at most this often."""
 VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _ENCRYPTED_KEY = re.compile(rb"-----BEGIN ENCRYPTED PRIVATE KEY-----\s*([A-Za-z0-9+/]{32})")
 _RETIRED_CIPHER = re.compile(rb"\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x01[\x01\x02\x05\x06]")
@@ -63,11 +61,12 @@ class Contexts:
         self.names, self._alpn = names, alpn
         self._tls, self._protocols, self._ciphers, self._optional = tls, protocols, ciphers, optional
         self._paths = [os.fspath(path) for path in (tls.trust, tls.certificate, tls.key) if path]
-        self._seen = self._look()
+        self._seen = file_stamps(self._paths)
         self._end = datetime.max.replace(tzinfo=UTC)
-        self.trust: Trust | None = None
-        """That of the current context. None without a trust file."""
-        self._next_look = -math.inf
+        self._watch: TrustWatch | None = None
+        if tls.verify and tls.trust:
+            file = os.fspath(tls.trust)
+            self._watch = TrustWatch(file, lambda: _load_trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), names.trust, file))
         self._context = self._load()
         self._problem, self._retry_at = "", 0.0
         if tls.certificate and names is not ARGUMENTS:
@@ -79,14 +78,13 @@ class Contexts:
         return self._end
 
     def recent_trust(self) -> Trust | None:
-        """`trust`, at most `LOOK_EVERY_S` behind the files."""
-        if (now := trio.current_time()) >= self._next_look:
-            self._next_look = now + LOOK_EVERY_S
-            self.current()
-        return self.trust
+        """None without a trust file."""
+        return None if self._watch is None else self._watch.recent()
 
     def current(self) -> ssl.SSLContext:
-        seen = self._look()
+        if self._watch is not None and self._watch.hangs:
+            return self._context
+        seen = file_stamps(self._paths)
         if seen != self._seen or (self._problem and trio.current_time() >= self._retry_at):
             self._seen = seen
             try:
@@ -97,12 +95,6 @@ class Contexts:
                     log.error("the former TLS files stay in use, because %s", error)
                 self._problem, self._retry_at = str(error), trio.current_time() + RETRY_S
         return self._context
-
-    def _look(self) -> list[object]:
-        try:
-            return [(found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns) for found in map(os.stat, self._paths)]
-        except OSError:
-            return []
 
     def _load(self) -> ssl.SSLContext:
         tls, names, server = self._tls, self.names, self.names is SERVER_KEYS
@@ -120,16 +112,14 @@ class Contexts:
         context.verify_mode = ssl.CERT_NONE if not tls.verify else ssl.CERT_OPTIONAL if self._optional else ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, any certificate in the file is an anchor
         _choose_algorithms(context, self._protocols, self._ciphers)
-        trust = None
-        if tls.verify and tls.trust:
-            trust = _load_trust(context, names.trust, tls.trust)
+        if self._watch is not None and tls.trust:
+            self._watch.use(_load_trust(context, names.trust, tls.trust))
         elif tls.verify:
             context.load_default_certs()
         if tls.certificate:
             self._load_own(context, tls.certificate, tls.key or tls.certificate)
         elif tls.key:
             raise ConfigError(f"{names.key} needs a certificate: set {names.certificate}")
-        self.trust = trust
         return context
 
     def _load_own(self, context: ssl.SSLContext, certificate: str | os.PathLike[str], key: str | os.PathLike[str]) -> None:
@@ -166,8 +156,6 @@ def _load_trust(context: ssl.SSLContext, name: str, path: str | os.PathLike[str]
         raise ConfigError(f"{name} names {path}, which has no certificate: give a PEM file") from None
     if not context.cert_store_stats()["x509"]:
         raise ConfigError(f"{name} names {path}, which has only a revocation list: add the certificate of its authority")
-    if trust.has_revocation_lists:
-        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     return trust
 
 

@@ -19,6 +19,11 @@ class Element(NamedTuple):
     content: bytes
 
 
+class CertificateId(NamedTuple):
+    issuer: tuple[bytes, ...]
+    serial_number: bytes
+
+
 def from_pem(text: bytes, label: bytes = b"CERTIFICATE") -> list[bytes]:
     return [b64decode(block) for block in re.findall(b"-----BEGIN " + label + b"-----([^-]*)-----END", text)]
 
@@ -30,20 +35,31 @@ def validity(certificate: bytes) -> list[datetime]:
     return [datetime.strptime(first + time, "%Y%m%d%H%M%S%z") for first, time in zip(century, times, strict=True)]
 
 
-def serial_number(certificate: bytes) -> bytes:
-    return _signed_fields(certificate)[0].content
+def certificate_id(certificate: bytes) -> CertificateId:
+    number, _algorithm, issuer, *_ = _signed_fields(certificate)
+    return CertificateId(_name(issuer.content), number.content)
 
 
-def revoked_numbers(revocation_list: bytes) -> list[bytes]:
-    """The serial numbers in the list. An empty list has no field for its entries."""
-    _algorithm, _issuer, *entries = (field.content for field in _signed_fields(revocation_list) if field.tag == SEQUENCE)
-    return [_elements(entry.content)[0].content for entry in _elements(b"".join(entries))]
+def revoked_ids(revocation_list: bytes) -> list[CertificateId]:
+    """An empty list has no field for its entries."""
+    _algorithm, issuer, *entries = (field.content for field in _signed_fields(revocation_list) if field.tag == SEQUENCE)
+    name = _name(issuer)
+    return [CertificateId(name, _elements(entry.content)[0].content) for entry in _elements(b"".join(entries))]
+
+
+def signed_part(der: bytes) -> bytes:
+    return _elements(_elements(der)[0].content)[0].content
+
+
+def _name(der: bytes) -> tuple[bytes, ...]:
+    """The values of a name. A list and a certificate may write them with another string type, case or spacing (RFC 5280, 7.1)."""
+    values = [_elements(attribute.content)[1].content for part in _elements(der) for attribute in _elements(part.content)]
+    return tuple(b" ".join(value.lower().split()) for value in values)
 
 
 def _signed_fields(der: bytes) -> list[Element]:
     """Without a certificate's version, which is optional."""
-    signed = _elements(_elements(der)[0].content)[0]
-    return [field for field in _elements(signed.content) if field.tag != VERSION]
+    return [field for field in _elements(signed_part(der)) if field.tag != VERSION]
 
 
 def _elements(der: bytes) -> list[Element]:

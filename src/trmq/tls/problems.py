@@ -5,11 +5,8 @@ from __future__ import annotations
 import ssl
 
 from .contexts import Names
-from .trust import REVOKED
 
 EXPIRED, NOT_YET_VALID = 10, 9
-IN_REVOCATION_LIST = 23
-NO_VALID_REVOCATION_LIST = (3, 8, 11, 12)
 OTHER_NAME = (62, 64)
 UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
 """Values of `X509_V_ERR`."""
@@ -45,10 +42,6 @@ def _unverified(error: ssl.SSLCertVerificationError, names: Names, server_name: 
         return "its certificate has expired: renew it"
     if error.verify_code == NOT_YET_VALID:
         return "its certificate is not valid yet: check the clocks"
-    if error.verify_code == IN_REVOCATION_LIST:
-        return REVOKED
-    if error.verify_code in NO_VALID_REVOCATION_LIST:
-        return f"its authority has no valid revocation list ({error.verify_message}): put a current one into {names.trust}"
     if error.verify_code in OTHER_NAME:
         return f"its certificate does not name {server_name}: add that as a subject alternative name, or switch {names.check_hostname} off"
     if error.verify_code in UNKNOWN_AUTHORITY:

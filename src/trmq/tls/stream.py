@@ -45,7 +45,7 @@ class TlsStream(trio.abc.Stream):
 
     _tls: ssl.SSLObject
     _contexts: Contexts
-    _trust: Trust | None
+    _trust: Trust | None = None
     """The last one that has admitted the peer."""
 
     def __init__(self, host: Host, below: trio.abc.Stream, wasteful: trio.Lock | None = None) -> None:
@@ -61,7 +61,7 @@ class TlsStream(trio.abc.Stream):
     def begin(self, contexts: Contexts, server_name: str | None) -> None:
         """`server_name` is None on the server's side."""
         context = contexts.current()
-        self._contexts, self._trust = contexts, contexts.trust
+        self._contexts = contexts
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._in, self._out, server_side=server_name is None, server_hostname=server_name)
 
@@ -76,6 +76,7 @@ class TlsStream(trio.abc.Stream):
             if self._out.pending:
                 await self.below.send_all(self._out.read())
             if done:
+                self._check_trust(HandshakeFailed)
                 return
             data = bytes(await self.below.receive_some(RECORD_BYTES))
             if not data:
@@ -97,12 +98,12 @@ class TlsStream(trio.abc.Stream):
     def _explain(self, error: ssl.SSLError) -> str:
         return explain(error, self._contexts.names, self._tls.server_hostname)
 
-    def _check_trust(self) -> None:
-        """No data passes in either direction once the trust file has stopped admitting the peer."""
+    def _check_trust(self, refusal: type[Exception] = trio.BrokenResourceError) -> None:
+        """No data passes in either direction unless the trust file admits the peer."""
         trust = self._contexts.recent_trust()
         if trust is not self._trust and trust is not None:
             if problem := trust.objection(self._tls):
-                raise trio.BrokenResourceError(problem)
+                raise refusal(problem)
             self._trust = trust
 
     # --- receiving
