@@ -188,3 +188,21 @@ async def test_a_leader_whose_slow_disk_begins_to_hang_is_replaced(autojump_cloc
         rig.crash("b1")
         await trio.sleep(15)
         assert await rig.info() == (2, 2, [2])
+
+
+async def test_a_slow_write_of_long_ago_does_not_keep_a_hung_leader(autojump_clock, seed):
+    async with controllers(seed, 3) as rig:
+        await rig.group(2)
+        disks = {name: rig.world.host(name).disk for name in rig.names}
+        for disk in disks.values():
+            disk.latency = 3.0
+        rig.crash("b1")
+        await trio.sleep(60)
+        for disk in disks.values():
+            disk.latency = 0.001
+        await trio.sleep(130)
+        hung = await rig.leader()
+        disks[hung].latency = 60.0
+        rig.crash("b2")  # causes one more write
+        await trio.sleep(8)  # with a recent write of 3 s, heartbeats would go on for 9 s
+        assert any(rig.controllers[name].node.raft.leading for name in rig.names if name != hung)

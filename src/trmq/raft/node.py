@@ -31,8 +31,8 @@ COMPACT_AFTER = 1000
 """Applied entries that are kept before a snapshot replaces them."""
 JOIN_TIMEOUTS = 2
 """A change of the members waits this many election timeouts until all can vote."""
-RECENT_WRITES = 8
-"""The disk is *slow* if one of this many last writes took longer than the time between two heartbeats."""
+RECENT_WRITES, RECENT_S = 8, 120.0
+"""The disk is *slow* if one of this many last writes, within this time, took longer than the time between two heartbeats."""
 SLOW_WRITE_TIMEOUTS_MAX = 5
 """A longer write counts as this many election timeouts."""
 HANG_FACTOR = 3
@@ -76,7 +76,7 @@ class Node:
         self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials)
         self._nursery = nursery
         self._journal = journal
-        self._write_seconds = deque([0.0], RECENT_WRITES)
+        self._writes: deque[tuple[float, float]] = deque(maxlen=RECENT_WRITES)  # when each began and ended
         self._machine = machine
         self._work = Signal()
         self._changed = Broadcast()
@@ -233,7 +233,8 @@ class Node:
     @property
     def _slow_write_s(self) -> float:
         """The time of the slowest recent write. 0 unless the disk is slow."""
-        slowest, timeouts = max(self._write_seconds), self.raft.election.timeouts
+        since, timeouts = trio.current_time() - RECENT_S, self.raft.election.timeouts
+        slowest = max((ended - began for began, ended in self._writes if ended > since), default=0.0)
         return min(slowest, SLOW_WRITE_TIMEOUTS_MAX * timeouts.election) if slowest > timeouts.heartbeat else 0.0
 
     async def _save(self, change: Change) -> None:
@@ -247,7 +248,7 @@ class Node:
             await self._journal.save(change)
         finally:
             writing.cancel()
-        self._write_seconds.append(trio.current_time() - began)
+        self._writes.append((began, trio.current_time()))
 
     async def _keep_beating(self, writing: trio.CancelScope) -> None:
         election = self.raft.election
