@@ -10,6 +10,7 @@ from broker.harness import running
 from broker.popping import ack, change, pop
 from broker.secured import DENIED, ROOT, SECURED, create, grant, member, signing, user
 from trmq.broker.access import client_ids
+from trmq.client.values.forwarding import without_control
 from trmq.common.record import decode_records
 from trmq.message import TRACE_TOPIC, decode_properties
 from trmq.wire.codes import RequestCode
@@ -85,7 +86,7 @@ async def test_a_request_gets_no_mark_by_default_or_from_a_resend(autojump_clock
     async with running(**SECURED | ({"bind_replies_to_user": True} if binds else {})) as lab:
         root, shop = await signing(lab, ROOT), await member(lab, "shop")
         await shop.heartbeat("", producer="p")
-        await root.send("T", b"request", TO_CLIENT | more)
+        await root.send("T", b"request", without_control(TO_CLIENT | more, "T"))
         (request,) = decode_records((await root.pull("T")).body)
         assert request.properties["REPLY_TO_CLIENT"] == shop.name
 

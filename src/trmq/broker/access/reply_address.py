@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import hashlib
 
-import trio
-
+from trmq.broker.clients.registry import Clients
 from trmq.message import CLUSTER, DEAD_LETTER_ID, MOVED_FROM, NAME_SEPARATOR, PROPERTY_SEPARATOR, RETRY_TOPIC, property_of
+from trmq.remoting import Connection
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.reply import REPLY_TO_CLIENT
@@ -35,24 +35,23 @@ def may_be_request(send: Command) -> bool:
     return REPLY_TO_CLIENT in fields.get("i", "") or REPLY_TO_CLIENT in fields.get("properties", "")
 
 
-def mark_request(guard: Guard, send: Command) -> None:
+def mark_request(guard: Guard, clients: Clients[Connection], send: Command) -> None:
     """Change the send's properties. A request that is forwarded, retried or moved by another user keeps its mark, or stays without one."""
     for field in "i", "properties":
         properties = send.ext.get(field, "")
         address = property_of(properties, REPLY_TO_CLIENT)
-        if address and BEFORE_MARK not in address and _is_requester(guard, send, address, properties) and (mark := user_mark(guard, send)):
+        if address and BEFORE_MARK not in address and (mark := user_mark(guard, send)):
+            # Neither test is enough. After a failover, a request may come before its client's first heartbeat. And a service may give
+            # its own request the properties of a message that it has received.
+            if clients.find_producer(address, mark) is None and _is_copy(properties):
+                continue
             pair = REPLY_TO_CLIENT + NAME_SEPARATOR + address
             ended = properties.removesuffix(PROPERTY_SEPARATOR) + PROPERTY_SEPARATOR
             send.ext[field] = ended.replace(pair + PROPERTY_SEPARATOR, pair + BEFORE_MARK + mark + PROPERTY_SEPARATOR)
 
 
-def _is_requester(guard: Guard, send: Command, client_id: str, properties: str) -> bool:
-    """The client id alone cannot decide: after a failover, a request may come before its client's first heartbeat."""
-    if not any(name in properties and property_of(properties, name) for name in OF_A_COPY):
-        return True
-    # A service may give its own request the properties of a message that it has received.
-    caller = guard.caller(send)
-    return caller is not None and guard.client_ids.owner(client_id, trio.current_time()) == caller.user.name
+def _is_copy(properties: str) -> bool:
+    return any(name in properties and property_of(properties, name) for name in OF_A_COPY)
 
 
 def requester_of(guard: Guard, address: str) -> tuple[str, str]:

@@ -75,7 +75,7 @@ class Gate:
             if code in self._subscribing:
                 guard.sessions[conn].subscribers.add(account.user.name)
             if guard.marks_requests and code in SEND_CODES and may_be_request(command):
-                mark_request(guard, command)
+                mark_request(guard, self._broker.clients, command)
             if not account.user.is_super and code in self._rules and code not in guard.open_codes:
                 rule = self._rules[code]
                 if rule.body is not None:
