@@ -56,7 +56,7 @@ def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Handl
         if pace.due():
             yield
     for producer in data.producer_data_set:
-        taken = broker.guard.is_of_another_user(broker.clients.find_producer(data.client_id), command)
+        taken = not broker.guard.claim_client_id(data.client_id, broker.clients.find_producer(data.client_id), command)
         member = _member(conn, command, data.client_id)
         broker.clients.register_producer(producer.group_name, member, user_mark=user_mark(broker.guard, command), gets_replies=not taken)
         if pace.due():
