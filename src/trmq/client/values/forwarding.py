@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from trmq import message as names
+from trmq.wire.reply import REPLY_TO_CLIENT
 from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, RELEASED, TRANSACTION_ID
 
 STAMPS = frozenset({names.CLUSTER, names.MSG_REGION})
@@ -49,4 +50,6 @@ def without_control(properties: Mapping[str, str], topic: str) -> Mapping[str, s
         dropped -= by_hand
     if topic.startswith((names.RETRY_PREFIX, names.DLQ_PREFIX)):
         dropped -= OF_A_RETRY
+    if REPLY_TO_CLIENT in properties:  # tells the broker that this request is a copy, whose reply is not for the sender's user
+        dropped -= {names.CLUSTER}
     return {name: value for name, value in properties.items() if name not in dropped}
