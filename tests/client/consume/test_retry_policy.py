@@ -120,8 +120,9 @@ def test_policies_are_read_as_apache_reads_them() -> None:
         ({"retryMaxTimes": 0}, None, [], 1),
         ({"retryMaxTimes": 0}, 2, [1, 1], 1),
         ({}, None, [1] * 19, 0),
+        ({"retry_delays": [2]}, None, [2] * 19, 0),
     ],
-    ids=["policy", "no retries", "own limit", "nothing set"],
+    ids=["policy", "no retries", "own limit", "nothing set", "only delays"],
 )
 async def test_an_orderly_consumer_follows_what_is_set_for_its_group(autojump_clock, settings, own_limit, seconds, dead):
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:

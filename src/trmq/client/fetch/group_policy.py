@@ -42,12 +42,11 @@ class GroupPolicy:
 
     @property
     def orderly_limit(self) -> int | None:
-        """The retries of an orderly consumer. None if `delay_ms` has to ask first, or if nobody has set retries or delays for the group.
+        """The retries of an orderly consumer. None if `delay_ms` has to ask first, or if the group has the default number.
 
         With the default of 16 and a try each second, a short outage of a database would make dead letters, and so break the order."""
-        config = self._config
-        is_set = config.retry_max_times != DEFAULTS.retry_max_times or policy_delay_ms(config.group_retry_policy, 0) is not None
-        return config.retry_max_times if is_set and not self._is_old() else None
+        limit = self._config.retry_max_times
+        return None if limit == DEFAULTS.retry_max_times or self._is_old() else limit
 
     def _is_old(self) -> bool:
         return trio.current_time() >= self._asked_at + FRESH_S
