@@ -3,8 +3,11 @@
 import pytest
 import trio
 
+import trmq
+from trmq.broker.pop.stranded import GRACE_S, NO_POP_READS_IT
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.client.admin.dead_letters import Outcome
+from trmq.message import DEAD_LETTER_REASON, PROPERTIES_BYTES_MAX, RETRY_TOPIC
 from trmq.survey.fate import fate_of
 
 from .rig import bodies, running
@@ -155,3 +158,76 @@ async def test_a_group_that_changes_to_grpc_gets_its_copies_and_its_retries_once
                 await client.ack("G", message)
             await trio.sleep(10)
         assert sorted(seen) == [b"dead", b"failed"]
+
+
+async def leave_retry(rig, topic, body, properties):
+    """A retry that a former member of group G has not read."""
+    broker = await master_of(rig)
+    broker.topics.create(topic, 1)
+    broker.offsets.commit("G", topic, 0, 0)
+    broker.put(PutRequest(topic, 0, body, properties))
+    await broker.commit()
+
+
+async def received_within(client, seconds):
+    seen, end = [], trio.current_time() + seconds
+    while trio.current_time() < end:
+        for message in await client.receive("T", "G"):
+            seen.append(message.body)
+            await client.ack("G", message)
+        await trio.sleep(1)
+    return seen
+
+
+@pytest.mark.parametrize(
+    ("waits_in", "origin", "orderly"),
+    [("%RETRY%G", "Elsewhere", False), ("%RETRY%G", "U", False), ("%RETRY%G", "T", True), ("%RETRY%G+T", "T", True)],
+    ids=["topic of another broker", "not subscribed", "orderly after pulls", "orderly after pops"],
+)
+async def test_a_retry_that_no_pop_reads_becomes_one_dead_letter(autojump_clock, seed, waits_in, origin, orderly):
+    async with running(seed) as rig:
+        await rig.admin.create_topic("U", queues=1)
+        await rig.admin.create_group("G", consumeMessageOrderly=orderly)
+        await leave_retry(rig, waits_in, b"retry", {} if "+" in waits_in else {RETRY_TOPIC: origin})
+        assert await received_within(rig.client(), 3 * GRACE_S) == []
+        (letter,) = [one async for one in rig.admin.dead_letters_of("G")]
+        assert letter.origin_topic == origin
+        assert letter.properties[DEAD_LETTER_REASON] == NO_POP_READS_IT
+
+
+async def test_a_retry_waits_for_a_new_member_to_name_its_topic(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_topic("U", queues=1)
+        await rig.admin.create_group("G")
+        await leave_retry(rig, "%RETRY%G", b"retry", {RETRY_TOPIC: "T"})
+        await trio.sleep(2 * GRACE_S)
+        await (client := rig.client()).receive("U", "G", wait=10)
+        assert await received_within(client, 2 * GRACE_S) == [b"retry"]
+
+
+async def test_a_retry_with_full_properties_does_not_block_the_next(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("G")
+        await leave_retry(rig, "%RETRY%G+T", b"full", {"p": "x" * (PROPERTIES_BYTES_MAX - 5)})
+        await leave_retry(rig, "%RETRY%G+T", b"next", {})
+        async with rig.mq.consumer("T", group="G") as consumer:
+            assert (await consumer.receive(70)).body == b"next"
+        await trio.sleep(5)
+        assert await rig.admin.dead_letters("G") == 1
+
+
+async def test_a_new_master_waits_for_the_heartbeats_of_members_that_pull(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("G")
+        await leave_retry(rig, "%RETRY%G", b"retry", {RETRY_TOPIC: "T"})
+        assert await received_within(client := rig.client(), GRACE_S / 2) == []
+        assert await received_within(client, 2 * GRACE_S) == [b"retry"]
+
+
+async def test_a_member_that_pulls_keeps_its_retry_when_another_leaves(autojump_clock, seed):
+    async with running(seed) as rig, rig.mq.consumer("T", group="G"):
+        await leave_retry(rig, "%RETRY%G", b"in work", {RETRY_TOPIC: "T"})
+        assert await received_within(client := rig.client(), 2 * GRACE_S) == []
+        async with trmq.connect(rig.cluster.namesrv) as other, other.consumer("T", group="G"):
+            await trio.sleep(1)
+        assert await received_within(client, 2 * GRACE_S) == []

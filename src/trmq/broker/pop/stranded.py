@@ -3,15 +3,20 @@
 A consumer that pulls reads only the group's own retry topic, and a gRPC consumer only those of its pops (`retries`). So a group that
 changes its kind of client would never get what waits in the other. After each heartbeat, the master copies such messages over. The group's
 offset passes a message only when its copy is visible, so a crash can repeat a message, but not lose it.
+
+A retry that no member can get becomes a dead letter. For example, orderly pops read no retries.
 """
 
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Protocol
+
+import attrs
+import trio
 
 from trmq.broker.base.master_work import with_room
 from trmq.broker.feature import BrokerServices
@@ -36,6 +41,8 @@ from .retries import GroupRetries
 logger = logging.getLogger("trmq.broker")
 
 NO_POP_READS_IT = "its group only pops now, and no pop at this broker can get this retry: resend it to its original topic"
+GRACE_S = 35.0
+"""Each living member sends a heartbeat within this time."""
 
 
 class PopState(Protocol):
@@ -49,32 +56,56 @@ class PopState(Protocol):
     async def settle(self, spans: list[Span]) -> None: ...
 
 
+@attrs.define
+class Readers:
+    """What heartbeats and pops have shown of a group's members."""
+
+    of_own: set[str] = attrs.Factory(set)
+    """The ids of the clients that subscribe to the group's own retry topic. Some may have left."""
+    orderly: bool = False
+    """Whether the last pop was orderly."""
+    pop_since: float | None = None
+    """The first pop of that kind after the last heartbeat of a client in `of_own`."""
+
+
 class StrandedRetries:
     def __init__(self, broker: BrokerServices, pops: PopState, resends: Resends) -> None:
         self._broker, self._pops, self._resends = broker, pops, resends
-        self._popping: set[str] = set()
-        self._reader_of_own: dict[str, str] = {}
-        """Group -> the last client that subscribed to its own retry topic. While both kinds of clients run, that topic has a reader."""
+        self._readers = defaultdict[str, Readers](Readers)
+        self._master_since: float | None = None
         self._waiting: dict[str, None] = {}
         self._came = Signal()
 
-    def look_at(self, group: str) -> None:
-        self._waiting[group] = None
-        self._came.set()
+    def heard(self, group: str, client_id: str, *, reads_own: bool) -> None:
+        """A member's heartbeat is registered."""
+        readers, online = self._readers[group], self._broker.clients.consumers[group]
+        if reads_own:
+            readers.of_own.add(client_id)
+            readers.pop_since = None
+        else:
+            readers.of_own.discard(client_id)
+        if len(readers.of_own) > 2 * len(online.members):  # not at each heartbeat, because a group may be large
+            readers.of_own.intersection_update(online.client_ids)
+        self._look_at(group)
 
-    def popped(self, group: str) -> None:
-        """The group has sent a pop that reads retries."""
-        if group not in self._popping:
-            self._popping.add(group)
-            self.look_at(group)
+    def popped(self, group: str, *, orderly: bool) -> None:
+        readers = self._readers[group]
+        if readers.pop_since is None:
+            self._look_at(group)
+        if readers.pop_since is None or readers.orderly != orderly:
+            readers.orderly, readers.pop_since = orderly, trio.current_time()
 
     def forget(self, group: str) -> None:
         """The group is deleted."""
-        self._popping.discard(group)
-        self._reader_of_own.pop(group, None)
+        self._readers.pop(group, None)
+
+    def _look_at(self, group: str) -> None:
+        self._waiting[group] = None
+        self._came.set()
 
     async def run(self) -> None:
         """Never returns. The queues take turns, one message each."""
+        self._master_since = trio.current_time()
         while True:
             await self._came.wait()
             groups, self._waiting, pace = self._waiting, {}, Pace()
@@ -88,17 +119,25 @@ class StrandedRetries:
 
     def _without_reader(self, group: str) -> Iterator[list[Place]]:
         """The retry queues that the members do not read, topic by topic."""
-        online, retries, own = self._broker.clients.consumers.get(group), self._pops.retries, retry_topic(group)
-        if online is None or online.broadcasting or online.consume_type == "CONSUME_ACTIVELY":
+        online, readers, retries = self._broker.clients.consumers.get(group), self._readers.get(group), self._pops.retries
+        if online is None or readers is None or online.broadcasting or online.consume_type == "CONSUME_ACTIVELY":
             return
-        if own in online.subscriptions and online.announcer is not None and online.announcer in online.members:
-            self._reader_of_own[group] = online.members[online.announcer].client_id
-        reads_own = own in online.subscriptions or (group in self._reader_of_own and self._reader_of_own[group] in online.client_ids)
-        if not reads_own and group in self._popping:
+        only_pops, reads_own = self._only_pops(group), retry_topic(group) in online.subscriptions
+        if only_pops:
             yield retries.own_queues(group)
-        elif own in online.subscriptions and online.consume_type == "CONSUME_PASSIVELY":
+        pulls = reads_own and online.consume_type == "CONSUME_PASSIVELY"
+        if pulls or (readers.orderly and (only_pops or reads_own)):
             for topic in list(online.subscriptions):
                 yield [place for place in retries.pop_queues(group, topic) if not retries.is_own_topic(place.topic)]
+
+    def _only_pops(self, group: str) -> bool:
+        """Whether the group pops, and no member reads its own retry topic. A new master does not know all members yet."""
+        online, readers = self._broker.clients.consumers.get(group), self._readers.get(group)
+        if online is None or readers is None or readers.pop_since is None or retry_topic(group) in online.subscriptions:
+            return False
+        if readers.of_own:
+            readers.of_own.intersection_update(online.client_ids)
+        return not readers.of_own and _is_past_grace(self._master_since)
 
     async def _move_next(self, place: Place) -> None:
         """Raises `WouldBlock`, `DiskFull`, and what `run` catches."""
@@ -112,25 +151,54 @@ class StrandedRetries:
         if progress.locked or offset >= queue.index.max_offset:  # a former member may still be at work
             return
         record = read_nowait(store.disk, partial(record_at, store, place.topic, place.queue_id, offset))
-        if record is not None and (copy := self._copy(place, decode_record(record))) is not None:
-            self._broker.put(copy)
+        if record is not None:
+            if not self._copy(place, decode_record(record)):
+                return
             await pops.settle([])
         is_unmoved = store.opened_queue(place[1:]) is queue and offsets.query(*place) == committed
         if is_unmoved and offsets.commit(*place, offset + 1):
-            self.look_at(place.group)
+            self._look_at(place.group)
 
-    def _copy(self, place: Place, message: StoredMessage) -> PutRequest | None:
-        """None if the message's topic was purged or deleted since."""
+    def _copy(self, place: Place, message: StoredMessage) -> bool:
+        """Append a copy, unless the message's topic was purged or deleted since. Returns False if the message has to stay for now."""
         broker, group, own = self._broker, place.group, retry_topic(place.group)
         properties = broker.put_hooks.without(message.properties)
         origin = properties.get(RETRY_TOPIC, "") if place.topic == own else asked_topic(place.topic, group)
         if broker.deleted.drops_retry(origin, message.phy_offset):
-            return None
-        if place.topic != own:
-            broker.topics.create(own, 1)
-            return PutRequest.copy_of(message, own, 0, properties | {RETRY_TOPIC: origin})
-        if origin in broker.topics and not origin.startswith(RETRY_PREFIX):
-            with suppress(MessageIllegal):  # the names of group and topic are too long for one retry topic
-                return self._resends.for_pops(PutRequest.copy_of(message, own, 0, properties), group, origin)
-        broker.topics.create(dlq_topic(group), 1)
-        return PutRequest.copy_of(message, dlq_topic(group), 0, with_reason(properties, NO_POP_READS_IT))
+            return True
+        only_pops = self._only_pops(group)
+        pops_read_it = only_pops and self._pops_read(group, origin)
+        has_reader = not only_pops if place.topic == own else pops_read_it
+        if has_reader:  # the members have changed while this task gave way
+            return False
+        if only_pops and not pops_read_it:
+            if not _is_past_grace(self._readers[group].pop_since):  # a member that starts may not have named all its topics yet
+                return False
+            self._bury(group, message, origin, NO_POP_READS_IT)
+            return True
+        copy = PutRequest.copy_of(message, own, 0, properties | {RETRY_TOPIC: origin})
+        broker.topics.create(own, 1)
+        try:
+            broker.put(self._resends.for_pops(copy, group, origin) if only_pops else copy)
+        except MessageIllegal as error:  # its properties, or the names of group and topic, are too long
+            self._bury(group, message, origin, str(error))
+        return True
+
+    def _pops_read(self, group: str, origin: str) -> bool:
+        """Whether the group's pops at this broker read the retries of that topic."""
+        is_here = origin in self._broker.topics and not origin.startswith(RETRY_PREFIX)
+        return is_here and not self._readers[group].orderly and not self._broker.clients.has_left(group, origin)
+
+    def _bury(self, group: str, message: StoredMessage, origin: str, reason: str) -> None:
+        broker, topic = self._broker, dlq_topic(group)
+        properties = broker.put_hooks.without(message.properties)
+        with_origin = properties | {RETRY_TOPIC: origin} if origin else properties
+        broker.topics.create(topic, 1)
+        try:
+            broker.put(PutRequest.copy_of(message, topic, 0, with_reason(with_origin, reason)))
+        except MessageIllegal:  # the properties have no room for more
+            broker.put(PutRequest.copy_of(message, topic, 0, properties))
+
+
+def _is_past_grace(since: float | None) -> bool:
+    return since is not None and trio.current_time() >= since + GRACE_S

@@ -99,7 +99,9 @@ def _register_consumer(broker: BrokerState, conn: Connection, command: Command, 
             raise RemoteProtocolError(broker.clients.conflicts.refuse(group, topics, data.client_id), ResponseCode.INVALID_PARAMETER)
     _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
     _note_start_times(broker, consumer)
-    broker.pops.stranded.look_at(group)
+    # Only remoting clients leave their subscriptions out.
+    reads_own = without or retry_topic(group) in broker.clients.consumers[group].subscriptions
+    broker.pops.stranded.heard(group, data.client_id, reads_own=reads_own)
     if not fingerprint:
         return False
     if without:

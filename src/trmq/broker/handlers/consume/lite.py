@@ -219,6 +219,7 @@ def pop_lite(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     check_invisible_time(header.invisible_time)
     poll = LitePoll(broker, lean(command), header)
     (search, waits_for), wait_ms = poll.search(conn), min(header.poll_time, broker.config.hold_ms_max)
+    broker.pops.stranded.popped(header.consumer_group, orderly=True)
     if search.unfinished and not search.records and wait_ms <= 0:
         raise WouldBlock(trio.lowlevel.checkpoint)
     if waits_for is not None:

@@ -223,8 +223,7 @@ class Poll:
         broker, header, config, terms = self.broker, self.header, self.broker.config, self.terms()
         if terms.invisible_ms is not None:
             broker.offsets.begin(header.consumer_group, header.topic)
-            if not terms.orderly:
-                broker.pops.stranded.popped(header.consumer_group)
+            broker.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
             if terms.attempt:
                 attempt = header.consumer_group, self.key, terms.attempt
                 if (former := broker.pops.attempts.get(attempt)) is not None and former is not self:
