@@ -322,3 +322,18 @@ async def test_a_receive_and_an_ack_may_be_as_loose_as_at_apaches_proxy(autojump
         system.receipt_handle = system.receipt_handle.rpartition(" ")[0]
         await client.ack("g", message)
         assert await client.receive("T", "g", wait=15) == []
+
+
+async def test_the_later_subscriber_has_an_exclusive_lite_topic_after_a_restart(autojump_clock, seed):
+    """The former one has no stream for the notice, so it goes on listing the name."""
+    async with running(seed) as rig:
+        await rig.admin.create_topic("Chat", attributes={"message.type": "LITE"})
+        await rig.admin.create_group("g", attributes={"+lite.bind.topic": "Chat", "+lite.sub.model": "Exclusive"})
+        old, new = rig.client("old"), rig.client("new")
+        for client in old, new:
+            await client.call("SyncLiteSubscription", topic="Chat", group="g", action=0, lite_topic_set=["s"])
+            await trio.sleep(1)
+        await rig.restart(await rig.cluster.master())
+        await old.call("SyncLiteSubscription", topic="Chat", group="g", action=2, lite_topic_set=["s"])
+        await new.send("Chat", b"x", lite_topic="s")
+        assert bodies(await new.receive("Chat", "g")) == [b"x"]

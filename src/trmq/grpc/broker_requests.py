@@ -63,7 +63,7 @@ class Session(Protocol):
     channel: Channel
     telemetry: Call | None
     subscriptions: dict[str, SubscriptionData]
-    lite_topics: dict[str, None] | None
+    lite_topics: dict[str, int] | None
 
     @property
     def shared(self) -> Shared: ...

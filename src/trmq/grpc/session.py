@@ -116,8 +116,7 @@ class Session:
         self.subscriptions: dict[str, SubscriptionData] = {}
         self.transactional: dict[str, None] = {}
         """The topics whose open transactions the client may be asked about."""
-        self.missed_lite_topics: dict[str, set[str]] = {}  # by broker group: those that the client added while it was down
-        self.lite_topics: dict[str, None] | None = None
+        self.lite_topics: dict[str, int] | None = None  # with the times of `LiteSubscription.trmq_since_ms`
         """None until the client has named them."""
         self.limits_attempts: dict[str, bool] = {}
         """For each broker group: whether it makes the dead letters itself."""

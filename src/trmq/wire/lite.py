@@ -67,6 +67,8 @@ class NotifyUnsubscribeLite(Header):
     lite_topic: str
     consumer_group: str
     client_id: str
+    trmq_listed: bool | None = None
+    """The notice answers a complete list that still had the name."""
 
 
 class OffsetOption(Body):
@@ -81,6 +83,8 @@ class LiteSubscription(Body):
     topic: str = ""
     lite_topic_set: list[str] | None = None
     offset_option: OffsetOption | None = None
+    trmq_since_ms: list[Int64] | None = None
+    """For each name, when the client subscribed to it, by its own clock. 0 is an unknown time."""
 
 
 class LiteSubscriptions(Body):

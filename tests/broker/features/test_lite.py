@@ -267,3 +267,43 @@ async def test_a_complete_list_does_not_share_an_exclusive_lite_topic(autojump_c
         await send(old, "a0", "b0")
         assert await drain(old) == ["b0"]
         assert await drain(new) == ["a0"]
+
+
+@pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
+async def test_the_later_subscriber_wins_in_any_order_of_the_lists_and_the_other_is_told(autojump_clock, order):
+    async with running() as lab:
+        old, new = await prepared(await lab.client("old"), model="Exclusive"), await lab.client("new")
+        for client, since_ms in map({"old": (old, 1000), "new": (new, 2000)}.__getitem__, order):
+            await control(client, "a", trmqSinceMs=[since_ms])
+        await send(old, "a0")
+        assert await drain(old) == []
+        assert await drain(new) == ["a0"]
+        assert [told.ext["clientId"] for told in old.told + new.told] == ["old"]
+
+
+@pytest.mark.parametrize("times", [{}, {"trmqSinceMs": [1 << 50]}], ids=["no times", "clock ahead"])
+async def test_the_lists_of_a_former_subscriber_take_nothing_back(autojump_clock, times):
+    async with running() as lab:
+        old, new = await prepared(await lab.client("old"), model="Exclusive"), await lab.client("new")
+        await control(old, "a", **times)
+        await control(new, "a", action="PARTIAL_ADD")
+        for _ in range(2):
+            await control(old, "a", **times)
+        await send(old, "a0")
+        assert await drain(new) == ["a0"]
+
+
+async def test_a_client_without_times_repairs_a_lost_subscription_by_its_next_list(autojump_clock):
+    async with running() as lab:
+        old, new = await prepared(await lab.client("old"), model="Exclusive"), await lab.client("new")
+        await control(old, "a", action="PARTIAL_ADD")
+        await control(new, "b")
+        await control(new, "a", "b")
+        await send(old, "a0")
+        assert await drain(old) == []
+        assert await drain(new) == ["a0"]
+
+
+async def test_a_list_with_too_few_times_is_refused(autojump_clock):
+    async with running() as lab:
+        assert await control(await prepared(await lab.client()), "a", "b", trmqSinceMs=[1]) == INVALID

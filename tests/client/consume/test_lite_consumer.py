@@ -258,3 +258,25 @@ async def test_one_consumer_keeps_a_lite_topic_when_two_brokers_prefer_different
             await trio.sleep(SYNC_S + 1)
             await producer.send("T", b"x", lite_topic="s")
             assert sorted([(each.lite_topics, await bodies(each)) for each in (one, two)]) == [((), []), (("s",), [b"x"])]
+
+
+async def test_a_lost_subscription_does_not_evict_a_later_one(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    send = LiteRequests._send
+
+    async def lost_for_old(self: LiteRequests, *change: Any) -> None:
+        if self is old._lite:
+            raise trmq.ConnectionLost("no answer", definite=True)
+        await send(self, *change)
+
+    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, mq.producer() as producer:
+        await prepare(mq, model="Exclusive")
+        async with mq.lite_consumer("T", group="g") as old, other.lite_consumer("T", group="g") as new:
+            with monkeypatch.context() as patch:
+                patch.setattr(LiteRequests, "_send", lost_for_old)
+                await old.subscribe("a")
+                await trio.sleep(1)
+                await new.subscribe("a")
+            await producer.send("T", b"x", lite_topic="a")
+            assert await bodies(old) == []
+            assert old.lite_topics == ()
+            assert await bodies(new) == [b"x"]

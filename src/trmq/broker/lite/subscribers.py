@@ -69,9 +69,12 @@ class Subscriber:
     conn: Connection
     ready: OrderedDict[str, None]
     sweep: Sweep | None = None
-    names: dict[str, None] = attrs.Factory(dict)
+    names: dict[str, int] = attrs.Factory(dict)
+    """Each with the time of its subscription in ms, or 0. After a takeover, it is later than the former subscriber's."""
     seen: float = 0.0
     """The time of its last request."""
+    in_step: bool = False
+    """It has sent a complete list, and has lost no name since. So a further name in its next list is a new subscription."""
 
     @property
     def key(self) -> QueueKey:
@@ -114,11 +117,12 @@ class Subscribers:
     def is_member(self, one: Subscriber) -> bool:
         return self.table.get((one.group, one.client_id)) is one
 
-    def add(self, one: Subscriber, name: str, count_max: int) -> None:
+    def add(self, one: Subscriber, name: str, count_max: int, since_ms: int = 0) -> None:
         if name not in one.names:
             _check_room(self.count, count_max)
             self.count += 1
-            one.names[name] = one.ready[name] = self._by_name.setdefault((one.topic, name), {})[one] = None
+            one.ready[name] = self._by_name.setdefault((one.topic, name), {})[one] = None
+        one.names[name] = since_ms
 
     def remove(self, one: Subscriber, name: str) -> None:
         if name in one.names:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Literal
@@ -73,14 +74,17 @@ class LiteConsumer(SimpleConsumer):
         elif from_where is not None:
             raise ConfigError(f"from_where={from_where!r}: give 'first', 'last' or an offset")
         wanted, new = self._wanted, [name for name in names if name not in self._wanted.names]
-        wanted.names.update(dict.fromkeys(new))  # first, or a complete list could remove them again
+        wanted.names.update(dict.fromkeys(names, self.instance.host.wall_ms()))  # first, or a complete list could remove them again
+        wanted.subscribing.update(names)
         try:
-            await self._tell_all(lambda broker: self._lite.subscribe(broker, names, option), must_answer=option is not None)
+            await self._tell_all(lambda broker: self._lite.control(broker, "PARTIAL_ADD", names, option), must_answer=option is not None)
         except TrmqError:
             for name in new:
                 wanted.names.pop(name, None)
             wanted.untold += 1
             raise
+        finally:
+            wanted.subscribing -= Counter(names)
 
     async def unsubscribe(self, /, *lite_topics: str) -> None:
         """Receive no more of these lite topics. Messages that were popped already may still come."""

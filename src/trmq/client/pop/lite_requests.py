@@ -9,7 +9,7 @@ Source: ref:features#lite; `MQClientAPIImpl#processPopLiteResponse`.
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import suppress
 from typing import Any
 
@@ -24,7 +24,7 @@ from trmq.client.values.delivery import OPEN, Delivery
 from trmq.client.values.messages import decode_intact, set_namespace
 from trmq.client.values.retry import shard
 from trmq.common.record import decode_record
-from trmq.errors import CorruptRecord, RemoteProtocolError, RemoteRefused, TrmqError
+from trmq.errors import CorruptRecord, RemoteProtocolError, TrmqError
 from trmq.message import LITE_OFFSET, LITE_TOPIC, java_hash
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
@@ -48,15 +48,16 @@ class Wanted:
     """The subscriptions of one consumer."""
 
     topic: str
-    names: dict[str, None] = attrs.Factory(dict)
+    names: dict[str, int] = attrs.Factory(dict)
+    """Each with the time of its subscription in ms. By it, a broker that has missed a takeover knows who came last."""
     untold: int = 0
     """Counts takeovers, refusals and cancelled changes. They change `names`, and no request tells the brokers."""
     listing: defaultdict[str, trio.Lock] = attrs.Factory(lambda: defaultdict(trio.Lock))
     """For each broker group, held while a complete list is under way."""
     sent: dict[str, tuple[Connection | None, float]] = attrs.Factory(dict)
     """For each broker group, the connection and the time of the last complete list."""
-    missed: defaultdict[str, set[str]] = attrs.Factory(lambda: defaultdict(set))
-    """For each broker group, the new subscriptions that it has not confirmed. A complete list takes nothing over, so they are repeated."""
+    subscribing: Counter[str] = attrs.Factory(Counter)
+    """The names whose subscription is under way."""
     ended: bool = False
 
 
@@ -84,11 +85,13 @@ class Takeovers:
     def _on_notice(self, connection: Connection, command: Command) -> None:
         header = command.header(NotifyUnsubscribeLite)
         if (wanted := self.by_group.get(header.consumer_group)) is not None:
+            if header.trmq_listed and header.lite_topic in wanted.subscribing:  # that subscription follows the list, and takes over
+                return
             broker = referee(self._instance, wanted.topic, header.lite_topic)
             address = None if broker is None else self._instance.master(wanted.topic, broker)
             if address is None or self._instance.remoting.connected(address) in (connection, None):
                 wanted.names.pop(header.lite_topic, None)
-            wanted.untold += 1
+                wanted.untold += 1
 
 
 @attrs.frozen
@@ -106,26 +109,10 @@ class LiteRequests(PopRequests):
             pass
         await self._send(broker, action, names, option)
 
-    async def subscribe(self, broker: str, names: list[str], option: OffsetOption | None) -> None:
-        try:
-            await self.control(broker, "PARTIAL_ADD", names, option)
-        except BaseException:
-            self.wanted.missed[broker].update(names)
-            raise
-
-    async def _repeat_missed(self, broker: str) -> None:
-        missed = self.wanted.missed[broker]
-        missed.intersection_update([name for name in missed if name in self.wanted.names])
-        if names := sorted(missed):
-            try:
-                await self._send(broker, "PARTIAL_ADD", names)
-            except RemoteRefused as error:
-                if error.code != ResponseCode.ILLEGAL_OPERATION:  # a wildcard group takes only complete lists
-                    raise
-            missed.difference_update(names)
-
     async def _send(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
         entry = LiteSubscription(action, self._client_id, self.group, self.wanted.topic, names, option)
+        if action.endswith("ADD"):
+            entry.trmq_since_ms = [self.wanted.names.get(name, 0) for name in names]
         await self._ask(
             self.wanted.topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])), API_TIMEOUT
         )
@@ -137,7 +124,7 @@ class LiteRequests(PopRequests):
         except TrmqError:
             connection = None  # the request below fails too, and makes the client look for a new master
         known, at = wanted.sent.get(broker, (None, 0.0))
-        if connection is not None and known is connection and trio.current_time() <= at + SYNC_S and not wanted.missed[broker]:
+        if connection is not None and known is connection and trio.current_time() <= at + SYNC_S:
             return
         wanted.sent.pop(broker, None)
         for _ in range(LISTS_MAX):
@@ -146,7 +133,6 @@ class LiteRequests(PopRequests):
                     return
                 untold, at = wanted.untold, trio.current_time()
                 await self._send(broker, "COMPLETE_ADD", list(wanted.names))
-                await self._repeat_missed(broker)
             if untold == wanted.untold:
                 wanted.sent[broker] = connection, at
                 return

@@ -28,10 +28,13 @@ _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
     if request.action not in _ACTIONS:
         raise Refused(Code.BAD_REQUEST, f"there is no action {request.action}: give 0 to {len(Action) - 1}")
-    named = dict.fromkeys(map(checked_lite_topic, request.lite_topic_set[: QUOTA + 1]))
-    if max(len(request.lite_topic_set), len(_after(request.action, session.lite_topics or {}, named))) > QUOTA:
+    known, now_ms = session.lite_topics or {}, session.shared.instance.host.wall_ms()
+    names = map(checked_lite_topic, request.lite_topic_set[: QUOTA + 1])
+    named = {name: now_ms if request.action == Action.PARTIAL_ADD else known.get(name, 0) for name in names}
+    if max(len(request.lite_topic_set), len(_after(request.action, known, named))) > QUOTA:
         raise Refused(Code.LITE_SUBSCRIPTION_QUOTA_EXCEEDED, f"a client may have {QUOTA} lite topics: use more clients")
     entry = LiteSubscription(_ACTIONS[request.action], session.client_id, request.group.name, topic.name, list(named))
+    entry.trmq_since_ms = list(named.values())
     for field, value in request.offset_option.ListFields():
         entry.offset_option = OffsetOption(field.name.upper(), value)  # type: ignore[arg-type, unused-ignore]  # the names are the same
     body = encode_body(LiteSubscriptions([entry]))
@@ -48,17 +51,13 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
         if conn.states[LinkState].broker not in up:
             conn.states[LinkState].knows_lite_topics = False
     session.lite_topics = _after(request.action, session.lite_topics or {}, named)
-    for broker in topic.brokers:
-        if broker not in up and request.action == Action.PARTIAL_ADD:
-            missed = session.missed_lite_topics.get(broker, set())
-            session.missed_lite_topics[broker] = missed.union(named).intersection(session.lite_topics)
     return pb.Response(status=OK)
 
 
-def _after(action: int, before: dict[str, None], named: dict[str, None]) -> dict[str, None]:
+def _after(action: int, before: dict[str, int], named: dict[str, int]) -> dict[str, int]:
     """The client's lite topics after `action` with the `named` ones."""
     if action == Action.PARTIAL_REMOVE:
-        return {name: None for name in before if name not in named}
+        return {name: since_ms for name, since_ms in before.items() if name not in named}
     return before | named if action == Action.PARTIAL_ADD else named if action == Action.COMPLETE_ADD else {}
 
 
@@ -68,10 +67,6 @@ def restore_subscriptions(session: Session, topic: str, broker: str, group: str)
     conn = links.connected(topic, broker) or (yield from links.connect(topic, broker))
     if not conn.states[LinkState].knows_lite_topics and session.lite_topics is not None:
         entry = LiteSubscription("COMPLETE_ADD", session.client_id, group, topic, list(session.lite_topics))
+        entry.trmq_since_ms = list(session.lite_topics.values())
         yield from links.request(topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])))
-        # A complete list takes nothing over from another consumer of an exclusive group.
-        if missed := session.missed_lite_topics.get(broker, set()).intersection(session.lite_topics):
-            entry = LiteSubscription("PARTIAL_ADD", session.client_id, group, topic, sorted(missed))
-            yield from links.request(topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])))
-        session.missed_lite_topics.pop(broker, None)
     conn.states[LinkState].knows_lite_topics = True

@@ -115,29 +115,44 @@ def _subscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -
         complaint = f"group {entry.group} gets all lite topics ({wire.WILDCARD}): use the action COMPLETE_ADD"
         raise RemoteProtocolError(complaint, ResponseCode.ILLEGAL_OPERATION)
     subscribers, count_max = broker.lite.subscribers, broker.config.max_lite_subscription_count
-    names = dict.fromkeys(() if wildcard else entry.lite_topic_set or ())
+    names = {} if wildcard else _with_times(entry)
     one = yield from _subscriber(broker, conn, entry, wildcard=wildcard)
     pace, exclusive = Pace(), attributes.get(wire.MODEL) == "Exclusive"
+    reset, was_in_step = attributes.get(wire.RESET_ON_TAKEOVER) == "true", one.in_step
+    one.in_step |= complete
     for name in list(one.names) if complete else ():
         if name not in names:
             subscribers.remove(one, name)
         if pace.due():
             yield
-    for name in names:
+    for name, given_ms in names.items():
         if (problem := wire.check_lite_topic(name)) is not None:
             raise _invalid(problem)
-        if not complete:
-            yield from _take_over(broker, one, name, exclusive, reset=attributes.get(wire.RESET_ON_TAKEOVER) == "true")
-            if entry.offset_option is not None:
+        # A client that sends no times repairs a lost subscription only by its next list.
+        is_repair = entry.trmq_since_ms is None and was_in_step and one.in_step and name not in one.names
+        is_new = not complete or is_repair
+        since_ms = max(given_ms or (broker.now_ms() if is_new else 0), one.names.get(name, 0))
+        if exclusive and not is_new and _is_superseded(broker, one, name, since_ms):
+            _evict(broker, one, name, listed=True)  # it has missed the notice of a takeover, or its own subscription came too late
+        else:
+            since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=reset)
+            if not complete and entry.offset_option is not None:
                 yield from patiently(partial(_move, broker, one, name, entry.offset_option))
-                yield from _take_over(broker, one, name, exclusive, reset=False)  # the move may have waited
-        # A former subscriber that has missed the notice of a takeover still lists the name.
-        is_taken = exclusive and complete and bool(_rivals(broker, one, name))
-        if subscribers.is_member(one) and not is_taken:
-            subscribers.add(one, name, count_max)
+                since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=False)  # the move may have waited
+            if subscribers.is_member(one):
+                subscribers.add(one, name, count_max, since_ms)
         if pace.due():
             yield
     broker.holds.look_again(one.key)
+
+
+def _with_times(entry: LiteSubscription) -> dict[str, int]:
+    names, times = entry.lite_topic_set or [], entry.trmq_since_ms
+    if times is None:
+        return dict.fromkeys(names, 0)
+    if len(times) != len(names):
+        raise _invalid(f"trmqSinceMs has {len(times)} times for {len(names)} lite topics: give one for each, or leave it out")
+    return dict(zip(names, times, strict=True))
 
 
 def _subscriber(broker: BrokerState, conn: Connection, entry: LiteSubscription, *, wildcard: bool) -> Work[Subscriber]:
@@ -160,18 +175,33 @@ def _rivals(broker: BrokerState, one: Subscriber, name: str) -> list[Subscriber]
     return [other for other in broker.lite.subscribers.of(one.topic, name) if other.group == one.group and other is not one]
 
 
-def _take_over(broker: BrokerState, one: Subscriber, name: str, exclusive: bool, *, reset: bool) -> Work[None]:
-    """Returns in a step in which no other member of the group has the name. Another may take it while this gives way."""
-    subscribers, pace = broker.lite.subscribers, Pace()
+def _is_superseded(broker: BrokerState, one: Subscriber, name: str, since_ms: int) -> bool:
+    """Whether another member has subscribed later. A subscription of unknown time counts as the oldest."""
+    return any(not since_ms or other.names[name] > since_ms for other in _rivals(broker, one, name))
+
+
+def _evict(broker: BrokerState, one: Subscriber, name: str, *, listed: bool = False) -> None:
+    broker.lite.subscribers.remove(one, name)
+    one.in_step = False
+    one.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, one.client_id, listed or None))
+
+
+def _take_over(broker: BrokerState, one: Subscriber, name: str, since_ms: int, exclusive: bool, *, reset: bool) -> Work[int]:
+    """Returns in a step in which no other member of the group has the name. Another may take it while this gives way.
+
+    The result is `since_ms`, raised above the times of the former subscribers. So their lists cannot win, even if their clocks are ahead.
+    """
+    pace = Pace()
     while exclusive and (rivals := _rivals(broker, one, name)):
         for other in rivals:
             if name in other.names:
-                subscribers.remove(other, name)
-                other.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, other.client_id))
+                since_ms = max(since_ms, other.names[name] + 1)
+                _evict(broker, other, name)
                 if reset:
                     yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
             if pace.due():
                 yield
+    return since_ms
 
 
 def _unsubscribe(broker: BrokerState, conn: Connection, entry: LiteSubscription) -> Work[None]:
