@@ -21,6 +21,7 @@ from trmq.broker.tables.topics import TopicTable
 from trmq.message import RETRY_PREFIX
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES
 from trmq.wire.fastjson import Steps
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import RETRY_V1, RETRY_V2, real_topic
@@ -41,9 +42,15 @@ class GroupRetries:
 
     # --- the policy
 
+    def retries_max(self, group: str, asked: int | None = None, version: int = 0) -> int:
+        """The retries before a message becomes a dead letter. The limit that a client has `asked` for wins, unless its `version` is old."""
+        if asked is not None and version >= VERSION_MAX_RECONSUME_TIMES:
+            return asked
+        return (self._groups.get(group) or SubscriptionGroupConfig(group)).retry_max_times
+
     def times_max(self, group: str) -> int:
         """The deliveries before a popped message becomes a dead letter."""
-        return (self._groups.get(group) or SubscriptionGroupConfig(group)).retry_max_times + 1
+        return self.retries_max(group) + 1
 
     def push_delay_ms(self, group: str, retries: int) -> int:
         """The least wait of a message that has failed in a gRPC push consumer."""
