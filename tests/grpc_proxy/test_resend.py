@@ -4,6 +4,7 @@ import pytest
 import trio
 
 import trmq
+from trmq.broker.pop.retries import GroupRetries
 from trmq.broker.pop.stranded import GRACE_S, NO_POP_READS_IT
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.client.admin.dead_letters import Outcome
@@ -231,3 +232,14 @@ async def test_a_member_that_pulls_keeps_its_retry_when_another_leaves(autojump_
         async with trmq.connect(rig.cluster.namesrv) as other, other.consumer("T", group="G"):
             await trio.sleep(1)
         assert await received_within(client, 2 * GRACE_S) == []
+
+
+async def test_a_groups_deletion_takes_the_topic_of_the_copies_from_an_earlier_release(autojump_clock, seed, monkeypatch):
+    monkeypatch.setattr(GroupRetries, "of_groups", lambda retries, groups: retries.of_topics(()))
+    async with running(seed) as rig:
+        await rig.admin.create_group("G")
+        await leave_retry(rig, "%RETRY%G+T", b"x", {})
+        await trio.sleep(40)
+        await rig.admin.delete_group("G")
+        assert "%RETRY%G+T" not in (await master_of(rig)).topics
+        assert "%RETRY%G+T" not in await rig.admin.topics()
