@@ -10,7 +10,6 @@ A retry that no member can get becomes a dead letter. For example, orderly pops 
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
 from typing import Protocol
@@ -71,14 +70,14 @@ class Readers:
 class StrandedRetries:
     def __init__(self, broker: BrokerServices, pops: PopState, resends: Resends) -> None:
         self._broker, self._pops, self._resends = broker, pops, resends
-        self._readers = defaultdict[str, Readers](Readers)
+        self._readers: dict[str, Readers] = {}
         self._master_since: float | None = None
         self._waiting: dict[str, None] = {}
         self._came = Signal()
 
     def heard(self, group: str, client_id: str, *, reads_own: bool) -> None:
         """A member's heartbeat is registered."""
-        readers, online = self._readers[group], self._broker.clients.consumers[group]
+        readers, online = self._readers_of(group), self._broker.clients.consumers[group]
         if reads_own:
             readers.of_own.add(client_id)
             readers.pop_since = None
@@ -89,7 +88,7 @@ class StrandedRetries:
         self._look_at(group)
 
     def popped(self, group: str, *, orderly: bool) -> None:
-        readers = self._readers[group]
+        readers = self._readers_of(group)
         if readers.pop_since is None:
             self._look_at(group)
         if readers.pop_since is None or readers.orderly != orderly:
@@ -98,6 +97,14 @@ class StrandedRetries:
     def forget(self, group: str) -> None:
         """The group is deleted."""
         self._readers.pop(group, None)
+
+    def _readers_of(self, group: str) -> Readers:
+        if (readers := self._readers.get(group)) is None:
+            groups = self._broker.groups.table
+            if len(self._readers) > 2 * len(groups):  # unused auto-created groups vanish without a deletion
+                self._readers = {name: one for name, one in self._readers.items() if name in groups}
+            readers = self._readers[group] = Readers()
+        return readers
 
     def _look_at(self, group: str) -> None:
         self._waiting[group] = None
