@@ -436,22 +436,34 @@ class Admin:
         The dead letters stay, with a warning, if the user may not delete their topic.
         """
         _require(check_group(group))
-        for address in (await self._every_master(cluster)).values():
+        masters = (await self._every_master(cluster)).values()
+        for address in masters:
             fields = {"groupName": group, "cleanOffset": "true" if clean_offsets else "false"}
             await self._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=5.0)
-        for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group):
+        of_pops = [topic for topic in await self.topics() if topic.startswith(f"{RETRY_PREFIX}{group}+")]
+        for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group, *of_pops):
             try:
-                await self.delete_topic(topic, cluster=cluster)
+                if topic in of_pops:
+                    await self._delete_pop_retries(topic, masters, cluster)
+                else:
+                    await self.delete_topic(topic, cluster=cluster)
             except RouteNotFound:
                 pass
             except RemoteRefused as error:
                 if error.code != ResponseCode.NO_PERMISSION:
                     raise
                 logger.warning("group %s is deleted, but its topic %s stays: %s", group, topic, error.remark)
-        for topic in await self.topics():
-            if topic.startswith(f"{RETRY_PREFIX}{group}+"):  # the masters have deleted it with the group
-                named = {"topic": topic} if cluster is None else {"topic": topic, "clusterName": cluster}
-                await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, named)
+
+    async def _delete_pop_retries(self, topic: str, masters: Collection[str], cluster: str | None) -> None:
+        """`delete_topic` for a name with a `+`. Apache's broker and earlier releases keep such a topic when its group is deleted."""
+        for address in masters:
+            try:
+                await self._instance.ask(address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=5.0)
+            except RemoteRefused as error:
+                if error.code != ResponseCode.INVALID_PARAMETER:  # a master without the topic refuses its name
+                    raise
+        only = {} if cluster is None else {"clusterName": cluster}
+        await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
 
     async def members(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> list[dict[str, Any]]:
         """A group's consumers (clientId, clientAddr, language, version); [] when it is offline. `brokers`: see `progress`."""
