@@ -17,6 +17,7 @@ from trmq.broker.delay.delay_level import Level
 from trmq.broker.delay.service import DelayService
 from trmq.broker.handlers.consume import pull as pull_handler
 from trmq.broker.handlers.produce import sendback
+from trmq.broker.pop import retries
 from trmq.broker.roles.master_role import MasterRole
 from trmq.broker.server.requests import REQUESTS
 from trmq.broker.service import Broker
@@ -302,7 +303,7 @@ def dlq_loses_origin(patch: Patch) -> None:
 @mutant("P-RTY-4", scenarios=("handlers_fail",))
 def retries_beyond_the_limit(patch: Patch) -> None:
     """The broker ignores the consumer's retry limit."""
-    patch.setattr(sendback, "VERSION_MAX_RECONSUME_TIMES", 1 << 30)
+    patch.setattr(retries, "VERSION_MAX_RECONSUME_TIMES", 1 << 30)
 
 
 # --- delays

@@ -86,7 +86,7 @@ from trmq.message import (
 from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.batch import batch_parts
 from trmq.wire.bodies.route import TopicConfig
-from trmq.wire.codes import FLAG_ONEWAY, VERSION_MAX_RECONSUME_TIMES, RequestCode, ResponseCode
+from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.send import SendMessage, SendMessageV2
@@ -581,12 +581,9 @@ def dead_letter(
     Source: `SendMessageProcessor#handleRetryAndDLQ`.
     """
     group = topic[len(RETRY_PREFIX) :]
-    config = broker.groups.find(group)
-    if config is None:
+    if broker.groups.find(group) is None:
         raise RemoteProtocolError(f"subscription group not exist, {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-    times_max = config.retry_max_times
-    if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
-        times_max = header.max_reconsume_times
+    times_max = broker.pops.retries.retries_max(group, header.max_reconsume_times, command.version)
     has_retries_left = (header.reconsume_times or 0) <= times_max
     if has_retries_left and not broker.locks.any_held(group, broker.clock_ms()):
         return topic, queue_id

@@ -57,7 +57,7 @@ from trmq.message import (
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.replica.repeat_filter import RepeatFilter
 from trmq.wire.bodies.group import SubscriptionGroupConfig
-from trmq.wire.codes import VERSION_MAX_RECONSUME_TIMES, ResponseCode
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response, fields_of
 from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.misread import is_blind_send_back
@@ -196,9 +196,7 @@ def _store_copy(
     properties = retried_properties(message)
     if broker.deleted.drops_retry(properties[RETRY_TOPIC], header.offset):  # its topic was deleted or purged, so drop the message
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    times_max = group.retry_max_times
-    if command.version >= VERSION_MAX_RECONSUME_TIMES and header.max_reconsume_times is not None:
-        times_max = header.max_reconsume_times
+    times_max = broker.pops.retries.retries_max(header.group, header.max_reconsume_times, command.version)
     level = next_level(header.delay_level, message.reconsume_times, times_max)
     if level is None:
         topic = dlq_topic(header.group)
