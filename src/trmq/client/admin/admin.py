@@ -31,7 +31,6 @@ from trmq.errors import ConfigError, MessageIllegal, RemoteRefused, RouteNotFoun
 from trmq.message import (
     AUTO_CREATE_TOPIC,
     CHECK_MAX_TOPIC,
-    DEAD_LETTER_ID,
     DLQ_PREFIX,
     RETRY_PREFIX,
     TRACE_TOPIC,
@@ -747,15 +746,6 @@ class Admin:
         _require(check_group(group))
         selection = Selection(frozenset([ids] if isinstance(ids, str) else ids), topic, since_ms, until_ms, offsets)
         return DeadLetters(self._instance, self, group, selection)
-
-    async def _has_copy(self, topic: str, letter: Received, route_of: str | None = None) -> bool:
-        """Whether a resend of this dead letter has reached the topic. `route_of` is a topic on the same brokers, if it has no route yet."""
-
-        def is_copy(message: Received) -> bool:
-            return message.properties.get(DEAD_LETTER_ID) == letter.offset_message_id
-
-        route = await self.route(route_of or topic)
-        return await KeyQuery(letter.message_id, unique=True, topic=topic).any_is(is_copy, self._groups, route)
 
     async def _way_for_pops(self, group: str, letter: DeadLetter, origin: str) -> bool:
         return await needs_way_for_pops(self._groups, await self.route(origin), group, await self.group(group) or {}, letter)
