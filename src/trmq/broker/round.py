@@ -33,8 +33,9 @@ from .operations.hand_over import successor_registered
 from .operations.role_change import apply_change
 from .operations.roster import beside_registration, write_last_entry
 from .roles.loading import refit_tables
+from .roles.manual_reader import ManualReader
+from .roles.manual_slave import ManualSlave
 from .roles.master_role import MasterRole
-from .roles.slave_role import SlaveRole
 from .roles.truncation import note_damage, truncate_log
 from .server.ports import Ports
 from .state import BrokerState, RoleHandlers
@@ -72,6 +73,8 @@ class Rounds:
     """The rounds on one open store. `started` is called in each round as soon as clients can connect."""
 
     _ports: Ports
+    _tables: ElectedRoles | ManualReader
+    """Applies the changes in the log between two rounds."""
 
     def __init__(self, broker: BrokerState, started: Callable[[Role], None]) -> None:
         self._broker = broker
@@ -110,14 +113,17 @@ class Rounds:
             )
             self._ports = Ports(broker, nursery)
             if broker.failover is not None:
-                self._elected = ElectedRoles(broker, broker.failover, nursery)
+                self._tables = self._elected = ElectedRoles(broker, broker.failover, nursery)
+            else:
+                self._tables = ManualReader(broker)
+                nursery.start_soon(self._tables.run)
             while not broker.rounds.closes_store:
                 change = await self._carry_out_requests(first=first)
                 if not broker.rounds.closes_store:
                     await self._round(change)
                 first = False
-            if self._elected is not None and broker.rounds.failure is None:
-                await self._elected.save()
+            if broker.rounds.failure is None:
+                await self._tables.save()
         if broker.rounds.failure is not None:  # it came while the round was ending
             raise broker.rounds.failure
 
@@ -136,8 +142,8 @@ class Rounds:
             await truncate_log(broker, truncation)
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
             requests.repair()
-        if self._elected is not None and not requests.closes_store:
-            await self._elected.fit_tables()
+        if not requests.closes_store:
+            await self._tables.fit_tables()
         if (change or truncation or not first) and not requests.closes_store:
             await refit_tables(broker)
         return change
@@ -160,9 +166,9 @@ class Rounds:
             self._role, broker.last_stop = None, "clean"
 
     def _new_role(self) -> Role:
-        if self._elected is not None:
-            return self._elected.role()
-        return SlaveRole(self._broker) if self._broker.is_slave else MasterRole(self._broker)
+        if isinstance(self._tables, ElectedRoles):
+            return self._tables.role()
+        return ManualSlave(self._broker, self._tables) if self._broker.is_slave else MasterRole(self._broker)
 
     async def _serve(self, role: Role, change: RoleChange | None) -> None:
         broker = self._broker

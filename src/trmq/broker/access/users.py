@@ -159,7 +159,6 @@ class UserTable(Table):
 
     def put(self, name: str, user: User | None) -> None:
         """Set or remove a sealed user."""
-        self.on_change(UserEntry, name)  # also without a change: the record of a repeated request may be missing
         if user and self._seal and self._former and (password := self._former.open(user.sealed, user.rights)):
             user = replace(user, sealed=self._seal.close(password, user.rights))
         if user != self.table.get(name):
@@ -168,17 +167,18 @@ class UserTable(Table):
             self._changed()
             if old is not None and _lost(old, self.account(name)):
                 self.on_loss(name)
+        self.on_change(UserEntry, name)  # also without a change: the record of a repeated request may be missing
         if user is None and name in self.send_rates:
             self.limit_sends(name, 0)
 
     def limit_sends(self, name: str, rate: int) -> None:
         """0 removes the limit."""
-        self.on_change(SendRateEntry, name)
         if rate != self.send_rates.get(name, 0):
             self.send_rates[name] = rate
             if not rate:
                 del self.send_rates[name]
             self._changed()
+        self.on_change(SendRateEntry, name)
 
     def _set(self, name: str, user: User | None) -> None:
         if name not in self.configured:

@@ -52,6 +52,8 @@ class Replication:
         """The remoting connections of trmq slaves. They carry the notices of changed tables."""
         self.newer = ""
         """Address of the master that replaced this one, "" while this one is the master."""
+        self.leaving = False
+        """This master hands over, and stores nothing more."""
         self.linked = Signal()
         """Set when this slave has connected to a master."""
         self._stale: dict[str, None] = {}
@@ -106,8 +108,13 @@ class Replication:
 
     async def table_copied(self, conn: Connection, path: str, timeout_s: float) -> bool:
         with suppress(ConnectionLost, RequestTimeout):
-            return not (await conn.request(RequestCode.TRMQ_METADATA_CHANGED, MetadataChanged(path), timeout=timeout_s)).code
+            return not (await conn.request(RequestCode.TRMQ_METADATA_CHANGED, self._notice(path), timeout=timeout_s)).code
         return False
+
+    def _notice(self, path: str) -> MetadataChanged:
+        if isinstance(self.policy, ElectedPolicy):
+            return MetadataChanged(path)
+        return MetadataChanged(path, self._store.max_phy, self.leaving or None)
 
     def slave_joined(self, conn: Connection, identity: SlaveIdentity) -> None:
         """A slave gets its notices over the connection of its last JOIN. So the master keeps at most one connection for each slave."""
@@ -129,7 +136,7 @@ class Replication:
                     del self.joined[conn]
                     continue
                 for path in stale:
-                    conn.oneway(RequestCode.TRMQ_METADATA_CHANGED, MetadataChanged(path))
+                    conn.oneway(RequestCode.TRMQ_METADATA_CHANGED, self._notice(path))
 
     # --- for pulls and reports
 

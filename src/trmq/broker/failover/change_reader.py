@@ -1,11 +1,13 @@
 """A broker applies the changes in its log (`changes`) to its tables: a slave the committed ones, and a new master all of them.
 
-**The tables have every change below `position`.** A slave also copies whole tables from its master, as in a manual group. Such a copy keeps
+**The tables have every change below `position`.** A slave also copies whole tables from its master. Such a copy keeps
 the rule, because `position` does not move between the request and the use of its answer (`turn`). A truncation lowers `position`. The
 tables may then keep a change that got no answer, until the next copy.
 
-The file has a position for the tables on the disk, and a start goes on from there. A store that ran without elections, or under Apache's
+The file has a position for the tables on the disk, and a start goes on from there. A store that ran without a group, or under Apache's
 broker, may have newer tables than its log. It goes on at the log's end. Upholds P-EL-12.
+
+`roles/manual_reader.py` has the differences of a manual group.
 """
 
 from __future__ import annotations
@@ -106,7 +108,7 @@ class ChangeReader:
         while (unit := await must_read(store.disk, next_unit)) is not None and unit.phy < end:
             changes = _changes(self._decoder, await must_read(store.disk, partial(member_record, store, unit)), unit.phy)
             try:
-                await self._apply_all(changes, forget)
+                await self._apply_all([change for change in changes if self._is_news(change, unit.phy)], forget)
             except DiskFull:  # a deletion needs room or a descriptor, and no event reports these
                 await trio.sleep(SPACE_RETRY_S)
                 continue
@@ -118,13 +120,20 @@ class ChangeReader:
     async def _apply_all(self, changes: list[Change], forget: Forget) -> None:
         deleted = {change.name: change.end for change in changes if isinstance(change, Deletion)}
         if deleted:  # they come first in their record
-            await forget(deleted)
-            remove_offsets = await finished(self._broker.offsets.removal(of_any(deleted)))
-            remove_offsets()  # if the deletion was known, older changes may have brought some back
+            await self._delete(deleted, forget)
         for change in changes:
             if not isinstance(change, Deletion):
                 with suppress(RemoteProtocolError):
                     change.apply(self._broker.tables.by_kind[type(change)])
+
+    def _is_news(self, change: Change, phy: int) -> bool:
+        """Whether to apply this change of the record at `phy`."""
+        return True
+
+    async def _delete(self, deleted: dict[str, int], forget: Forget) -> None:
+        await forget(deleted)
+        remove_offsets = await finished(self._broker.offsets.removal(of_any(deleted)))
+        remove_offsets()  # if the deletion was known, older changes may have brought some back
 
     # --- the file
 
@@ -137,17 +146,20 @@ class ChangeReader:
 
     async def save(self) -> None:
         """Write the tables, and then their position. On a full disk the old position stays, which is still right."""
-        position, metadata = self.position, self._broker.metadata
-        self._saving = position
+        position = self._saving = self.position
         if position == self._saved:
             return
+        with suppress(DiskFull):
+            await self._save_tables()
+            async with self._writing:
+                await self._write(min(position, self._saving))
+
+    async def _save_tables(self) -> None:
+        metadata = self._broker.metadata
         if self._broker.offsets.dirty:
             metadata.mark(offsets.PATH)
         metadata.mark(delay.PATH)
-        with suppress(DiskFull):
-            await metadata.write()
-            async with self._writing:
-                await self._write(min(position, self._saving))
+        await metadata.write()
 
     async def _write(self, position: int) -> None:
         await replace_file(self._broker.host.disk, PATH, b"%d\n" % position)

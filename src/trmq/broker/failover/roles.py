@@ -110,9 +110,10 @@ async def prepare_store(broker: BrokerState) -> None:
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)
     else:
-        if await forget_epochs(broker.host.disk):
+        if ran_under_elections := await forget_epochs(broker.host.disk):
             logger.warning("this store ran under elections, and now serves as %s without them: %s", broker.config.broker_role, IF_UNWANTED)
-        await forget_position(broker.host.disk)
+        if ran_under_elections or not broker.group_file.known.slaves:
+            await forget_position(broker.host.disk)
 
 
 def _use_role(broker: BrokerState, broker_id: int) -> None:

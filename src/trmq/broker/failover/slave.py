@@ -172,9 +172,8 @@ class ElectedSlave(SlaveRole):
     _joining: ElectedJoining
 
     def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader) -> None:
-        self._failover, self._reader = failover, reader
-        super().__init__(broker)
-        broker.system_queues[reader.topic] = lambda queue_id, max_offset: reader.arrival.set()
+        self._failover = failover
+        super().__init__(broker, reader)
 
     def _new_joining(self) -> Joining:
         return ElectedJoining(self._broker, self.follower, self._failover)
@@ -187,9 +186,6 @@ class ElectedSlave(SlaveRole):
     async def prepare(self) -> None:
         await super().prepare()
         await self._trim()
-
-    async def start(self, nursery: trio.Nursery) -> None:
-        nursery.start_soon(self._apply_changes)
 
     async def _ask_for_older_records(self) -> None:
         """No event reports that another slave has caught up, that the disk has room, or that the master has deleted the records."""
@@ -206,31 +202,20 @@ class ElectedSlave(SlaveRole):
             if self.slave.master is not None and await self._joining.may_copy():
                 self.slave.reconnect()
 
-    async def _apply_changes(self) -> None:
-        """Apache's master writes no changes, and ignores those of earlier masters. So its tables count."""
-        reader = self._reader
-        while True:
-            await reader.arrival.wait()
-            async with reader.turn:
-                end = min(self._broker.store.confirm, self._broker.replica.committed)
-                if not (self._joining.apache and self.slave.master is not None):
-                    await reader.apply(end, self.topics.forget)
-                    self._progress.follows_log(reader.applied_end)
-                elif end > reader.position:
-                    reader.move_to(end)
+    def _applicable_end(self) -> int:
+        return min(self._broker.store.confirm, self._broker.replica.committed)
 
-    async def copy_table(self, path: str) -> None:
-        async with self._reader.turn:
-            try:
-                await super().copy_table(path)
-            finally:
-                if not self._joining.apache:  # the log brings their changes, and newer ones
-                    self._progress.forget_early()
-                self._reader.arrival.set()  # a start dispatches records before they are known to be committed
+    async def _apply_below(self, end: int) -> None:
+        await super()._apply_below(end)
+        self._progress.follows_log(self._reader.applied_end)
 
-    async def clean_unused(self) -> None:
-        async with self._reader.turn:
-            await super().clean_unused()
+    async def _copy_in_turn(self, path: str) -> None:
+        try:
+            await super()._copy_in_turn(path)
+        finally:
+            if not self._joining.apache:  # the log brings their changes, and newer ones
+                self._progress.forget_early()
+            self._reader.arrival.set()  # a start dispatches records before they are known to be committed
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         super()._connect_client(nursery)

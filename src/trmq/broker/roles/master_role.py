@@ -17,6 +17,8 @@ from trmq.broker.operations.remapping import watch_remapping
 from trmq.broker.server.refusals import as_replaced, while_leaving
 from trmq.broker.server.requests import Request, handlers
 from trmq.broker.state import BrokerState, Handler, RoleHandlers
+from trmq.broker.table_log.change_recorder import ChangeRecorder
+from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables import offsets
 from trmq.config import BrokerConfig
 from trmq.remoting.lookup import ips_of
@@ -91,6 +93,10 @@ class MasterRole:
 
     async def prepare(self) -> None:
         self._broker.group_file.note_whole()  # an operator has chosen this log
+        if self._broker.identity.succeeds_another_master and (lost := self._broker.group_file.lost_by_promotion):
+            logger.warning("%s", lost)
+        self._broker.group_file.note_master_end(0)
+        self._broker.group_file.note_tables(lacking=False)
         await prepare_master_tables(self._broker)
         await self._broker.note_role()
 
@@ -99,6 +105,9 @@ class MasterRole:
         broker, config = self._broker, self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
+        if broker.failover is None:
+            parts = broker.store_service, broker.batcher, broker.tables, broker.deleted
+            await nursery.start(ChangeRecorder(log_topic(config), *parts, self._leads_a_group).run)
         broker.updates.publish()
         if broker.replica.may(Permission.SERVE_AS_MASTER):
             for feature in broker.features:
@@ -110,6 +119,9 @@ class MasterRole:
             nursery.start_soon(watch_mappings, broker)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
+
+    def _leads_a_group(self) -> bool:
+        return bool(self._broker.group_file.known.slaves or self._replication.joined) and not self._replication.newer
 
     async def release(self) -> None:
         await self.finish()
@@ -150,6 +162,7 @@ class MasterRole:
         await broker.features.stopped()
         if broker.changes is not None:
             await broker.changes.write()
+        self._replication.leaving = True
         deadline = trio.current_time() + HAND_OVER_S
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._log_copied, deadline)

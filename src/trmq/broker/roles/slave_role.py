@@ -1,6 +1,7 @@
 """The slave's role: join the master (`joining`), copy its log, and copy its tables (`topic_copy`, `progress_copy`).
 
-The slave copies a table at once when the master says that it has changed, and all tables at a fixed interval.
+The slave copies a table at once when the master says that it has changed, and all tables at a fixed interval. It also applies the
+changes in its log (`change_reader`), which do not depend on a living master.
 
 Source: ref:ha#3; `SlaveSynchronize`, `DefaultHAClient`. Upholds P-META-1, P-META-2, P-HA-1.
 """
@@ -16,6 +17,7 @@ import trio
 
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
+from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.operations.parting import doubt_as_slave
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.server.refusals import as_slave
@@ -52,8 +54,8 @@ TABLE_BYTES_MAX = 1 << 30
 class SlaveRole:
     """One round of a broker as a slave. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState) -> None:
-        self._broker = broker
+    def __init__(self, broker: BrokerState, reader: ChangeReader) -> None:
+        self._broker, self._reader = broker, reader
         self.follower = Follower(broker.store, broker.deleted.covers)
         self._joining = self._new_joining()
         self.slave = self._new_slave()
@@ -90,6 +92,7 @@ class SlaveRole:
         broker.metadata.register(offsets.PATH, self._progress.encode_offsets)
         broker.replication.slave = self.slave
         broker.clean_as_slave = self.clean_unused
+        broker.system_queues[self._reader.topic] = lambda queue_id, max_offset: self._reader.arrival.set()
         doubt_as_slave(broker)
 
     def handlers(self) -> RoleHandlers:
@@ -99,7 +102,7 @@ class SlaveRole:
         await self._broker.note_role(demoted=self._joining.rules.was_master)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """A slave has no port of its own."""
+        nursery.start_soon(self._apply_changes)
 
     async def hand_over(self) -> None:
         """No other broker depends on a slave."""
@@ -183,6 +186,26 @@ class SlaveRole:
         await lost.forget()
         logger.info("the log is complete again, so this broker may become the master")
 
+    # --- changes in the log
+
+    async def _apply_changes(self) -> None:
+        """Apache's master writes no changes, and ignores those of earlier masters. So its tables count."""
+        reader = self._reader
+        while True:
+            await reader.arrival.wait()
+            async with reader.turn:
+                end = self._applicable_end()
+                if not (self._joining.apache and self.slave.master is not None):
+                    await self._apply_below(end)
+                elif end > reader.position:
+                    reader.move_to(end)
+
+    def _applicable_end(self) -> int:
+        return self._broker.store.confirm
+
+    async def _apply_below(self, end: int) -> None:
+        await self._reader.apply(end, self.topics.forget)
+
     # --- tables
 
     def _link_changed(self) -> None:
@@ -215,15 +238,16 @@ class SlaveRole:
     def _on_request(self, conn: Connection, command: Command) -> Answer:
         """The master says that a table changed."""
         if command.code == RequestCode.TRMQ_METADATA_CHANGED:
-            path = command.header(MetadataChanged).path
-            if path == deletion.PATH:
-                path = topics.PATH  # the topic table carries the deletions of topics and of groups
-            if path in self._tables:
-                self._due[path] = None
-                self._changes.set()
+            self._notified(command.header(MetadataChanged))
             if not command.is_oneway:
                 return Job(partial(self._have_copied, command, self._copied, self._failed))
         return None
+
+    def _notified(self, notice: MetadataChanged) -> None:
+        path = topics.PATH if notice.path == deletion.PATH else notice.path  # the topic table carries the deletions of topics and of groups
+        if path in self._tables:
+            self._due[path] = None
+            self._changes.set()
 
     async def _reconnect(self) -> None:
         """Reopen the connection for table notices, which may close while the HA link stays up. Any request reopens it."""
@@ -269,12 +293,17 @@ class SlaveRole:
         failed, self._failed = self._failed, set()
         for path in due:
             try:
-                await self.copy_table(path)
+                async with self._reader.turn:
+                    await self._copy_in_turn(path)
             except (TrmqError, OSError) as error:
                 failed.add(path)
                 logger.info("%s was not copied from %s: %s", path, self._joining.master, error)
         copied.set()
         return len(due)
+
+    async def _copy_in_turn(self, path: str) -> None:
+        """No record is applied meanwhile."""
+        await self.copy_table(path)
 
     async def copy_table(self, path: str) -> None:
         """Topics carry deletions, and progress must wait for the log. Each other table is replaced as it comes."""
@@ -295,4 +324,5 @@ class SlaveRole:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""
         if self.slave.master is None or not self._joining.master:
             raise RemoteProtocolError("this slave needs the topic list of its master, but follows no master now: try again later")
-        await self.topics.clean_unused()
+        async with self._reader.turn:
+            await self.topics.clean_unused()

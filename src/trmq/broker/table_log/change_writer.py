@@ -43,7 +43,7 @@ from trmq.runtime.watermark import Watermark
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 
-from .changes import Deletion, log_topic
+from .changes import Deletion, append_changes, log_topic
 from .delay_table import PROGRESS
 from .lock_journal import LockJournal
 
@@ -353,5 +353,4 @@ class ChangeWriter:
         return msgspec.json.encode(kind.read(self._tables.by_kind[kind], name, part))
 
     def _append(self, texts: list[bytes]) -> Put:
-        body, now_ms, host = b"[%b]" % b",".join(texts), self._service.host.wall_ms(), self._store.config.store_host
-        return self._store.append(self._topic, 0, body, b"", 0, 0, now_ms, host, 0, 0, (), again=True)
+        return append_changes(self._service, self._topic, texts)

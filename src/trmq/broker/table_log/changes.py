@@ -1,6 +1,6 @@
 """Changes of the broker's tables, as records of the commit log. No Trio.
 
-An elected master writes each change of a table into queue 0 of the group's member topic. Apache's brokers have that system topic too, and
+A master writes each change of a table into queue 0 of the group's member topic. Apache's brokers have that system topic too, and
 copy its records like any others. The body of a record is a JSON list of changes: each is an `Entry` of a table, or a `Deletion`.
 
 A broker's tables are right when it has applied all later changes too. Upholds P-EL-12.
@@ -19,12 +19,19 @@ import msgspec
 from trmq.broker.tables.table import Entry
 from trmq.config import BrokerConfig
 from trmq.host import Buffer
+from trmq.log import Put, StoreService
 from trmq.message import MEMBER_TOPIC_PREFIX
 
 
 def log_topic(config: BrokerConfig) -> str:
     """No client may write or read it."""
     return MEMBER_TOPIC_PREFIX + config.broker_name
+
+
+def append_changes(service: StoreService, topic: str, texts: list[bytes]) -> Put:
+    """Append one record with these encoded changes. Raises the errors of `Store.append`."""
+    body, store = b"[%b]" % b",".join(texts), service.store
+    return store.append(topic, 0, body, b"", 0, 0, service.host.wall_ms(), store.config.store_host, 0, 0, (), again=True)
 
 
 class Deletion(msgspec.Struct, array_like=True, tag="deletion", frozen=True):

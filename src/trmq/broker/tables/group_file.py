@@ -6,11 +6,17 @@
   deleted the records between. So as an elected master, this broker serves no client, and hands over to one that has them.
 * `compared`: the start of this log was compared with the group's. Without `lacksFrom`, only the group's retention has moved it since.
 * `slaves`: the most slaves that this broker had at once, and at least 1 if it was one. A new controller waits a while for their logs.
+
+A slave of a manual group also has these:
+
+* `copiedBelow`: for each table, the log offset below which its whole copy has each change (`roles/manual_reader.py`).
+* `masterEnd`: its master's log has reached this offset. `lacksTables`: it began empty, and has not copied all tables yet.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import UTC, datetime
 
 import msgspec
 import trio
@@ -28,6 +34,9 @@ class Known(msgspec.Struct, frozen=True, rename="camel"):
     compared: bool = False
     lacks_from: int | None = None
     slaves: int = 0
+    copied_below: dict[str, int] = msgspec.field(default_factory=dict)
+    master_end: int = 0
+    lacks_tables: bool = False
 
 
 class GroupFile:
@@ -35,6 +44,7 @@ class GroupFile:
 
     def __init__(self, store: Store) -> None:
         self._store, self._writing = store, trio.Lock()
+        self._handed_over = False
         try:
             content = read_file(store.disk, PATH)
             self.known = self._saved = Known() if content is None else msgspec.json.decode(content, type=Known)
@@ -77,6 +87,35 @@ class GroupFile:
 
     def note_slaves(self, count: int) -> None:
         self.known = replace(self.known, slaves=max(count, self.known.slaves))
+
+    def note_copies(self, copied_below: dict[str, int]) -> None:
+        self.known = replace(self.known, copied_below=copied_below)
+
+    def note_tables(self, *, lacking: bool) -> None:
+        self.known = replace(self.known, lacks_tables=lacking)
+
+    def note_master_end(self, end: int, *, handed_over: bool = False) -> None:
+        """`handed_over`: the master stops or is demoted, and stores nothing more."""
+        self.known = replace(self.known, master_end=end if end > self._store.max_phy else 0)
+        self._handed_over = handed_over
+
+    @property
+    def lost_by_promotion(self) -> str:
+        """Words for what a manual group loses or may lose if this slave becomes its master, or "" after a complete hand-over."""
+        store, lacks = self._store, list[str]()
+        if (behind := self.known.master_end - store.max_phy) > 0:
+            lacks.append(f"at least the last {behind} bytes of its master's log")
+        if self.known.lacks_tables:
+            lacks.append("a whole copy of its master's tables")
+        if self._handed_over and not lacks:
+            return ""
+        certain = f"lacks {' and '.join(lacks)}, and " if lacks else ""
+        last = datetime.fromtimestamp(store.last_store_ms // 1000, UTC)
+        since = f" after {last:%Y-%m-%d %H:%M:%S} UTC, the time of its last record" if store.max_phy and store.last_store_ms else ""
+        return (
+            f"this broker {certain}may lack the messages and changes that the former master took{since}: repeat such changes of users, "
+            "rights, topics, groups and settings, and such purges"
+        )
 
     async def save(self) -> None:
         """After a full disk, the next call tries again."""

@@ -1,7 +1,7 @@
 """`Table`: what a broker needs of a table to save it, to load it, and to bring it to the slaves. No Trio.
 
 A table reaches a slave in two ways. The slave copies it whole, when its master says that it has changed, and at an interval
-(`roles/slave_role.py`). That copy is a snapshot. Under elections, the log continues it with the changed entries (`table_log`).
+(`roles/slave_role.py`). That copy is a snapshot. The log continues it with the changed entries (`table_log`).
 """
 
 from __future__ import annotations
@@ -76,10 +76,11 @@ class Table:
         return {self.path: self.load}
 
     def watch(self, watcher: Watcher | None) -> None:
-        """An elected master watches for one round."""
+        """A master watches for one round."""
         self._watcher = watcher
 
     def on_change(self, kind: type[Entry], name: str, parts: Iterable[Any] = WHOLE, urgent: bool = True) -> None:
+        """Call this after the change: the watcher may read the entry at once."""
         if self._watcher is not None:
             self._watcher((kind, name), parts, urgent)
 

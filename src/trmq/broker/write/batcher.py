@@ -90,10 +90,11 @@ class WriteBatcher:
         self._wake()
         return ()
 
-    def commit_soon(self) -> None:
-        """Write all appended records with the next group. Nobody learns the result."""
-        self._gathered.append(Outcome())
+    def commit_soon(self) -> Outcome:
+        """Write all appended records with the next group."""
+        self._gathered.append(outcome := Outcome())
         self._wake()
+        return outcome
 
     async def commit(self) -> None:
         """Write all appended records. Raises `DiskFull`: then none is stored. There is no checkpoint unless the write must wait."""

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import logging
+
 import trio
 
 from trmq.client.core.instance import Instance
 from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout
 from trmq.wire.codes import RequestCode, ResponseCode
 
+logger = logging.getLogger("trmq.client")
+
 CHANGE_S = 30.0
 ASK_AGAIN_S = 0.05
 
 
 async def change_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
-    await instance.ask(address, RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": role, "brokerId": str(broker_id)}, timeout=CHANGE_S)
+    answer = await instance.ask(address, RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": role, "brokerId": str(broker_id)}, timeout=CHANGE_S)
+    if answer.remark:  # what the promoted slave lacks
+        logger.warning("%s: %s", address, answer.remark)
     await until_role(instance, address, role, broker_id)
 
 

@@ -48,9 +48,11 @@ class JoinResponse(Header):
 
 class MetadataChanged(Header):
     """31002, master to slave: the table kept in `path` (config/topics.json and the like) changed. One-way, unless the master wants to know
-    when the slave has copied it."""
+    when the slave has copied it. The master of a manual group adds the end of its log, and whether it is `leaving` its role."""
 
     path: str
+    log_end: Int64 | None = None
+    leaving: bool | None = None
 
 
 class ChangeRole(Header):

@@ -53,7 +53,8 @@ def change_role(broker: BrokerState, conn: Connection, command: Command) -> Answ
         except ConfigError as error:
             raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
         if not command.is_oneway:
-            conn.post(encode_response(command, ResponseCode.SUCCESS), soon=False)
+            lost = broker.group_file.lost_by_promotion if broker.is_slave and header.broker_role != "SLAVE" else ""
+            conn.post(encode_response(command, ResponseCode.SUCCESS, remark=lost or None), soon=False)
             conn.flush_now()  # before the round ends this connection
 
     return Job(change)
