@@ -129,8 +129,11 @@ async def test_offsets_of_a_former_life_that_a_killed_slave_still_has_hide_nothi
             assert (await client.send(topic)).code == OK
         two.lab.crash("a")
         two.lab.crash("a1")
-        new = await two.slave(broker_role="SYNC_MASTER", broker_id=0)
-        assert [new.offsets.query("g", topic, 0) for topic in ("T", "other")] == [0, 3]
+        await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        client = await two.client("a1")
+        for topic, offset in ("T", "0"), ("other", "3"):
+            answer = await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, {"consumerGroup": "g", "topic": topic, "queueId": "0"})
+            assert answer.ext["offset"] == offset
 
 
 async def test_a_slave_does_not_sort_all_queues_to_learn_their_topics(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -45,6 +45,7 @@ async def test_a_deletion_that_the_last_master_told_of_hides_nothing_of_the_next
         await trio.sleep(11)
         master = two.lab.brokers["a"]
         disk.latency = lambda op, path: 3.0 if op == "sync" and "consumerOffset" in path else 0.0
+        master.deleted.on_deletion = None  # its record is in the part of the log that the next master lacks
         master.deleted.note("T", master.store.max_phy + 10_000)  # as seen by a slave that is so far behind
         await trio.sleep(0.1)
         two.lab.crash("a")

@@ -14,6 +14,7 @@ from broker.harness import bodies, slave_role_of
 from broker.pair import OK, pair, put
 from patching import costly_items
 from trmq.broker.service import Broker
+from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables import offsets, topics
 from trmq.common.record import encode_record
 from trmq.message import BORN_HOST_V6
@@ -171,7 +172,7 @@ async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autoju
             while nursery.child_tasks:
                 left.add(len(slave.store.queues()))
                 await trio.sleep(0)
-        assert not slave.store.queues()
+        assert slave.store.queues() == [(log_topic(slave.config), 0)]
         assert len(left) > 10
 
 

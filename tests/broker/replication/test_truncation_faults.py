@@ -48,8 +48,8 @@ async def test_an_unreadable_queue_stops_the_broker_before_it_truncates(autojump
     said = last_words(monkeypatch)
     async with pair() as two:
         slave = await diverged_slave(two)
+        at = slave.store.queue("T", 0).unit(1)[0]
         two.lab.world.host("broker-a1").disk.spoil(f"consumequeue/T/0/{0:020d}", 20, 20)
-        at = slave.store.max_phy // 2
         slave.rounds.truncate(TruncationNeeded(at, "its master has another log", diverged=True))
         await trio.sleep(1)
         assert slave.store.max_phy > at

@@ -16,6 +16,7 @@ from broker.pair import OK, pair
 from broker.secured import DENIED, ROOT, SECURED, member, signing
 from failover.group import group
 from trmq.broker.handlers.admin.topic import DELETIONS_MAX
+from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.wire.bodies import encode_body
@@ -55,7 +56,8 @@ async def test_the_slave_has_the_deletions_at_the_answer(autojump_clock: MockClo
         assert [await delete_topics(client, "A", "B", "A", "unknown"), await delete_groups(client, "a", "b")] == [OK, OK]
         for broker in master, slave:
             assert [name for name in (*TOPICS, "%RETRY%a+B") if name in broker.topics] == ["C"]
-            assert ({topic for topic, _ in broker.store.queues()}, broker.offsets.table) == ({"C"}, {"C@c": {0: 1}})
+            assert {topic for topic, _ in broker.store.queues()} == {"C", log_topic(broker.config)}
+            assert broker.offsets.table == {"C@c": {0: 1}}
         assert await delete_groups(client, "c", clean=False) == OK
         assert (master.groups.table.keys() & GROUPS, master.offsets.table) == (set(), {"C@c": {0: 1}})
 

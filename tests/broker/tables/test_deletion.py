@@ -13,6 +13,7 @@ from broker.harness import bodies, running
 from broker.pair import OK, pair
 from trmq.broker.handlers.admin import consumption
 from trmq.broker.roles.slave_role import SlaveRole
+from trmq.broker.table_log.changes import log_topic
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.deleted_topics import PATH
@@ -225,7 +226,7 @@ async def test_a_slave_removes_queues_of_topics_that_its_master_does_not_have(au
         master = two.lab.brokers["a"]
         del master.topics.table["T"], slave.topics.table["T"]
         assert (await (await two.client("a1")).ask(Code.CLEAN_UNUSED_TOPIC)).code == OK
-        assert {topic for topic, _ in slave.store.queues()} == {"U"}
+        assert {topic for topic, _ in slave.store.queues()} == {"U", log_topic(slave.config)}
         two.lab.crash("a")
         await sleep(30)
         answer = await (await two.client("a1")).ask(Code.CLEAN_UNUSED_TOPIC)

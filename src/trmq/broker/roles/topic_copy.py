@@ -13,11 +13,13 @@ from trmq.broker.base.turns import finished
 from trmq.broker.operations.removed_queues import began_below, inferred_removals
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
-from trmq.broker.tables.deletion import remove_deleted_queues
+from trmq.broker.tables.deletion import HIDING, remove_deleted_queues
 from trmq.broker.tables.offset_keys import of_any
 from trmq.errors import DiskFull
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.index_files import UNUSABLE
 from trmq.message import COMPACTED_TOPIC
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.route import WITH_DELETED, TopicsAndDeleted
 from trmq.wire.codes import RequestCode
@@ -127,7 +129,24 @@ class TopicCopy(DeletionCopy):
         for _ in broker.topics.follow(found, copied):
             await trio.lowlevel.checkpoint()
         self._apache.copied_in = link
+        if broker.failover is None and not self._source.is_apache:
+            await self._undo_lost_hiding(found.deleted_topics)
         return forgotten
+
+    async def _undo_lost_hiding(self, theirs: Mapping[str, int]) -> None:
+        """A promotion has lost a purge or an expiry that this broker knows, so the group serves those messages again. They must not vanish
+        when this broker becomes the master."""
+        broker, deleted, indexes = self._broker, self._broker.deleted, self._broker.store.indexes
+        lost = {name: end for name, end in deleted.table.items() if name.startswith(HIDING) and end > theirs.get(name, 0)}
+        if not lost or (start := await self._source.log_start()) is None:
+            return
+        names = [name for name, end in lost.items() if end > start]  # the master has forgotten the others with their messages
+        with trio.CancelScope(shield=True):  # nothing would open the remaining queues again
+            for name in names:
+                deleted.lower(name, theirs.get(name, start))
+            async for key in paced(indexes.open_of({name[1:] for name in names})):
+                with suppress(DiskFull, *UNUSABLE):
+                    await loaded(broker.host.disk, partial(indexes.show, *key))
 
     async def clean_unused(self) -> None:
         end, broker = await self.copy(), self._broker

@@ -81,6 +81,14 @@ class DeletedTopics:
         self.note(topic, log_end)
         self.seen[topic] = max(now_ms, self.seen.get(topic, 0) + 1)
 
+    def lower(self, name: str, log_end: int) -> None:
+        """Take back a purge or an expiry, as far as it lies beyond `log_end`."""
+        self.table[name] = log_end
+        if not log_end:
+            del self.table[name]
+        self.changes += 1
+        self._changed()
+
     def expire(self, min_phy: int) -> None:
         """Forget the deletions up to `min_phy`, the new start of the log."""
         for topic in [topic for topic, _ in takewhile(lambda deleted: deleted[1] <= min_phy, self.table.items())]:

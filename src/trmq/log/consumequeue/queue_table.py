@@ -208,6 +208,12 @@ class QueueIndexSet:
         if (queue := self._open.get((topic, queue_id))) is not None:
             queue.hide_below(self.hidden_below(topic))
 
+    def show(self, topic: str, queue_id: int) -> None:
+        """Like `hide`, after `hidden_below` has gone down."""
+        if (queue := self._open.get((topic, queue_id))) is not None:
+            queue.hidden_below = self.hidden_below(topic)
+            queue.min_offset = queue.find(max(self.min_phy, queue.hidden_below))
+
     def end_phy(self) -> int:
         """The end (exclusive) of the last record that any queue points to. Opens every queue."""
         return max((queue.end_phy for queue in self), default=0)

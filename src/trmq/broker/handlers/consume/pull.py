@@ -352,6 +352,8 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
     pull = read(broker, header, subscription, offset)
     if pull.count:
         return pull, FOUND
+    if pull.status is PullStatus.OFFSET_TOO_SMALL and _passes_hidden(broker, header, pull):
+        return look(broker, header, subscription, pull.min_offset)
     if broker.is_slave and pull.status in NOT_HERE and (offset or pull.status is PullStatus.OFFSET_TOO_SMALL):
         # This slave lags, or has removed older files than its master. A move to its own end or start would repeat or skip messages.
         # With a master, the consumer asks there. Without one, it waits here.
@@ -364,6 +366,12 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         # The offset is beyond the queue's end. If the consumer has read a log that is lost, a move to the end would skip the new messages.
         pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_beyond_the_end(broker, header, pull.max_offset)))
     return pull, code_of(pull, offset)
+
+
+def _passes_hidden(broker: BrokerState, header: PullMessage, pull: Pull) -> bool:
+    """Whether a slave without a master serves its first message for a lower offset. The master has hidden all earlier ones too."""
+    is_alone = broker.is_slave and not broker.replication.link_is_up
+    return is_alone and pull.min_offset < pull.max_offset and broker.deleted.hidden_below(header.topic) > broker.store.min_phy
 
 
 def _look_in_turn(
