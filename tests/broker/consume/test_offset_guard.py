@@ -228,6 +228,21 @@ async def test_a_pull_beyond_the_end_is_moved_to_the_end_unless_its_offset_may_b
         assert numbers(await client.pull(offset=100, **WAITS))[1] == 0
 
 
+@pytest.mark.parametrize(("fetched_max", "resumes_at"), [(1, 3), (4, 1)])
+async def test_a_broadcasting_member_without_a_trail_goes_back_once_after_a_loss(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, fetched_max: int, resumes_at: int
+) -> None:
+    monkeypatch.setattr("trmq.broker.handlers.consume.pull.FETCHED_MAX", fetched_max)
+    async with promoted(common=3, lost=2, stored=4) as (two, client):
+        await client.heartbeat(model="BROADCASTING")
+        answer = await client.pull(offset=5, **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, resumes_at)
+        assert b"new0" in bodies(await client.pull(offset=resumes_at, **WAITS))
+        restarted = await two.client("a1")
+        await restarted.heartbeat(model="BROADCASTING")
+        assert bodies(await restarted.pull(offset=6, **WAITS)) == [b"new3"]
+
+
 # --- an empty broker, and pulls that do not wait
 
 

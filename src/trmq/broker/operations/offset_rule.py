@@ -183,9 +183,9 @@ def _after_mismatch(facts: Facts, differs: int, index: IndexFacts) -> int | Look
 def _is_trusted(facts: Facts) -> bool:
     """Whether the broker accepts any offset from this client, although the topic has a change."""
     if facts.broadcasting and not facts.deleted_here:
-        # Each member keeps its own offsets, so the broker has no commit to check them against. This is a known limit: after a failover,
-        # a member without a trail may skip messages.
-        return True
+        # Each member keeps its own offsets, so the broker has no commit to check them against. After a known loss, a member without a
+        # trail must have its offset from this broker. A mere suspicion would rewind it at each restart of the broker.
+        return facts.same > 0 or not facts.log_diverged
     if facts.is_member:
         # A consumer that subscribed after the change has its offsets from this history. A broadcasting member does not: it has loaded
         # them from its own file, which may be older than the topic's deletion.

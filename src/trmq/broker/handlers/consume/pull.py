@@ -91,6 +91,9 @@ CODES = {
 NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
 NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
 """The results for which only a master may correct the offset. A slave may simply lack the messages."""
+FETCHED_MAX = 2_100
+"""How far Apache's consumers fetch beyond their oldest unhandled message: consumeConcurrentlyMaxSpan and one pull. A move drops these
+messages, and a broadcasting member does not say which it has handled."""
 ELSEWHERE_MS = 1_000
 """How long a slave holds a pull that only its master can serve. A client that cannot reach the master repeats the pull at once."""
 
@@ -399,7 +402,10 @@ def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: i
     if queue is None:
         return 0
     first = broker.compaction.min_offset(header.topic, header.queue_id)
-    return resume_at(offset, first, queue.max_offset, changed, finished_by(broker, header))
+    finished, known = finished_by(broker, header), broker.clients.consumers.get(header.consumer_group)
+    if finished is None and header.last_read is None and known is not None and known.broadcasting:
+        finished = max(0, offset - FETCHED_MAX)
+    return resume_at(offset, first, queue.max_offset, changed, finished)
 
 
 def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
