@@ -95,6 +95,23 @@ async def test_consumers_get_what_a_promoted_slave_takes_for_a_queue_whose_remap
             assert (2, b"at the promoted slave") in got
 
 
+async def test_a_promoted_slave_leads_a_queue_that_has_moved_away_and_back_without_it(autojump_clock: MockClock) -> None:
+    async with pair("b", broker_role="ASYNC_MASTER") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await send(producer, 1)
+        await trio.sleep(1)
+        lab.crash("a1")
+        await operator.move("b")
+        await send(producer, 1)
+        await operator.move("a")
+        lab.crash("a")
+        await lab.start_broker("a1", broker_name="a", broker_role="ASYNC_MASTER")
+        await trio.sleep(60)
+        await send(producer, 1)
+        async with mq.consumer("S", group="g", from_where="first") as consumer:
+            assert [message.offset for message in await take(consumer, 3)] == [0, 10_000, 20_000]
+
+
 async def test_a_confirmed_mapping_is_on_the_disk_of_the_slave(autojump_clock: MockClock) -> None:
     async with pair("b", broker_role="SYNC_MASTER") as lab:
         operator = await created(lab)

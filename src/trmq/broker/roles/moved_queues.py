@@ -1,4 +1,4 @@
-"""The master of a manual group gives up the static queues that have moved without its knowledge.
+"""The master of a manual group gives up or takes the static queues that have moved without its knowledge.
 
 A slave that was away during a remapping may be promoted, if its master has not waited for it (`remapping`). Consumers have left its part of
 the queue, and would miss what it stores there. So it takes no sends for a static topic before it has asked each group that has a higher
@@ -11,14 +11,17 @@ import logging
 from contextlib import suppress
 
 import trio
+from msgspec.structs import replace
 
 from trmq.broker.base.turns import finished
 from trmq.broker.cluster.cluster_lookup import ASK_S
+from trmq.broker.operations.remapping import watch_remapping
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.mappings import without_moved
+from trmq.broker.tables.mappings import with_returned, without_moved
 from trmq.errors import TrmqError
 from trmq.route.selection import mapping_infos
 from trmq.wire.bodies import decode_in_steps
+from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.route import TopicConfigAndQueueMapping, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
 
@@ -40,9 +43,22 @@ async def _check(broker: BrokerState, topic: str) -> None:
     """All name servers are asked, because one that has just started may not know the leader."""
     found = [await _newer_groups(broker, name_server, topic) for name_server in broker.config.namesrv_addresses]
     newer = sorted({address for addresses in found for address in addresses or ()})
-    answered = [await _follow(broker, address, topic) for address in newer]
+    others = list[QueueMapping]()
+    answered = [await _follow(broker, address, topic, others) for address in newer]
     if all(answered) and any(addresses is not None for addresses in found):
         broker.routes.unchecked.discard(topic)
+        _take_returned(broker, topic, others)
+
+
+def _take_returned(broker: BrokerState, topic: str, others: list[QueueMapping]) -> None:
+    """Lead the queues that have moved to this group without this broker's knowledge. They would have no leader otherwise."""
+    if (own := broker.topics.mappings.get(topic)) is None or (whole := with_returned(own, others)) == own:
+        return
+    logger.warning("this broker leads the queues %s of the static topic %s, by the mappings of other groups", sorted(whole.led()), topic)
+    config = broker.topics.table[topic]
+    count = max(config.read_queue_nums, *(part.queue_id + 1 for _, part in whole.own()))
+    broker.topics.update(replace(config, read_queue_nums=count, write_queue_nums=count), whole)
+    watch_remapping(broker, topic)
 
 
 async def _newer_groups(broker: BrokerState, name_server: str, topic: str) -> list[str] | None:
@@ -59,8 +75,8 @@ async def _newer_groups(broker: BrokerState, name_server: str, topic: str) -> li
     return None
 
 
-async def _follow(broker: BrokerState, address: str, topic: str) -> bool:
-    """Give up the queues that have moved by that broker's mapping. Returns whether it has answered."""
+async def _follow(broker: BrokerState, address: str, topic: str, others: list[QueueMapping]) -> bool:
+    """Give up the queues that have moved by that broker's mapping, and add it to `others`. Returns whether it has answered."""
     try:
         answer = await broker.remoting.request(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"}, timeout=ASK_S)
         if answer.code != ResponseCode.SUCCESS:
@@ -69,7 +85,10 @@ async def _follow(broker: BrokerState, address: str, topic: str) -> bool:
     except (TrmqError, OSError):
         return False
     own = broker.topics.mappings.get(topic)
-    if own is not None and other is not None and other.epoch > own.epoch and (left := without_moved(own, other)) != own:
+    if own is None or other is None or other.epoch <= own.epoch:
+        return True
+    others.append(other)
+    if (left := without_moved(own, other)) != own:
         moved = sorted(own.led().keys() - left.led().keys())
         logger.warning("this broker no longer leads the queues %s of the static topic %s: %s has a newer mapping", moved, topic, address)
         broker.topics.update(broker.topics.table[topic], left)

@@ -5,6 +5,7 @@ Source: `TopicQueueMappingManager`, `TopicQueueMappingUtils`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import pairwise
 
 import msgspec
@@ -71,8 +72,7 @@ def merged(old: QueueMapping | None, new: QueueMapping, *, force: bool) -> Queue
 
 
 def without_moved(own: QueueMapping, other: QueueMapping) -> QueueMapping:
-    """`own` after giving up each queue of which another group knows a later part. A move back is left out: only the former master knew
-    its logical offsets."""
+    """`own` after giving up each queue of which another group knows a later part. A move back is left to `with_returned`."""
     hosted = dict(own.hosted_queues)
     for number in own.led():
         parts = list(other.hosted_queues.get(number, ()))
@@ -81,6 +81,18 @@ def without_moved(own: QueueMapping, other: QueueMapping) -> QueueMapping:
         if parts and parts[-1].gen > hosted[number][-1].gen:
             hosted[number] = parts
     return replace(own, hosted_queues=hosted)
+
+
+def with_returned(own: QueueMapping, others: Sequence[QueueMapping]) -> QueueMapping:
+    """`own` with each queue whose latest part, by all mappings, is at this group. If only the former master knew the logical offsets of
+    that part, the remapping is finished again, with the same result."""
+    latest = dict(own.hosted_queues)
+    for other in others:
+        for number, parts in other.hosted_queues.items():
+            if parts and (not latest.get(number) or parts[-1].gen > latest[number][-1].gen):
+                latest[number] = parts
+    returned = {number: parts for number, parts in latest.items() if parts and parts[-1].bname == own.bname}
+    return replace(own, hosted_queues=own.hosted_queues | returned)
 
 
 def _in_order(parts: list[Part]) -> bool:
