@@ -19,6 +19,17 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.admin import CreateTopic
 
 
+@pytest.mark.parametrize("dies", [True, False])
+async def test_the_route_soon_leads_only_to_the_slave_of_a_silent_master(autojump_clock: MockClock, dies: bool) -> None:
+    async with pair() as two, two.lab.connect() as mq:
+        await put(await two.client())
+        await trio.sleep(1)
+        if dies:
+            two.lab.world.host("broker-a").crash("power")
+        await trio.sleep(25)
+        assert (two.lab.address("a") not in repr((await mq.admin.route("T")).brokers)) == dies
+
+
 async def test_a_slave_serves_pulls_and_refuses_everything_that_writes(autojump_clock: MockClock) -> None:
     async with pair() as two:
         client, reader = await two.client(), await two.client("a1")

@@ -18,7 +18,6 @@ from trmq.broker.tables.topics import queues
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 WAYS = pytest.mark.parametrize("way", ["command", "restart"])
 
 
@@ -36,7 +35,7 @@ async def promote(two: Pair, way: str, **config: object) -> Broker:
 
 
 @WAYS
-async def test_a_slave_that_has_a_message_has_the_earlier_loss_of_a_right(monkeypatch, way):
+async def test_a_slave_that_has_a_message_has_the_earlier_loss_of_a_right(autojump_clock, monkeypatch, way):
     async with pair(slave=SECURED, **SECURED) as two:
         shop, root = await member(two.lab, "shop", "Topic:T Pub"), await signing(two.lab, ROOT)
         await define(root)
@@ -49,7 +48,7 @@ async def test_a_slave_that_has_a_message_has_the_earlier_loss_of_a_right(monkey
 
 
 @WAYS
-async def test_it_also_has_the_earlier_topics_groups_settings_and_purges(monkeypatch, way):
+async def test_it_also_has_the_earlier_topics_groups_settings_and_purges(autojump_clock, monkeypatch, way):
     async with pair() as two:
         client, master = await two.client(), two.lab.brokers["a"]
         await put(client, b"purged")
@@ -69,7 +68,7 @@ async def test_it_also_has_the_earlier_topics_groups_settings_and_purges(monkeyp
         assert await visible(await two.client("a1")) == [b"kept"]
 
 
-async def test_a_change_that_a_full_disk_has_refused_is_written_later(monkeypatch):
+async def test_a_change_that_a_full_disk_has_refused_is_written_later(autojump_clock, monkeypatch):
     async with pair() as two:
         await put(await two.client())
         stop_whole_copies(monkeypatch)
@@ -79,14 +78,14 @@ async def test_a_change_that_a_full_disk_has_refused_is_written_later(monkeypatc
         assert "U" in (await promote(two, "command")).topics
 
 
-async def test_a_broker_that_never_had_a_slave_writes_no_changes():
+async def test_a_broker_that_never_had_a_slave_writes_no_changes(autojump_clock):
     async with running() as lab:
         await define(await lab.client())
         assert lab.broker.store.max_phy == 0
 
 
 @WAYS
-async def test_an_old_record_does_not_undo_the_change_of_a_master_that_writes_none(monkeypatch, way):
+async def test_an_old_record_does_not_undo_the_change_of_a_master_that_writes_none(autojump_clock, monkeypatch, way):
     async with pair() as two:
         client = await two.client()
         await put(client)
@@ -99,7 +98,7 @@ async def test_an_old_record_does_not_undo_the_change_of_a_master_that_writes_no
         assert (await promote(two, way)).topics.table["T"].write_queue_nums == 6
 
 
-async def test_a_killed_slave_does_not_apply_a_deletion_to_later_offsets():
+async def test_a_killed_slave_does_not_apply_a_deletion_to_later_offsets(autojump_clock):
     async with pair(flush_consumer_offset_interval=1000, slave={"flush_consumer_offset_interval": 1000}) as two:
         client = await two.client()
         await put(client)
@@ -111,7 +110,7 @@ async def test_a_killed_slave_does_not_apply_a_deletion_to_later_offsets():
         assert (await promote(two, "restart")).offsets.query("g", "T", 0) == 1
 
 
-async def test_a_purge_that_a_promotion_has_lost_does_not_return_with_the_former_master():
+async def test_a_purge_that_a_promotion_has_lost_does_not_return_with_the_former_master(autojump_clock):
     async with pair(broker_role="ASYNC_MASTER") as two:
         client = await two.client()
         for body in b"purged at both", b"purged at one":
@@ -129,7 +128,7 @@ async def test_a_purge_that_a_promotion_has_lost_does_not_return_with_the_former
         assert await visible(await two.client()) == [b"purged at one"]
 
 
-async def test_a_slave_without_a_master_serves_a_consumer_that_lags_behind_a_purge():
+async def test_a_slave_without_a_master_serves_a_consumer_that_lags_behind_a_purge(autojump_clock):
     async with pair() as two:
         client = await two.client()
         await put(client, b"purged")
@@ -141,7 +140,7 @@ async def test_a_slave_without_a_master_serves_a_consumer_that_lags_behind_a_pur
 
 
 @WAYS
-async def test_a_promotion_after_a_crash_logs_what_the_slave_may_lack(caplog, way):
+async def test_a_promotion_after_a_crash_logs_what_the_slave_may_lack(autojump_clock, caplog, way):
     async with pair() as two:
         await put(await two.client())
         await trio.sleep(1)
@@ -150,7 +149,7 @@ async def test_a_promotion_after_a_crash_logs_what_the_slave_may_lack(caplog, wa
 
 
 @pytest.mark.parametrize("has_tables", [True, False])
-async def test_after_a_hand_over_the_answer_names_only_a_real_lack(monkeypatch, has_tables):
+async def test_after_a_hand_over_the_answer_names_only_a_real_lack(autojump_clock, monkeypatch, has_tables):
     if not has_tables:
         stop_whole_copies(monkeypatch)
     async with pair() as two:

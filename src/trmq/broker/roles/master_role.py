@@ -35,8 +35,10 @@ HAND_OVER_S = 3.0
 """How long a master that stops waits for its slaves."""
 LOOK_S = 30.0
 """The longest time between two queries for the group's registered brokers."""
+SILENT_S = 20.0
+"""Name servers drop the master of a manual group after this silence. Only then do Apache's consumers and the proxy turn to a slave."""
 STALE_S = 180.0
-"""A name server lists a broker for 120 s after a power loss. A broker that is still listed after this time is running."""
+"""A name server lists a broker for up to 120 s after a power loss. A broker that is still listed after this time is running."""
 
 
 class MasterRole:
@@ -45,7 +47,7 @@ class MasterRole:
     def __init__(self, broker: BrokerState, new_end: Callable[[int], MasterEnd] = MasterEnd) -> None:
         self._broker = broker
         self._replication = broker.replication
-        self._look, self._unsaved = Signal(), Signal()
+        self._look, self._unsaved, self._slave_came = Signal(), Signal(), Signal()
         self._slave_ips: dict[str, list[str]] = {}
         self._began = trio.current_time()
         self._refusal: Callable[[Request], Handler] | None = None
@@ -72,6 +74,7 @@ class MasterRole:
     def _members_changed(self) -> None:
         self._look.set()
         self._broker.clock_keeper.compare_soon()
+        self._slave_came.set()
         self._broker.group_file.note_slaves(self._replication.replicas.present)
         if self._broker.group_file.unsaved:
             self._unsaved.set()
@@ -117,11 +120,22 @@ class MasterRole:
         if broker.failover is None and config.namesrv_addresses:
             broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.knows_of_loss else set()
             nursery.start_soon(watch_mappings, broker)
+            nursery.start_soon(self._show_life)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
         nursery.start_soon(self._replication.tell_slaves)
 
     def _leads_a_group(self) -> bool:
         return bool(self._broker.group_file.known.slaves or self._replication.joined) and not self._replication.newer
+
+    async def _show_life(self) -> None:
+        """A registration without topics is the heartbeat that each name server knows. A broker without slaves needs none."""
+        registration = self._broker.registration
+        while not self._leads_a_group():
+            await self._slave_came.wait()
+        registration.expiry_ms = round(SILENT_S * 1000)
+        while True:
+            registration.refresh()
+            await trio.sleep(SILENT_S / 4)
 
     async def release(self) -> None:
         await self.finish()
