@@ -187,3 +187,24 @@ class Shop:
             async for message in consumer:
                 self.consumed.append(number_of(message))
                 await message.ack()
+
+
+class BusyShop(Shop):
+    """It also sends timers of 5 s, and creates topics with three queues."""
+
+    def __init__(self, namesrv):
+        super().__init__(namesrv)
+        self.timers, self.topics = [], []
+
+    async def _consume(self, mq):
+        async with mq.producer(timeout=30) as producer, trio.open_nursery() as nursery:
+            nursery.start_soon(super()._consume, mq)
+            for number in self._numbers:
+                with suppress(trmq.TrmqError):
+                    if (await producer.send("orders", delay=5, **order(number))).status.name == "SEND_OK":
+                        self.timers.append(number)
+                        self.acked.append(number)
+                with suppress(trmq.TrmqError):
+                    await mq.admin.create_topic(f"topic-{number}", queues=3)
+                    self.topics.append(f"topic-{number}")
+                await trio.sleep(0.1)  # the rate of the load

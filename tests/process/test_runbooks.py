@@ -13,18 +13,19 @@ from contextlib import closing
 import pytest
 
 import trmq
-from process.runbook import Shop, Site
+from process.runbook import BusyShop, Shop, Site
 from source_tree import ROOT
 from trmq import kernel
 
-RELEASE = "d9cb8449"
+RELEASE, LAST_RELEASE = "d9cb8449", "d965ec71"
 
 
 @pytest.fixture
-def old_source(tmp_path):
-    done = shutil.which("git") and subprocess.run(["git", "archive", RELEASE, "src"], cwd=ROOT, capture_output=True)
+def old_source(request, tmp_path):
+    release = getattr(request, "param", RELEASE)
+    done = shutil.which("git") and subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True)
     if not done or done.returncode:
-        pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {RELEASE} in git's history")
+        pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {release} in git's history")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(tmp_path / "old", filter="data")
     return tmp_path / "old/src"
@@ -49,6 +50,33 @@ def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
             shop.consumes(acked)
         assert not acked - shop.stored()
         print(f"{len(acked)} acknowledged, {len(shop.consumed) - len(set(shop.consumed))} consumed twice, failed: {shop.failed}")
+
+
+@pytest.mark.parametrize("old_source", [LAST_RELEASE], indirect=True)
+@pytest.mark.parametrize("mode", ["manual", "vote"])
+@pytest.mark.parametrize("first", ["slaves", "master"])
+def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_source, mode, first):
+    with closing(Site(tmp_path, mode)) as site:
+        site.start(*site.words, source=old_source)
+        master = site.master()
+        with BusyShop(site.namesrv).running() as shop:
+            shop.sells()
+            for name in sorted(site.words, key=lambda name: name == master, reverse=first == "master"):
+                site.stop(name, how=signal.SIGTERM)
+                site.start(name)
+                site.repeat("Upgrade without a gap", 1)
+                shop.sells()
+            site.stop(site.master(), how=signal.SIGTERM)
+            if mode == "manual":
+                with trmq.sync.connect(site.namesrv) as mq:
+                    mq.admin.change_role(site.address("n1"), "ASYNC_MASTER")
+            shop.sells()
+            acked = set(shop.acked)
+            shop.consumes(acked)
+        assert not acked - shop.stored()
+        with trmq.sync.connect(site.namesrv) as mq:
+            assert {len(mq.admin.topic_stats(topic)) for topic in shop.topics} == {3}
+        print(f"{len(acked)} acknowledged, {len(shop.timers)} of them timers; {len(shop.topics)} topics; {len(shop.failed)} sends failed")
 
 
 def restore(site, backup):
