@@ -11,7 +11,7 @@ A group must also regain its copies without an operator, and must say what it ca
 - That no message comes twice. A broker that doubts an offset moves the consumer back.
 - A message that the master's retention has deleted.
 - That a consumer without a trail is moved back, if it stays away for over ten minutes after the group has lost records.
-- That a broadcasting consumer without a trail is moved back after such a loss, unless its offset is beyond the queue's end.
+- That a broadcasting consumer without a trail is moved back by a master that cannot know of the loss, such as a wiped one without a slave.
 """
 
 from __future__ import annotations

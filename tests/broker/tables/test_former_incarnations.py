@@ -120,8 +120,8 @@ async def a_later_deletion_than_the_masters() -> None:
         await consumed(await two.client(), 3)
         await sleep(1)
         await stopped(two, "a1")
-        await delete(await two.client())
         end = two.lab.brokers["a"].store.max_phy
+        await delete(await two.client())
         two.lab.crash("a")
         await two.slave(1, broker_role="SYNC_MASTER", broker_id=0)
         old = await two.master(broker_role="SLAVE", broker_id=2)
