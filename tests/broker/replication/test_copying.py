@@ -38,12 +38,12 @@ async def test_a_slave_that_is_always_behind_takes_the_offsets_whose_log_it_has(
         await put(client)
         await trio.sleep(1)
         two.lab.world.host("broker-a1").disk.hold = lambda: 11.0
-        size = slave.store.max_phy
+        first, size, _ = slave.store.queue("T", 0).unit(0)
         for offset in range(2, 55):
             await put(client)
             await client.commit("g", "T", 0, offset)
             await trio.sleep(2)
-            assert offset - 32 <= (slave.offsets.query("g", "T", 0) or 0) <= slave.store.max_phy // size
+            assert offset - 32 <= (slave.offsets.query("g", "T", 0) or 0) <= (slave.store.max_phy - first) // size
         two.lab.world.host("broker-a1").disk.hold = lambda: 0.0
 
 

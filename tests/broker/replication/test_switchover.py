@@ -197,8 +197,9 @@ async def test_a_slave_that_is_longer_than_its_master_waits_for_a_person(autojum
 
 @pytest.mark.slow
 async def test_a_master_that_gave_way_to_one_that_had_lost_its_power_takes_over_by_itself(autojump_clock: MockClock) -> None:
-    """Both masters fail in turn. The name server lists the second for two more minutes. Regression: the first never took over."""
+    """Both masters fail in turn. The name server lists the second for a while. Regression: the first never took over."""
     async with pair() as two:
+        await trio.sleep(60)  # the consumers of a younger store go back to its beginning
         assert (await put(await two.client(), b"both")).code == OK
         two.lab.crash("a")
         two.lab.world.host("broker-a1").crash("kill")
