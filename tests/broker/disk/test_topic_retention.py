@@ -431,7 +431,8 @@ async def test_a_slave_hides_records_that_it_gets_after_the_purge(autojump_clock
         client, slave = await made.client(), made.lab.brokers["a1"]
         await client.send("T", b"0")
         await trio.sleep(1)
-        slave.deleted.note(f"{PURGED}T", 2 * slave.store.max_phy)  # as from a table that has overtaken the log
+        size = slave.store.queue("T", 0).unit(0)[1]
+        slave.deleted.note(f"{PURGED}T", slave.store.max_phy + size)  # as from a table that has overtaken the log
         await slave.retention.hide()
         await popping.fill(client, 2, first=1)
         await trio.sleep(1)
@@ -453,7 +454,7 @@ async def test_a_truncated_purge_hides_none_of_the_next_masters_messages(autojum
         await popping.fill(await made.client("a1"), 2)
         await trio.sleep(2)
         assert world.is_up("broker-a")
-        assert await visible(await made.client("a")) == [b"0", b"1"]
+        assert await visible(await made.client("a")) == [b"shared", b"0", b"1"]
 
 
 async def test_a_synchronous_master_says_when_its_slave_lacks_the_purge(autojump_clock):

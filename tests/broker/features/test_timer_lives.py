@@ -24,6 +24,7 @@ LOG = f"commitlog/{0:020d}"
 @pytest.mark.parametrize("waits", [{"TIMER_DELAY_MS": "5000"}, {"DELAY": "2"}])
 async def test_a_topic_that_a_new_master_has_not_saved_is_not_deleted(autojump_clock: MockClock, waits: dict[str, str]) -> None:
     async with pair() as two:
+        two.lab.brokers["a"].topics.watch(None)  # as Apache's master, which writes no changes into its log
         assert (await (await two.client()).send("T", b"x", waits)).code == 0
         two.lab.crash("a1")
         old = two.lab.brokers["a"]
