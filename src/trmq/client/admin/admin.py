@@ -28,15 +28,7 @@ from trmq.client.values.messages import Received, decode_received
 from trmq.client.values.namespace import full_name
 from trmq.client.values.options import whole_ms
 from trmq.errors import ConfigError, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
-from trmq.message import (
-    AUTO_CREATE_TOPIC,
-    CHECK_MAX_TOPIC,
-    DLQ_PREFIX,
-    RETRY_PREFIX,
-    TRACE_TOPIC,
-    MessageQueue,
-    decode_message_id,
-)
+from trmq.message import AUTO_CREATE_TOPIC, CHECK_MAX_TOPIC, DLQ_PREFIX, RETRY_PREFIX, TRACE_TOPIC, MessageQueue, decode_message_id
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import HARuntimeInfo
