@@ -143,12 +143,6 @@ class StoreService:
                 self.store.put_keys()
                 await trio.lowlevel.checkpoint()
 
-    # --- time and space
-
-    def now_ms(self, window_s: float, stored_ms: int = 0) -> int:
-        """The time that decides whether a record stored at `stored_ms` has waited for `window_s`. No clock jump ends the wait early."""
-        return self.clock.now_at(self.store.max_phy - 1)
-
     # --- role changes
 
     async def drain(self) -> bool:

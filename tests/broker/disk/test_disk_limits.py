@@ -222,3 +222,24 @@ async def test_a_disk_that_fills_before_the_last_queue_units_are_saved_gets_free
         world.host("broker").crash("power")
     async with running(world, mapped_file_size_commit_log=1 << 19) as lab:
         assert (await (await lab.client()).send("Idle")).ext["queueOffset"] == "1"
+
+
+@pytest.mark.parametrize("crash", ["kill", "power"])
+async def test_a_full_disk_gets_free_although_the_unsaved_units_need_more_room_than_a_file(autojump_clock: MockClock, crash: str) -> None:
+    topics = [f"Idle{number}" for number in range(40)]
+    async with running(world := World(7), mapped_file_size_commit_log=1 << 16) as lab:
+        client = await lab.client()
+        for topic in topics:
+            await client.send(topic)
+        for _ in range(60):
+            await client.send("T", bytes(2000))
+        await trio.sleep(1)
+        for files in 1, 2:
+            lab.disk.capacity = lab.disk.used
+            await trio.sleep(10)
+            assert lab.broker.store.min_phy >= files << 16
+        lab.disk.capacity = None
+        world.host("broker").crash(crash)
+    async with running(world, mapped_file_size_commit_log=1 << 16) as lab:
+        client = await lab.client()
+        assert [(await client.send(topic)).ext["queueOffset"] for topic in (*topics, "T")] == ["1"] * len(topics) + ["60"]

@@ -560,7 +560,7 @@ async def test_the_queues_are_read_once_in_a_round_that_deletes_and_rarely_other
         await client.send("T", b"kept")
         await add_files(client, 2)
         reads = retention._reads
-        monkeypatch.setattr(retention, "_reads", lambda: passes.append(1) or reads())
+        monkeypatch.setattr(retention, "_reads", lambda readers: passes.append(1) or reads(readers))
         await trio.sleep(119)
         assert (list(retention.held), len(passes) <= passes_max) == ([Holder("T", "g")], True)
 
@@ -577,6 +577,40 @@ async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):
 
         policy.may_remove = slowly
         assert await expire(lab, client, 0) == 3
+
+
+async def test_a_group_that_is_reset_just_before_a_deletion_keeps_its_messages(autojump_clock):
+    async with running(**EXPIRING) as lab:
+        client, durability = await lab.client(), lab.broker.store_service.durability
+        await define(client, "+reserve.until.read=g")
+        await client.send("T", b"kept")
+        await commit(client, "g", "T", 1)
+        save_queues = durability.save_queues
+
+        async def slowly(below: int) -> None:
+            await save_queues(below)
+            lab.broker.offsets.reset("g", "T", 0, 0)
+
+        durability.save_queues = slowly
+        assert await expire(lab, client) == 3
+
+
+async def test_a_group_that_is_reset_during_the_search_for_old_messages_keeps_them(autojump_clock):
+    async with running() as lab:
+        client, retention = await lab.client(), lab.broker.retention
+        await define(client, "+reserve.until.read=g,+reserve.time=0.01")
+        await client.send("T", b"kept")
+        await commit(client, "g", "T", 1)
+        search = retention._expired_below
+
+        async def slowly(*arguments):
+            if end := await search(*arguments):
+                lab.broker.offsets.reset("g", "T", 0, 0)
+            return end
+
+        retention._expired_below = slowly
+        await trio.sleep(STEP_MIN_S + 30)
+        assert lab.broker.store.queue("T", 0).min_offset == 0
 
 
 async def test_the_row_of_a_topic_has_its_rule_its_holders_and_a_difference_between_groups(autojump_clock):

@@ -44,6 +44,9 @@ class BrokerRetention(RetentionPolicy):
     async def held_from(self) -> int:
         return await self._topics.held_from()
 
+    def may_hold_more(self) -> bool:
+        return self._topics.may_hold_more()
+
     async def kept_from(self, wanted: int) -> int:
         return await self._features.kept_from(wanted)
 

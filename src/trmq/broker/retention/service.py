@@ -38,6 +38,22 @@ HOLDERS_MAX = 20
 """Reports name those that hold the most."""
 
 
+class Readers:
+    """Finds what groups have not read, and remembers the offsets that it went by. A group may be reset before the result is used."""
+
+    def __init__(self, broker: BrokerServices) -> None:
+        self._store, self._offsets = broker.store, broker.offsets
+        self._seen: dict[tuple[str, str, int], int] = {}
+
+    def first_unread(self, group: str, topic: str, queue_id: int) -> int:
+        if offset := self._offsets.query(group, topic, queue_id):
+            self._seen[group, topic, queue_id] = offset
+        return first_unread(self._store, self._offsets, group, topic, queue_id)
+
+    def went_back(self) -> bool:
+        return any((self._offsets.query(*place) or 0) < offset for place, offset in self._seen.items())
+
+
 class TopicRetention:
     """Lives as long as the open store. `is_working_master` tells whether this broker may hide messages by their age. `note` enters a log
     offset into the table of deletions. `shared` returns when the disk and the connected slaves have it, or after some seconds."""
@@ -59,6 +75,7 @@ class TopicRetention:
         """The result of the last pass through the queues."""
         self._needed_in, self._needed_with = -1, tuple[object, ...]()
         """The cleaner's round of that pass, and what else must be the same to use it again."""
+        self._readers = Readers(broker)
         self._measure_at = -inf
         self._held_by_topic: dict[str, dict[str, int]] = {}
         self.held: dict[Holder, int] = {}
@@ -111,8 +128,8 @@ class TopicRetention:
             with suppress(*UNUSABLE):  # the damaged queue may have younger messages
                 if (kept_ms := round(rule.hours * HOUR_MS)) not in limits:
                     limits[kept_ms] = await self._limit(kept_ms)
-                end = await self._expired_below(config, limits[kept_ms], rule.groups, pace)
-                is_unchanged = self._broker.topics.get(topic) is config and self._is_working_master()
+                end = await self._expired_below(config, limits[kept_ms], rule.groups, readers := Readers(self._broker), pace)
+                is_unchanged = self._broker.topics.get(topic) is config and self._is_working_master() and not readers.went_back()
                 is_unchanged &= self._clock.corrections is corrections  # else `limits` has the time of the former clock
                 if is_unchanged and deleted.hidden_below(topic) < end <= self._store.max_phy:
                     self._note(AGED + topic, end)
@@ -126,14 +143,14 @@ class TopicRetention:
         ends = [(segment.end, age) for segment, age in zip(self._store.log.segments, ages, strict=False) if age is not None]
         return AgeLimit.of(self._clock.now_ms(), kept_ms, ends)
 
-    async def _expired_below(self, config: TopicConfig, limit: AgeLimit, groups: tuple[str, ...], pace: Pace) -> int:
+    async def _expired_below(self, config: TopicConfig, limit: AgeLimit, groups: tuple[str, ...], readers: Readers, pace: Pace) -> int:
         """A log offset below which each message of the topic is old enough, and read by these groups."""
         store, topic = self._store, config.topic_name
         old_end, kept_from = 0, store.dispatched  # a queue may get messages after its turn
         async for queue_id in paced(range(width(config)), pace):
             end, young_from = await must_read(store.disk, partial(expired_part, store, topic, queue_id, limit))
             old_end, kept_from = max(old_end, end), min(kept_from, young_from)
-        unread = (partial(first_unread, store, self._broker.offsets, group, topic) for group in groups if old_end)
+        unread = (partial(readers.first_unread, group, topic) for group in groups if old_end)
         async for read in paced((partial(one, queue_id) for one in unread for queue_id in range(config.read_queue_nums)), pace):
             kept_from = min(kept_from, await must_read(store.disk, read))
         return min(old_end, kept_from)
@@ -144,19 +161,26 @@ class TopicRetention:
         """The lowest log offset that a rule needs."""
         return min((await self._needs()).values(), default=NOTHING) if self._broker.topics.with_retention else NOTHING
 
+    def may_hold_more(self) -> bool:
+        """Whether a rule may need more than the last `held_from` has said."""
+        return bool(self._broker.topics.with_retention) and (self._inputs() != self._needed_with or self._readers.went_back())
+
+    def _inputs(self) -> tuple[object, ...]:
+        topics = self._broker.topics
+        return self._is_working_master(), self._broker.deleted.changes, self._store.config, *map(topics.get, topics.with_retention)
+
     async def _needs(self) -> dict[Holder, int]:
         """One pass serves a whole round of the cleaner, unless a rule, a deletion or the role comes between."""
-        topics, needs, rounds = self._broker.topics, dict[Holder, int](), self._cleaner.rounds
-        inputs = self._is_working_master(), self._broker.deleted.changes, self._store.config, *map(topics.get, topics.with_retention)
+        needs, rounds, inputs, readers = dict[Holder, int](), self._cleaner.rounds, self._inputs(), Readers(self._broker)
         if (rounds, inputs) == (self._needed_in, self._needed_with):
             return self._needed
-        async for holder, read in paced(self._reads()):
+        async for holder, read in paced(self._reads(readers)):
             with suppress(*UNUSABLE):  # nobody can read a damaged queue
                 needs[holder] = min(needs.get(holder, NOTHING), await must_read(self._store.disk, read))
-        self._needed, self._needed_in, self._needed_with = needs, rounds, inputs
+        self._needed, self._needed_in, self._needed_with, self._readers = needs, rounds, inputs, readers
         return needs
 
-    def _reads(self) -> Iterator[tuple[Holder, Callable[[], int]]]:
+    def _reads(self, readers: Readers) -> Iterator[tuple[Holder, Callable[[], int]]]:
         """For each queue that a rule is about: the holder, and the read that gives the log offset which it needs there."""
         store, topics, offsets = self._store, self._broker.topics, self._broker.offsets
         for config, rule in self._rules():
@@ -167,7 +191,7 @@ class TopicRetention:
                 yield Holder(topic), lambda: NOTHING  # many topics without a read must give way too
             for group in rule.groups:
                 for name, queue_id in queues_to_read(topics, offsets, group, topic):
-                    yield Holder(name, group), partial(first_unread, store, offsets, group, name, queue_id)
+                    yield Holder(name, group), partial(readers.first_unread, group, name, queue_id)
 
     async def _measure(self) -> None:
         store, expired_end = self._store, await self._cleaner.expired_end()

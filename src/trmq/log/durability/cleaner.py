@@ -8,7 +8,7 @@ Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Uphold
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -19,13 +19,16 @@ import trio
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Host
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.config import StoreConfig
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deletable, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import segment_name
+from trmq.log.consumequeue.queue_starts import Starts, encode_starts, read_starts, remove_other_starts, starts_path
 from trmq.log.durability.clock_file import ClockFile
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.retention_policy import RetentionPolicy
+from trmq.runtime.durable_file import reuse_file
 from trmq.runtime.signals import paced
 
 NOTE_S = 600.0
@@ -132,9 +135,8 @@ class Cleaner:
                 break
             if gone < expired and not at_once and not await self._not_held(1):  # a rule has changed, or this slave became the master
                 break
-            if self._store.config != planned_by:  # an operator has just raised the retention, for example
-                break
-            if not await self._remove_oldest(truncations, forced=forced):
+            by_age = gone < expired and not at_once
+            if not await self._remove_oldest(partial(self._is_still_spare, planned_by, truncations, forced=forced, by_age=by_age)):
                 break
             gone += 1
         if gone:
@@ -160,34 +162,55 @@ class Cleaner:
             await loaded(store.disk, partial(store.begun_ms, segment, 0))
         return store.segment_ages(self._clock.now_ms() if now_ms is None else now_ms)
 
-    async def _remove_oldest(self, truncations: int, *, forced: bool) -> bool:
-        """Remove the first segment, unless its queue units find no room, a new slave needs it, or the log was truncated meanwhile."""
-        durability, log, disk = self._durability, self._store.log, self._host.disk
+    def _is_still_spare(self, planned_by: StoreConfig, truncations: int, *, forced: bool, by_age: bool) -> bool:
+        """While a round waits, an operator may raise the retention or reset a group, a slave may connect, or the log may be truncated."""
+        if self._store.config != planned_by or self._durability.truncating or self._durability.truncations != truncations:
+            return False
+        if by_age and self.policy.may_hold_more():
+            return False
+        return forced or self.policy.needed_by_new_slaves() >= self._store.log.segments[0].end
+
+    async def _remove_oldest(self, is_still_spare: Callable[[], bool]) -> bool:
+        """Remove the first segment, unless its queue offsets find no room. `is_still_spare` is asked in the step that removes it."""
+        log, disk = self._store.log, self._host.disk
         try:
             await self._save_oldest_units()
         except DiskFull:  # without the segment, only the queue files know the next queue offsets
             return False
-        if not forced and self.policy.needed_by_new_slaves() < log.segments[0].end:
-            return False
         await disk.ready()
-        if durability.truncating or durability.truncations != truncations:
+        if not is_still_spare():
             return False
         log.drop_first()
         await disk.freed()
         await disk.sync_directory(log.folder)  # one by one, so that a power cut leaves no gap
+        remove_other_starts(disk, log.min_phy)
         return True
 
     async def _save_oldest_units(self) -> None:
-        """On a full disk the segment's checksums make room for them. A record below the durable mark needs none. Raises `DiskFull`."""
+        """On a full disk the segment's checksums make room for `queue_starts`. A record below the durable mark needs no checksum.
+        Raises `DiskFull`."""
         durability, oldest, disk = self._durability, self._store.log.segments[0], self._host.disk
         try:
             await durability.save_queues(oldest.end)
         except DiskFull:
             if self.level is not Pressure.FORCE or durability.truncating or durability.durable_flushed <= oldest.end:
                 raise
-            disk.remove(f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}")
-            await disk.freed()
-            await durability.save_queues(oldest.end)
+            starts = encode_starts(await self._unsaved_starts(oldest.end))
+            await reuse_file(disk, f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}", starts_path(oldest.end), starts)
+
+    async def _unsaved_starts(self, end: int) -> Starts:
+        """The first offset from log offset `end` on, of each queue whose files may lack units."""
+        store, starts = self._store, Starts()
+
+        def note(key: tuple[str, int]) -> None:
+            if (queue := store.queue(*key)) is not None:
+                starts[key] = queue.find(end)
+
+        earlier = await loaded(store.disk, partial(read_starts, store.disk, store.min_phy))
+        async for key in paced([*earlier, *store.indexes.open_beyond(self._durability.indexed)]):
+            with suppress(*UNUSABLE):  # a damaged queue is built again from the log
+                await loaded(store.disk, partial(note, key))
+        return starts
 
     async def before_close(self) -> None:
         """Save the clock. Before a clean stop, also read the queues whose ends are unknown: that is needed once after a crash."""

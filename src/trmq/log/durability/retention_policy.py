@@ -75,6 +75,10 @@ class RetentionPolicy:
         """Whether the oldest segment, which ends at `end`, may go. False keeps it even on a full disk."""
         return True
 
+    def may_hold_more(self) -> bool:
+        """Whether the last answer of `held_from` may be too high by now. Asked in the step that removes an expired segment."""
+        return False
+
     def needed_by_new_slaves(self) -> int:
         """Asked before each removal that is not forced, because a slave may have connected during the round. It must not wait."""
         return BEYOND_THE_LOG if self._slaves is None else self._slaves.needed_by_new_slaves()

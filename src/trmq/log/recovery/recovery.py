@@ -40,6 +40,7 @@ from trmq.log.commitlog.segment import load_segments
 from trmq.log.consumequeue.batch_queues import batch_queue_ends
 from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_ends
 from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_starts import Starts, read_starts
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
 from trmq.log.durability.slices import Slices, Step
@@ -228,7 +229,7 @@ class Recovery(Slices):
     def _unclean(self) -> Generator[Step, None, Recovered]:
         queues_from, index_from = self._start_points()
         lost = self._queues_to_restore(queues_from)
-        batch_ends = self._take_batch_queues() if self.foreign else {}
+        least_ends = self._take_batch_queues() if self.foreign else self._take_unsaved_queues()
         start = max(self.log.min_phy, min(queues_from, index_from))
         scan = self._begin_scan(start, queues_from, index_from)
         rewrite_from = yield from self._replay(scan, queues_from, index_from)
@@ -239,7 +240,7 @@ class Recovery(Slices):
         if self.broken:
             yield from self._rebuild(scan.end)
         self._restore_ends(lost)
-        for key, end in batch_ends.items():
+        for key, end in least_ends.items():
             if not (queue := self.indexes.get_or_create(*key)).max_offset and end:  # all its messages have expired
                 queue.begin_at(end)
         how = "trmq" if not self.foreign else "apache-dirty" if self.dirty_stop else "apache-clean"
@@ -256,6 +257,15 @@ class Recovery(Slices):
                 self.indexes.expect(self._known_ends(), self.ends.min_phy)
             self.broken |= lost
         return lost
+
+    def _take_unsaved_queues(self) -> Starts:
+        """Remove the queues whose files a full disk has left behind the log's start. The scan begins there, and builds them again."""
+        min_phy = self.log.min_phy
+        starts = read_starts(self.disk, min_phy) if self.marks.queues < min_phy else {}
+        starts = {key: offset for key, offset in starts.items() if self.deleted.get(key[0], 0) < min_phy}
+        for key in starts:
+            self.indexes.remove_queue(*key)
+        return starts
 
     def _take_batch_queues(self) -> dict[tuple[str, int], int]:
         """Have Apache's queues of batch topics built from the log. Returns their ends."""
