@@ -250,3 +250,13 @@ async def test_the_clock_of_a_slave_of_another_kind_counts_too(autojump_clock, m
         set_clocks(made, 0)
         await trio.sleep(COMPARE_S)
         assert made["0"].now_ms() == true_ms(made)
+
+
+async def test_a_new_master_that_is_still_listed_as_a_slave_does_not_confirm_its_own_clock(autojump_clock):
+    async with brokers("manual") as made:
+        set_clocks(made, HOURS_MS, "1")
+        await make_master(made, "1")
+        await trio.sleep(3)
+        made["1"].replication.policy.registered = {1: made["1"].public_address}
+        await trio.sleep(5)
+        assert made["1"].now_ms() == pytest.approx(true_ms(made), abs=100)

@@ -133,7 +133,7 @@ class Broker(BrokerState):
                     raise StoreMismatch(refusal)
                 await load_tables(self)
                 async with trio.open_nursery() as nursery:
-                    await nursery.start(self.clock_keeper.follow, self.public_address)
+                    await nursery.start(self.clock_keeper.follow)
                     await Rounds(self, self._round_started).run()
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:

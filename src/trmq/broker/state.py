@@ -246,8 +246,7 @@ class BrokerState:
 
     def _add_features(self, features: Features) -> None:
         """The first put hook that takes a message decides: a delay begins at the commit, and a delay level wins over a timer."""
-        self.clock_keeper = features.add(ClockKeeper)
-        self.clock_keeper.on_change = self._clock_changed
+        self.clock_keeper = features.add(partial(ClockKeeper, lambda: self.public_address, self._clock_changed))
         self.transactions = features.add(Transactions)
         self.delay = features.add(DelayService)
         self.timers = features.add(TimerService)

@@ -41,11 +41,11 @@ class ClockKeeper(Feature):
     client: RemotingClient
     """Set by `follow`."""
 
-    def __init__(self, broker: BrokerServices) -> None:
+    def __init__(self, own_address: Callable[[], str], on_change: Callable[[], None], broker: BrokerServices) -> None:
         super().__init__(broker)
         self._store, self._file = broker.store, broker.store_service.clock_file
         self._clock = self._file.clock
-        self.on_change: Callable[[], None] = lambda: None
+        self._own_address, self._on_change = own_address, on_change
         self._replication: Replication | None = None
         self._lead, self._follow = Signal(), Signal()
         self._doubt_until = inf
@@ -73,37 +73,41 @@ class ClockKeeper(Feature):
         self._lead.set()
         self._follow.set()
 
-    def reading(self) -> str:
+    def reading(self) -> Reading:
         clock, wall_ms = self._clock, self.broker.store_service.host.wall_ms()
-        return msgspec.json.encode(Reading(wall_ms, None if clock.doubt else clock.now_ms(), clock.corrections)).decode()
+        group_ms = None if clock.doubt else clock.now_ms()
+        return Reading(self.broker.config.broker_name, self._own_address(), wall_ms, group_ms, clock.corrections)
+
+    async def _ask(self, addresses: list[str]) -> list[Peer]:
+        return await ask_peers(self.client, addresses, self._clock, self.reading()) if addresses else []
 
     def report(self) -> dict[str, str]:
         return {"trmqClockSkewMs": str(self._clock.skew_ms())}
 
     # --- at the start, and as a slave
 
-    async def follow(self, own_address: str, *, task_status: trio.TaskStatus[None]) -> None:
+    async def follow(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Runs as long as the store is open."""
         async with trio.open_nursery() as nursery:
             self.client = RemotingClient(self.broker.store_service.host, nursery, credentials=self.broker.config.inner_credentials)
             if self._clock.doubt and not self.broker.is_slave and not self._is_single:  # it will take sends before a slave connects
-                self._settle(await ask_peers(self.client, await self._registered(own_address), self._clock))
+                self._settle(await self._ask(await self._registered()))
             task_status.started()
             while True:
                 with trio.move_on_after(inf if not self.broker.is_slave else COMPARE_SOON_S if self._clock.doubt else COMPARE_S):
                     await self._follow.wait()
                 replication = self._replication
                 if replication is not None and replication.slave is not None and (master := replication.slave.master) is not None:
-                    for peer in await ask_peers(self.client, peer_addresses(replication), self._clock):
+                    for peer in await self._ask(peer_addresses(replication)):
                         if self._replication is replication and replication.slave.master is master and self._take(peer):
                             await self._save()
 
-    async def _registered(self, own_address: str) -> list[str]:
+    async def _registered(self) -> list[str]:
         config = self.broker.config
         for name_server in config.namesrv_addresses:
             info = await cluster_info(self.client, name_server)
             if info is not None and (group := info.broker_addr_table.get(config.broker_name)) is not None:
-                return [address for address in group.broker_addrs.values() if address != own_address]
+                return [address for address in group.broker_addrs.values() if address != self._own_address()]
         return []
 
     def _take(self, master: Peer) -> bool:
@@ -160,8 +164,7 @@ class ClockKeeper(Feature):
         assert self._replication is not None
         while True:
             self._lead.clear()
-            addresses = peer_addresses(self._replication)
-            peers = await ask_peers(self.client, addresses, clock) if addresses else []
+            peers = await self._ask(peer_addresses(self._replication))
             await trio.lowlevel.checkpoint_if_cancelled()
             before = clock.doubt, clock.corrections
             if clock.doubt:
@@ -171,7 +174,7 @@ class ClockKeeper(Feature):
                 self._move(step_ms, since=0)
             has_changed = before != (clock.doubt, clock.corrections)
             if has_changed:
-                self.on_change()
+                self._on_change()
             await self._write()
             if has_changed:
                 await self._save()

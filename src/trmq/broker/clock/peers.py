@@ -28,11 +28,12 @@ NEAR_MS = 2000
 
 
 class Reading(msgspec.Struct, frozen=True):
+    broker_name: str
+    address: str
     wall_ms: int
-    group_ms: int | None = None
+    group_ms: int | None
     """None while the broker's clock is in doubt."""
-    corrections: Corrections | None = None
-    """None from a broker that has only its wall clock."""
+    corrections: Corrections
 
 
 class Skew(NamedTuple):
@@ -53,6 +54,7 @@ class Peer(NamedTuple):
     wall: Skew
     group: Skew | None
     corrections: Corrections | None
+    """None from a broker that has only its wall clock."""
 
 
 def correction_ms(own_ms: int, others: Sequence[Skew]) -> int:
@@ -82,9 +84,9 @@ def peer_addresses(replication: Replication) -> list[str]:
     return sorted(set({**replication.policy.registered, **joined}.values()))
 
 
-async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: GroupClock) -> list[Peer]:
-    """The clocks of those that answer in time."""
-    peers: list[Peer] = []
+async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: GroupClock, own: Reading) -> list[Peer]:
+    """The clocks of those that answer in time. A stale address may lead to another group, or to this broker, which was a slave."""
+    peers: dict[str, Peer] = {}
 
     async def ask(address: str) -> None:
         with suppress(TrmqError, OSError, ValueError, KeyError):
@@ -94,20 +96,21 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
             now_ms, took_s = clock.now_ms(), trio.current_time() - asked_at
             if answer.code == ResponseCode.SUCCESS and len(answer.body) <= ABOUT_BYTES_MAX and took_s <= ASK_S:
                 table = (await finished(decode_in_steps(answer.body, KVTable))).table
-                peers.append(_peer(table, Skew(-now_ms, ceil(took_s * 1000) - now_ms)))
+                zero = Skew(-now_ms, ceil(took_s * 1000) - now_ms)  # of a clock that has answered 0
+                if CLOCK_FIELD not in table:
+                    wall = zero.plus(_wall_ms(table))
+                    peers[address] = Peer(Skew(wall.low_ms, wall.high_ms + 1000), None, None)
+                elif (told := msgspec.json.decode(table[CLOCK_FIELD], type=Reading)).broker_name == own.broker_name:
+                    group = None if told.group_ms is None else zero.plus(told.group_ms)
+                    peers[told.address] = Peer(zero.plus(told.wall_ms), group, told.corrections)
 
     async with trio.open_nursery() as nursery:
         for address in addresses:
             nursery.start_soon(ask, address)
-    return peers
+    return [peer for address, peer in peers.items() if address != own.address]
 
 
-def _peer(table: Mapping[str, str], zero: Skew) -> Peer:
-    """`zero` is the skew of a clock that has answered 0."""
-    if CLOCK_FIELD in table:
-        told = msgspec.json.decode(table[CLOCK_FIELD], type=Reading)
-        return Peer(zero.plus(told.wall_ms), None if told.group_ms is None else zero.plus(told.group_ms), told.corrections)
-    # Apache's brokers and earlier releases tell their wall clock only as their start and the whole seconds since.
+def _wall_ms(table: Mapping[str, str]) -> int:
+    """Apache's brokers and earlier releases tell their wall clock only as their start and the whole seconds since."""
     days, hours, minutes, seconds = map(int, re.findall(r"-?\d+", table["runtime"].replace(",", "")))
-    low_ms, high_ms = zero.plus(int(table["bootTimestamp"]) + (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
-    return Peer(Skew(low_ms, high_ms + 1000), None, None)
+    return int(table["bootTimestamp"]) + (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000

@@ -8,6 +8,8 @@ Source: ref:protocol#11.6; `AdminBrokerProcessor#prepareRuntimeInfo`, `StoreStat
 
 from __future__ import annotations
 
+import msgspec
+
 from trmq.broker.clock.peers import CLOCK_FIELD
 from trmq.broker.operations import late_log
 from trmq.broker.operations.cold import waits_for_the_disk
@@ -30,7 +32,8 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 @waits_for_the_disk
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     if CLOCK_FIELD in command.ext:
-        return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: broker.clock_keeper.reading()})))
+        reading = msgspec.json.encode(broker.clock_keeper.reading()).decode()
+        return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: reading})))
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts()
     table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
     table |= broker.guard.report() | broker.log_start.report() | broker.retention.report()
