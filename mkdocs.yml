@@ -63,6 +63,7 @@ nav:
       - internals/client.md
       - internals/features.md
       - internals/fate.md
+      - internals/clock.md
       - internals/grpc.md
       - internals/proxy.md
       - internals/moving.md
