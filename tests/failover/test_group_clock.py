@@ -260,3 +260,14 @@ async def test_a_new_master_that_is_still_listed_as_a_slave_does_not_confirm_its
         made["1"].replication.policy.registered = {1: made["1"].public_address}
         await trio.sleep(5)
         assert made["1"].now_ms() == pytest.approx(true_ms(made), abs=100)
+
+
+async def test_a_crash_takes_from_a_messages_age_only_the_time_since_the_last_record(autojump_clock):
+    async with brokers("single") as made:
+        await trio.sleep(200)
+        await made.send("0", b"old")
+        await restart(made, "0", 0)
+        await trio.sleep(40)
+        async with made.lab.connect() as mq:
+            await mq.admin.create_topic("T", attributes={"reserve.time": "0.01"})
+        assert await after(made["0"], 11) == []

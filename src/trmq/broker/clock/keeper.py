@@ -48,7 +48,7 @@ class ClockKeeper(Feature):
         self._own_address, self._on_change = own_address, on_change
         self._replication: Replication | None = None
         self._lead, self._follow = Signal(), Signal()
-        self._doubt_until = inf
+        self._doubt_until, self._is_unsaved = inf, False
         self._logged = self._read_log()
         if self._logged.count > self._clock.corrections.count:
             self._file.resume(self._logged)
@@ -142,8 +142,9 @@ class ClockKeeper(Feature):
         if clock.doubt:
             since_last_ms = clock.now_ms() - store.last_store_ms - sum_after(clock.corrections.steps, store.max_phy - 1)
             has_copied = store.max_phy > clock.doubt.phy
-            outage_ms = max(0, since_last_ms if has_copied else min(since_last_ms, clock.doubt.ms))
+            outage_ms = max(0, since_last_ms if has_copied else clock.doubt.ms)
             doubt_s = self._doubt_s(outage_ms)
+            self._is_unsaved = not doubt_s
             clock.doubt, self._doubt_until = Step(store.max_phy, outage_ms) if doubt_s else None, trio.current_time() + doubt_s
 
     def _doubt_s(self, outage_ms: int) -> float:
@@ -176,7 +177,8 @@ class ClockKeeper(Feature):
             if has_changed:
                 self._on_change()
             await self._write()
-            if has_changed:
+            if has_changed or self._is_unsaved:
+                self._is_unsaved = False
                 await self._save()
             with trio.move_on_after(COMPARE_SOON_S if clock.doubt or clock.skew_ms() else inf if self._is_single else COMPARE_S):
                 await self._lead.wait()

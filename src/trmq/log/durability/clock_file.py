@@ -20,6 +20,8 @@ from trmq.log.base.config_file import load_json_text, persist
 from trmq.log.store import Store
 
 PATH = "trmq/clock.json"
+UNSAVED_MS_MAX = 1_200_000
+"""After a crash the log may be this much newer than the file. A later store time comes from a wrong clock."""
 
 
 class Saved(msgspec.Struct, omit_defaults=True):
@@ -27,6 +29,7 @@ class Saved(msgspec.Struct, omit_defaults=True):
     boot_id: str = ""
     """Empty if the clock was in doubt."""
     uptime_ms: int = 0
+    doubt_ms: int = 0
     corrections: Corrections = Corrections()
     stops: tuple[Step, ...] = ()
     settings: tuple[tuple[int, float], ...] = ()
@@ -51,17 +54,17 @@ class ClockFile:
         """Set the clock before the first append. The log may have later `corrections` than the file."""
         host, store, clock, saved = self._host, self._store, self.clock, self._saved
         clock.corrections, clock.doubt = corrections, None
-        saved_ms = saved.now_ms + corrections.total_ms - saved.corrections.total_ms
-        if not self.was_found:
-            stopped_ms = saved.settings[0][0] if saved.settings else store.last_store_ms or host.wall_ms()
-            now_ms = host.wall_ms()
+        last_ms, now_ms = clock.corrected(store.max_phy - 1, store.last_store_ms), host.wall_ms()
+        if self.was_found:
+            saved_ms = saved.now_ms + corrections.total_ms - saved.corrections.total_ms
+            now_ms = max(now_ms, saved_ms, last_ms)
         else:
-            stopped_ms = saved_ms
-            now_ms = max(host.wall_ms(), saved_ms, clock.corrected(store.max_phy - 1, store.last_store_ms))
+            saved_ms = saved.settings[0][0] if saved.settings else last_ms or now_ms
+        stopped_ms = max(saved_ms, min(last_ms, saved_ms + UNSAVED_MS_MAX))
         if saved.boot_id and saved.boot_id == host.boot_id and saved.uptime_ms <= host.uptime_ms():
             now_ms = saved_ms + host.uptime_ms() - saved.uptime_ms
         else:
-            clock.doubt = Step(store.max_phy, max(0, now_ms - stopped_ms))
+            clock.doubt = Step(store.max_phy, max(0, now_ms - stopped_ms) + saved.doubt_ms)
         clock.set(now_ms)
         clock.stops = fitted([*saved.stops, Step(store.max_phy, max(0, now_ms - stopped_ms))], store.min_phy, store.max_phy)
 
@@ -69,8 +72,6 @@ class ClockFile:
         """Raises `DiskFull`, `DiskFailed`."""
         host, clock = self._host, self.clock
         async with self._writing:
-            saved = Saved(clock.now_ms(), host.boot_id, host.uptime_ms(), clock.corrections, clock.stops)
-            if (doubt := clock.doubt) is not None:  # the next start must find the whole outage again
-                saved.now_ms, saved.boot_id = saved.now_ms - doubt.ms, ""
-                saved.stops += (Step(doubt.phy, -doubt.ms),)
+            boot_id, doubt_ms = (host.boot_id, 0) if clock.doubt is None else ("", clock.doubt.ms)
+            saved = Saved(clock.now_ms(), boot_id, host.uptime_ms(), doubt_ms, clock.corrections, clock.stops)
             await persist(host.disk, PATH, msgspec.json.encode(saved))
