@@ -27,8 +27,6 @@ from trmq_specs.features.topic_retention import LOOK_S, KeptRead, KeptSent, Purg
 PURGED, AGED, UNREAD = TOPICS = "Purged", "Aged", "Unread"
 READER, KEY, AGED_S = "reader", "k", 12
 CONFIG: dict[str, Any] = {"file_reserved_time": 0, "delete_when": ";".join(map(str, range(24))), "clean_resource_interval": 1000}
-WITHOUT = ("jump",)
-"""A message gets its age from the clock of the master that stored it."""
 
 
 class Keeper:
@@ -173,4 +171,4 @@ async def story(run: Run) -> None:
     await keeper.settle()
 
 
-FEATURE = Feature(story, page=topic_retention, config=CONFIG, without=WITHOUT)
+FEATURE = Feature(story, page=topic_retention, config=CONFIG)

@@ -14,7 +14,7 @@ Other sources: `ScheduleMessageService`; ref:ha-semantics#P-DLY-1 to #P-DLY-3; r
 - An order between messages of different levels.
 - That a message which became due while its broker was down arrives before the consumers have found the broker again.
 - That no message arrives twice after a crash (P-DUP-R4).
-- The delay of a message whose broker restarts with a different wall clock.
+- The delay of a message that waits across a power cut, if the next master can ask only wrong clocks.
 """
 
 from __future__ import annotations

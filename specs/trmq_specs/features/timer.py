@@ -3,14 +3,14 @@
 A producer names any delay or time for a message. The broker stores the message at once, and consumers get it when that time has come. Until
 a second before that, the producer can recall it.
 
-A *term* is the time for which one broker process is the master without a break. Within a term, setting the wall clock changes no delay.
+A *term* is the time for which one broker process is the master without a break. The next master continues the group's clock.
+Setting a wall clock shortens no delay.
 
 Sources: ref:features#2.1 to #2.4.
 
 **Not promised**:
 
-- The time of a message that waits from one term into the next, if a wall clock was wrong. The new master knows only its own clock.
-- That a recall works, if the master's wall clock was wrong.
+- The time of a message that waits across a power cut, if the next master can ask only wrong clocks.
 - That a successful recall means that there was such a message.
 - An order between timer messages and other messages.
 """
@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
-from trmq_specs.history import FaultBegan, History
+from trmq_specs.history import FaultBegan, History, NodeStopped
 from trmq_specs.history.event import FeatureEvent
 
 DELIVERY, RESTART, RECALL = "ref:features#2.1", "ref:features#2.3", "ref:features#2.4"
@@ -80,7 +80,11 @@ class Timers:
         self.owed: set[str] = set()
         self.recalled: set[str] = set()
         self.consumed: set[str] = set()
-        self.clock_was_wrong = False
+        self.faults: set[str] = set()
+
+    @property
+    def may_have_lost_the_time(self) -> bool:
+        return "jump" in self.faults and not self.faults.isdisjoint(("power", "os", "disk"))
 
     def step(self, event: object) -> None:
         match event:
@@ -90,12 +94,12 @@ class Timers:
                 self.owed.add(id)
             case RecallSent(id=id):
                 self.owed.discard(id)
-            case RecallAccepted(id=id) if not self.clock_was_wrong:
+            case RecallAccepted(id=id) if not self.may_have_lost_the_time:
                 self.recalled.add(id)
             case TimerConsumed(id=id):
                 self.consumed.add(id)
-            case FaultBegan(why="jump"):
-                self.clock_was_wrong = True
+            case FaultBegan(why=why) | NodeStopped(how=why):
+                self.faults.add(why)
 
 
 def replay(history: History) -> Iterator[tuple[object, Timers]]:
@@ -108,7 +112,7 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 
 @clause(
     "P-TMR-1",
-    "No consumer gets a timer message before its time. Exception: a wall clock was wrong, and the master has changed since the send.",
+    "No consumer gets a timer message before its time. Exception: after a power cut, only wrong clocks can tell the time.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
@@ -118,7 +122,7 @@ def never_early(history: History) -> Witnesses:
     for event, timers in replay(history):
         if isinstance(event, TimerConsumed):
             sent = timers.sent[event.id]
-            if sent.term == event.term or not timers.clock_was_wrong:
+            if sent.term == event.term or not timers.may_have_lost_the_time:
                 yield event, event.at >= sent.due - CLOCK_S
 
 

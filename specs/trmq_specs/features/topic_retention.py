@@ -12,7 +12,6 @@ Sources: ref:features#6; `TopicAttributes`. Apache's broker applies `reserve.tim
 - That a message is hidden at a certain time. The master looks in steps of five minutes to an hour, and when the rule changes.
 - That a slave hides what it has not heard of, or a master that does not know of its successor.
 - That a purge without a positive answer has hidden anything, or nothing.
-- Ages, if the clocks of a group's brokers disagree.
 """
 
 from __future__ import annotations
