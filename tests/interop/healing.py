@@ -1,6 +1,6 @@
-"""Rounds of faults on three real brokers, judged at Java's push, orderly and pop consumers. No round takes an operator's step.
+"""Rounds of faults on real brokers, judged at Java's push, orderly and pop consumers, and at a Go consumer that fails each message once.
 
-    PYTHONPATH=tests python -m interop.healing [--rounds 100] [--modes vote,controller] [--faults kill,wipe] [--poll 1000] [--seed N]
+    PYTHONPATH=tests python -m interop.healing [--rounds 100] [--modes vote,controller,manual] [--faults kill,wipe] [--proxy] [--seed N]
 
 kill, pause   SIGKILL or SIGSTOP for one broker, mostly the master
 kill-all      SIGKILL for two or all brokers
@@ -10,6 +10,10 @@ rolling       each broker gets SIGTERM and starts again; every send must get SEN
 wipe          a broker is killed, and starts with an empty disk
 full          another program fills one disk, to 88 or 100 %
 retention     all disks fill while a slave is down, so the others delete what it needs next, and the files of pending timers
+clock         the wrong clock moves to another running broker, and then the master is killed
+
+One broker's clock is always eight hours ahead or behind. No timer may come early. Three brokers elect their master, and no round takes an
+operator's step. A manual group is a synchronous pair: `kill`, `wipe` and `clock` promote the slave, and `NEED_ELECTIONS` are left out.
 
 Retention may delete unread messages, so the producers pause before it until the consumers have caught up. Each tenth round replaces a
 consumer. Brokers have the settings of `SETTINGS` and `cluster.SMALL`, and a tmpfs each. A failed run keeps its stores and logs.
@@ -24,6 +28,7 @@ import os
 import random
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -32,17 +37,21 @@ from math import inf
 from pathlib import Path
 
 import trmq.sync
+from trmq.config import updates
 from trmq.wire.codes import RequestCode
 
-from . import jvm, network
+from . import jvm, network, wrong_clock
 from .cluster import Broker, Group, call
 from .controlled import Controlled
 from .elections import POLL_MS, elected_master, three_brokers
-from .healing_judge import GROUPS, Judge
+from .healing_judge import JAVA_GROUPS, Judge
 from .healing_load import Load
 from .pair import now_ms, wait_for
+from .unnoticed import proxy_of
 
-FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "servers")
+FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "servers", "clock")
+NEED_ELECTIONS = ("rolling", "full", "retention")
+WRONG_S = 8 * 3600
 FILE_BYTES, DISK_BYTES, CLEAN_S = 1 << 20, 1 << 30, 1
 SETTINGS = {
     "mappedFileSizeCommitLog": FILE_BYTES,
@@ -92,14 +101,35 @@ def filled(broker: Broker, share: float) -> Iterator[None]:
         yield
 
 
+def own_clock(broker: Broker) -> None:
+    (file := broker.folder / "clock").write_bytes(wrong_clock.SECONDS.pack(0))
+    broker.command[1:3] = "-P", wrong_clock.__file__, str(file)
+
+
+def set_clock(broker: Broker, ahead_s: int) -> None:
+    with (broker.folder / "clock").open("r+b") as file:
+        file.write(wrong_clock.SECONDS.pack(ahead_s))
+
+
 class Rounds:
     """Each fault is a method. It gets the broker to strike."""
 
     def __init__(self, group: Group, net: network.Network, load: Load, dice: random.Random) -> None:
         self.group, self.net, self.load, self.judge, self.dice = group, net, load, load.judge, dice
 
+    @staticmethod
+    def master_of(group: Group) -> Broker:
+        return elected_master(group)
+
+    def move_wrong_clock(self, victim: Broker) -> None:
+        for broker in self.group.brokers:
+            set_clock(broker, 0)
+        set_clock(victim, self.dice.choice((WRONG_S, -WRONG_S)))
+
     def play(self, number: int, fault: str) -> None:
-        master, began = elected_master(self.group), now_ms()
+        if number % 3 == 1:  # not in each round, because Go may need 30 s to find a new master
+            self._until_more("handled by go")
+        master, began = self.master_of(self.group), now_ms()
         slaves = [broker for broker in self.group.brokers if broker is not master]
         victim = self.dice.choice(slaves if fault == "retention" else [master] * 4 + slaves)
         print(f"{began} round {number}: {fault}, {'master' if victim is master else 'slave'} {victim.folder.name}", flush=True)
@@ -111,10 +141,10 @@ class Rounds:
         assert self.judge.violations == [], self.judge.violations
 
     def until_healed(self) -> None:
-        """All brokers have caught up, and all clients make progress."""
-        _, end = log_ends(elected_master(self.group))
+        """All brokers have caught up, and all clients but Go's make progress."""
+        _, end = log_ends(self.master_of(self.group))
         wait_for(lambda: all(log_ends(broker)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S)
-        self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in GROUPS))
+        self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in JAVA_GROUPS))
 
     def _until_more(self, *names: str) -> None:
         counts = self.judge.counts
@@ -139,8 +169,13 @@ class Rounds:
         self._last()
         victim.start_and_wait()
 
+    def clock(self, victim: Broker) -> None:
+        self.move_wrong_clock(victim)
+        self._until_more("sent timer")
+        self.kill(self.master_of(self.group))
+
     def kill_all(self, victim: Broker) -> None:
-        for broker in (victims := self.dice.sample(self.group.brokers, self.dice.choice((2, 3)))):
+        for broker in (victims := self.dice.sample(self.group.brokers, self.dice.randint(2, len(self.group.brokers)))):
             broker.kill()
         for broker in victims:
             broker.start()
@@ -173,7 +208,7 @@ class Rounds:
         for broker in self.dice.sample(self.group.brokers, 3):
             assert broker.stop(HEAL_S) == 0
             broker.start_and_wait()
-            elected_master(self.group)
+            self.master_of(self.group)
         self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction")
         self.judge.violations += [f"in a rolling restart: {failure}" for failure in self.judge.failures[before:]]
 
@@ -203,27 +238,65 @@ class Rounds:
         victim.start_and_wait()
 
 
-def create_topics(group: Group) -> None:
-    master = elected_master(group)
+class ManualRounds(Rounds):
+    @staticmethod
+    def master_of(group: Group) -> Broker:
+        master = next(broker for broker in group.brokers if not broker.settings["brokerId"])
+        in_sync = b'"haInSync":"2"'
+        wait_for(lambda: in_sync in call(master.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=master.ip)[2], "the slave follows", HEAL_S)
+        return master
+
+    def _last(self) -> None:
+        """An operator replaces a dead master. No send gets SEND_OK until both brokers are back."""
+        master, slave = sorted(self.group.brokers, key=lambda broker: broker.settings["brokerId"])
+        if not master.running:
+            self.judge.has_lost_locks = True
+            promote = "ha", "promote", f"{slave.ip}:{slave.port}", "-n", self.group.name_server
+            subprocess.run([sys.executable, "-m", "trmq", *promote], check=True, stdin=subprocess.DEVNULL)
+            master.settings, slave.settings = slave.settings, master.settings
+            for saved_role in master.store.glob(f"{updates.PATH}*"):  # of its own promotion
+                saved_role.unlink()
+        time.sleep(self.dice.uniform(0, 5))
+
+
+def manual_pair(folder: Path) -> Group:
+    group = Group(folder)
+    group.settings = SETTINGS
+    group.add("one", brokerRole="SYNC_MASTER", brokerId=0)
+    group.add("two", brokerRole="SLAVE", brokerId=1)
+    return group
+
+
+def create_topics(group: Group, master: Broker) -> None:
     with trmq.sync.connect(group.name_server) as mq:
         for topic in ("work", "orders", "ballast"):
             mq.admin.create_topic(topic, queues=4)
+        mq.admin.create_topic("%RETRY%go", queues=1)  # else Go finds it 30 s later
+        mq.admin.create_group("go")
+    for queue in range(4):  # Go's consumer may start after the first send
+        start = {"consumerGroup": "go", "topic": "work", "queueId": str(queue), "commitOffset": "0"}
+        assert call(master.port, RequestCode.UPDATE_CONSUMER_OFFSET, start, ip=master.ip)[0] == 0
     mode = json.dumps({"topic": "work", "consumerGroup": "pop", "mode": "POP", "popShareQueueNum": 0}).encode()
     assert call(master.port, RequestCode.SET_MESSAGE_REQUEST_MODE, body=mode, ip=master.ip)[0] == 0
 
 
-def run(mode: str, faults: list[str], seed: int, poll_ms: int) -> Judge:
+def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -> Judge:
     folder = Path(tempfile.mkdtemp(prefix=f"healing-{mode}-"))
     print(f"{mode}: --seed {seed}; stores and logs are in {folder}", flush=True)
-    group = three_brokers(mode, folder, handOverDrainMs=poll_ms + min(5000, 2 * poll_ms), **SETTINGS)
+    kind, drain_ms = ManualRounds if mode == "manual" else Rounds, poll_ms + min(5000, 2 * poll_ms)
+    group = manual_pair(folder) if mode == "manual" else three_brokers(mode, folder, handOverDrainMs=drain_ms, **SETTINGS)
+    for broker in group.brokers:
+        own_clock(broker)
     with ExitStack() as stack:
         net = stack.enter_context(closing(network.Network(group.brokers)))
         for broker in group.brokers:
             stack.enter_context(own_disk(broker))
         stack.callback(group.stop)
         group.start()
-        create_topics(group)
-        rounds = Rounds(group, net, stack.enter_context(closing(Load(group.name_server, folder, poll_ms))), random.Random(seed))
+        create_topics(group, kind.master_of(group))
+        address = stack.enter_context(proxy_of(group))[1] if proxy else group.name_server
+        rounds = kind(group, net, stack.enter_context(closing(Load(address, folder, poll_ms))), random.Random(seed))
+        rounds.move_wrong_clock(rounds.dice.choice(group.brokers))
         rounds.until_healed()
         for number, fault in enumerate(faults, 1):
             rounds.play(number, fault)
@@ -238,22 +311,25 @@ def run(mode: str, faults: list[str], seed: int, poll_ms: int) -> Judge:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=100, help="in each mode")
-    parser.add_argument("--modes", default="vote,controller")
+    parser.add_argument("--modes", default="vote,controller,manual")
+    parser.add_argument("--proxy", action="store_true", help="the clients go through `trmq proxy`")
     parser.add_argument("--faults", default=",".join(FAULTS), help="they are shuffled for each pass")
     parser.add_argument("--poll", type=int, default=POLL_MS, help="ms between Java's route requests and heartbeats; its default is 30000")
     parser.add_argument("--seed", type=int, default=random.getrandbits(31), help="chooses the faults, but not their timing")
     options = parser.parse_args()
-    kinds, dice = options.faults.split(","), random.Random(options.seed)
+    kinds = options.faults.split(",")
     if unknown := set(kinds) - set(FAULTS):
         parser.error(f"--faults has {', '.join(unknown)}: choose from {', '.join(dict.fromkeys(FAULTS))}")
     if not jvm.available() or not network.available():
         parser.error(network.MISSING if jvm.available() else jvm.MISSING)
     jvm.classes()  # Maven needs the machine's network
+    jvm.go_program("retrying")
     network.enter("--mount")
     logging.getLogger("trmq").setLevel(logging.ERROR)  # the client warns of each lost broker
-    faults = [fault for _ in range(options.rounds) for fault in dice.sample(kinds, len(kinds))][: options.rounds]
     for mode in options.modes.split(","):
-        counts = run(mode, faults, options.seed, options.poll).counts
+        dice, possible = random.Random(options.seed), [kind for kind in kinds if mode != "manual" or kind not in NEED_ELECTIONS]
+        faults = [fault for _ in range(options.rounds) for fault in dice.sample(possible, len(possible))][: options.rounds]
+        counts = run(mode, faults, options.seed, options.poll, proxy=options.proxy).counts
         print(f"{mode}: {len(faults)} rounds held: {', '.join(f'{name} {count}' for name, count in sorted(counts.items()))}")
 
 

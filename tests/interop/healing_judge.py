@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 
-GROUPS = ("push", "orderly", "pop")
+JAVA_GROUPS = ("push", "orderly", "pop")
+GROUPS = (*JAVA_GROUPS, "go")
+"""Go's has "tried" each message before it has "handled" it."""
 KEYS = 8
 """Ordered messages whose numbers are equal modulo this have one sharding key."""
 PRECISION_MS = 1000
@@ -14,6 +16,8 @@ PRECISION_MS = 1000
 class Judge:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
+        self.has_lost_locks = False
+        """A slave was promoted by hand. It does not know its master's queue locks, so two members may share a queue for a while."""
         self.violations: list[str] = []
         self.failures: list[str] = []
         """The sends that did not get SEND_OK."""
@@ -32,16 +36,18 @@ class Judge:
             self.owed.update(
                 one for group in GROUPS if (group == "orderly") == (kind == "ordered") if (one := (group, key)) not in self._handled
             )
+        if event in ("tried", "handled") and ms < self._due.get(key, 0) - PRECISION_MS:
+            self.violations.append(f"{key} came {self._due[key] - ms} ms early")
         if event == "handled":
-            self._on_handled(ms, key, detail)
+            self._on_handled(key, detail)
         elif event == "due":
             self._due[key] = int(detail)
-        elif event == "shared":
+        elif event == "shared" and not self.has_lost_locks:
             self.violations.append(f"two members worked on the queue of {key} at once")
         else:
             self.counts[f"{detail if event == 'sent' and detail != 'SEND_OK' else event} {kind}"] += 1
 
-    def _on_handled(self, ms: int, key: str, group: str) -> None:
+    def _on_handled(self, key: str, group: str) -> None:
         kind, _, number = key.partition("-")
         self.counts[f"{'repeated' if (group, key) in self._handled else 'handled'} by {group}"] += 1
         self._handled.add((group, key))
@@ -50,8 +56,6 @@ class Judge:
             self.violations.append(f"{key} came before its predecessor")
         if kind == "transaction" and key not in self._committed:
             self.violations.append(f"{key} was not committed, but {group} got it")
-        if ms < self._due.get(key, 0) - PRECISION_MS:
-            self.violations.append(f"{key} came {self._due[key] - ms} ms early")
 
     def missing(self, due_by_ms: float) -> list[tuple[str, str]]:
         return sorted(one for one in self.owed.copy() if self._due.get(one[1], 0) <= due_by_ms)

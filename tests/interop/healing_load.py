@@ -1,7 +1,8 @@
-"""The clients of `interop.healing`: `java/Healing.java`, and a producer of trmq's. Their events go to a `Judge` and a file."""
+"""The clients of `interop.healing`: `java/Healing.java`, `go/retrying`, and trmq's producer. Their events go to a `Judge` and a file."""
 
 from __future__ import annotations
 
+import os
 import subprocess
 import threading
 from itertools import count
@@ -24,7 +25,11 @@ class Load:
         options = [f"-Drocketmq.client.rebalance.{name}Interval={period_ms}" for name in ("wait", "lock")]
         command = ["java", "-Xmx768m", *jvm.QUICK, *options, f"-Duser.home={folder}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Healing"]
         self._java = subprocess.Popen([*command, name_server, str(poll_ms)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self._threads = [threading.Thread(target=self._read), threading.Thread(target=trio.run, args=(self._produce, name_server))]
+        go, home = [jvm.go_program("retrying"), name_server], os.environ | {"HOME": str(folder), "ROCKETMQ_GO_LOG_LEVEL": "warn"}
+        with (folder / "go-output").open("w") as log:
+            self._go = subprocess.Popen(go, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=home, text=True)
+        self._threads = [threading.Thread(target=self._read, args=(client,)) for client in (self._java, self._go)]
+        self._threads.append(threading.Thread(target=trio.run, args=(self._produce, name_server)))
         for thread in self._threads:
             thread.start()
 
@@ -33,22 +38,26 @@ class Load:
             print(ms, event, key, detail, file=self._events)
             self.judge.event(ms, event, key, detail)
 
-    def _read(self) -> None:
-        assert self._java.stdout is not None
-        for line in self._java.stdout:
+    def _read(self, client: subprocess.Popen[str]) -> None:
+        assert client.stdout is not None
+        for line in client.stdout:
             if len(words := line.rstrip("\n").split(" ", 3)) == 4 and words[0].isdigit():
                 self._note(int(words[0]), words[1], words[2], words[3])
 
     async def _produce(self, name_server: str) -> None:
-        """Every second message has a sharding key, and so one try."""
+        """Every second message has a sharding key, and so one try. Every tenth is a timer that names a delay; Java's name a date."""
         async with trmq.connect(name_server) as mq, mq.producer(group="own") as producer:
             numbers = count()
             while self._java.poll() is None:
                 await trio.sleep(0.04)
                 if self._sends:
                     key = f"trmq-{(number := next(numbers))}"
+                    if delay := None if number % 10 else 2 + number % 29:
+                        self._note(now_ms(), "due", key, str(now_ms() + 1000 * delay))
                     try:
-                        sent = await producer.send("work", bytes(200), tag="own", keys=[key], sharding_key=key if number % 2 else None)
+                        sent = await producer.send(
+                            "work", bytes(200), tag="own", keys=[key], sharding_key=key if number % 2 else None, delay=delay
+                        )
                         self._note(now_ms(), "sent", key, sent.status.name)
                     except trmq.TrmqError as error:
                         self._note(now_ms(), "failed", key, str(error))
@@ -60,8 +69,9 @@ class Load:
         wait_for(lambda: self.judge.counts[f"done {command}"] > before, f"Java has done the {command}", 120)
 
     def close(self) -> None:
-        self._java.kill()
-        self._java.wait()
+        for client in self._java, self._go:
+            client.kill()
+            client.wait()
         for thread in self._threads:
             thread.join()
         self._events.close()
