@@ -6,6 +6,7 @@ import trio
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
 from trmq.broker.roles import loading
+from trmq.broker.roles.manual_reader import ManualReader
 from trmq.broker.tables.metadata import Metadata
 from trmq.log.recovery import recovery
 
@@ -25,3 +26,4 @@ def deleted_topics_come_back(patch: Patch) -> None:
     """The broker restores a deleted topic from the records that are still in the log."""
     patch.setattr(loading, "read_deleted_topics", lambda disk: {})
     patch.setattr(recovery, "read_deleted_topics", lambda disk: {})
+    patch.setattr(ManualReader, "_is_news", lambda *_: False)  # the record of the deletion would repair it
