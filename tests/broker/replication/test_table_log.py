@@ -149,11 +149,22 @@ async def test_a_promotion_after_a_crash_logs_what_the_slave_may_lack(autojump_c
 
 
 @pytest.mark.parametrize("has_tables", [True, False])
-async def test_after_a_hand_over_the_answer_names_only_a_real_lack(autojump_clock, monkeypatch, has_tables):
+async def test_after_a_hand_over_the_answer_says_whether_it_was_complete(autojump_clock, monkeypatch, has_tables):
     if not has_tables:
         stop_whole_copies(monkeypatch)
     async with pair() as two:
         await put(await two.client())
         await two.lab.brokers["a"].change_role("SLAVE", 2)
         answer = await (await two.client("a1")).ask(RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": "SYNC_MASTER", "brokerId": "0"})
-        assert not answer.remark if has_tables else "lacks a whole copy of its master's tables" in answer.remark
+        assert ("only if a master has run since" if has_tables else "lacks a new copy of its master's tables") in answer.remark
+
+
+async def test_a_slave_that_has_returned_without_copying_the_tables_names_no_time(autojump_clock, monkeypatch):
+    async with pair() as two:
+        await put(await two.client())
+        await trio.sleep(1)
+        two.lab.crash("a1")
+        stop_whole_copies(monkeypatch)
+        slave = await two.slave()
+        await trio.sleep(2)
+        assert "UTC" not in slave.group_file.lost_by_promotion

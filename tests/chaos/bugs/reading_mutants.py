@@ -57,10 +57,10 @@ def slave_keeps_consumers(patch: Patch) -> None:
 def slave_accepts_writes(patch: Patch) -> None:
     """Both checks are missing: the broker's and the store's."""
 
-    def append(original: Any, self: Store, *args: Any) -> Any:
+    def append(original: Any, self: Store, *args: Any, **kwargs: Any) -> Any:
         follows, self.follows = self.follows, False
         try:
-            return original(self, *args)
+            return original(self, *args, **kwargs)
         finally:
             self.follows = follows
 

@@ -112,6 +112,21 @@ async def test_a_promoted_slave_leads_a_queue_that_has_moved_away_and_back_witho
             assert [message.offset for message in await take(consumer, 3)] == [0, 10_000, 20_000]
 
 
+async def test_a_promoted_slave_takes_no_queue_that_may_have_moved_on_to_a_group_that_is_down(autojump_clock: MockClock) -> None:
+    async with pair("b", "c", broker_role="ASYNC_MASTER") as lab:
+        operator = await created(lab)
+        await trio.sleep(1)
+        lab.crash("a1")
+        for to in "bac":
+            await operator.move(to)
+        await trio.sleep(10)
+        for name in "ac":
+            lab.crash(name)
+        promoted = await lab.start_broker("a1", broker_name="a", broker_role="ASYNC_MASTER")
+        await trio.sleep(60)
+        assert 0 not in promoted.topics.mappings["S"].led()
+
+
 async def test_a_confirmed_mapping_is_on_the_disk_of_the_slave(autojump_clock: MockClock) -> None:
     async with pair("b", broker_role="SYNC_MASTER") as lab:
         operator = await created(lab)

@@ -107,6 +107,8 @@ async def prepare_store(broker: BrokerState) -> None:
         broker.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
         broker.failover = Failover(broker.store, broker.replica, broker.rounds.restart_role, loss)
         _use_role(broker, 1)
+        if broker.group_file.known.slaves and not broker.failover.epochs.entries:
+            await forget_position(broker.host.disk)  # a manual group's log has deletions, but not the offsets that came after them
         if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
             await forget_id(broker.host.disk)
     else:

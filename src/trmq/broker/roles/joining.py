@@ -64,6 +64,9 @@ class Joining:
             self._compared = conn
         return conn
 
+    def leads_to_master(self, conn: Connection) -> bool:
+        return conn is self._compared
+
     async def _is_copy(self) -> bool:
         if self.apache:
             return await ApacheMaster(self.client, self.master).continues(self.rules.records)

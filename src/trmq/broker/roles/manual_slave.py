@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trmq.broker.table_log.change_recorder import recorded
+from trmq.remoting import Connection
 from trmq.replica.quorum import EVERYTHING
 from trmq.replica.slave_session import MasterAddress
 from trmq.wire.headers.replica import MetadataChanged
@@ -17,6 +18,8 @@ class ManualSlave(SlaveRole):
     _reader: ManualReader
     _master_end = 0
     """The end of the master's log, as it has last named it. A table that is requested now has each change below it."""
+    _history: tuple[str, int | None] | None = None
+    """The last master, and its divergence point. While both stay the same, a new link continues the log that the copies cover."""
     _end_of_link = 0
     """The end of the local log when the last link ended."""
 
@@ -27,17 +30,19 @@ class ManualSlave(SlaveRole):
 
     async def _find(self) -> MasterAddress:
         master, file = await super()._find(), self._broker.group_file
+        former_end = self._master_end
         self._master_end = 0 if self._joining.master_end == EVERYTHING else self._joining.master_end
-        self._reader.end_copies_with_log()
+        former, self._history = self._history, (self._joining.master, self._joining.parted_at)
+        if former != self._history or self._master_end < former_end:
+            self._reader.end_copies_with_log()
         file.note_master_end(self._master_end)
-        if not self._broker.store.max_phy:
-            file.note_tables(lacking=True)
+        file.note_tables(lacking=True)
         await file.save()
         return master
 
-    def _notified(self, notice: MetadataChanged) -> None:
-        super()._notified(notice)
-        if notice.log_end is not None and self.slave.master is not None:
+    def _notified(self, conn: Connection, notice: MetadataChanged) -> None:
+        super()._notified(conn, notice)
+        if notice.log_end is not None and self._joining.leads_to_master(conn):  # a replaced master may still send notices
             self._master_end = max(self._master_end, notice.log_end)
             self._broker.group_file.note_master_end(self._master_end, handed_over=bool(notice.leaving))
 
@@ -52,10 +57,10 @@ class ManualSlave(SlaveRole):
                 await self._reader.save_copies()
 
     async def _copy_due(self) -> int:
-        failed = self._failed
+        failed, link = self._failed, self._source.link
         count = await super()._copy_due()
         if count == len(self._tables):  # the first pass of a link, whose master may write no records
-            if not failed:
+            if not failed and link == self._source.link:
                 self._broker.group_file.note_tables(lacking=False)
             await self._reader.save_copies()
         return count

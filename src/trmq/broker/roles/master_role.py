@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 
 import trio
 
@@ -21,10 +22,14 @@ from trmq.broker.table_log.change_recorder import ChangeRecorder
 from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables import offsets
 from trmq.config import BrokerConfig
+from trmq.errors import TrmqError
 from trmq.remoting.lookup import ips_of
 from trmq.replica.master import Master
 from trmq.replica.transfer import MasterEnd
 from trmq.runtime.signals import Signal
+from trmq.wire.bodies import encode_body
+from trmq.wire.codes import RequestCode
+from trmq.wire.headers.route import QueryDataVersion
 
 from .loading import prepare_master_tables
 from .moved_queues import watch_mappings
@@ -35,6 +40,7 @@ HAND_OVER_S = 3.0
 """How long a master that stops waits for its slaves."""
 LOOK_S = 30.0
 """The longest time between two queries for the group's registered brokers."""
+BEAT_S = 5.0
 SILENT_S = 20.0
 """Name servers drop the master of a manual group after this silence. Only then do Apache's consumers and the proxy turn to a slave."""
 STALE_S = 180.0
@@ -96,8 +102,8 @@ class MasterRole:
 
     async def prepare(self) -> None:
         self._broker.group_file.note_whole()  # an operator has chosen this log
-        if self._broker.identity.succeeds_another_master and (lost := self._broker.group_file.lost_by_promotion):
-            logger.warning("%s", lost)
+        if self._broker.identity.succeeds_another_master:
+            logger.warning("%s", self._broker.group_file.lost_by_promotion)
         self._broker.group_file.note_master_end(0)
         self._broker.group_file.note_tables(lacking=False)
         await prepare_master_tables(self._broker)
@@ -128,14 +134,26 @@ class MasterRole:
         return bool(self._broker.group_file.known.slaves or self._replication.joined) and not self._replication.newer
 
     async def _show_life(self) -> None:
-        """A registration without topics is the heartbeat that each name server knows. A broker without slaves needs none."""
+        """Register with a short expiry, and send heartbeats. A broker without slaves needs neither."""
         registration = self._broker.registration
         while not self._leads_a_group():
             await self._slave_came.wait()
         registration.expiry_ms = round(SILENT_S * 1000)
-        while True:
-            registration.refresh()
-            await trio.sleep(SILENT_S / 4)
+        registration.topics_changed(self._broker.topics.table)  # Apache's name server may delete the topics that a registration lacks
+        async with trio.open_nursery() as nursery:
+            while not self._replication.newer:
+                for link in registration.links:
+                    if link.registered:
+                        nursery.start_soon(self._beat, link.address)
+                await trio.sleep(BEAT_S)
+
+    async def _beat(self, name_server: str) -> None:
+        """Each release of the name server counts this request as a heartbeat. One that drops the broker also closes its connection."""
+        broker, config = self._broker, self._broker.config
+        header = QueryDataVersion(config.broker_name, broker.registration.broker_addr, config.broker_cluster_name, config.broker_id)
+        version = encode_body(broker.topics.version)
+        with suppress(TrmqError, OSError):
+            await broker.remoting.request(name_server, RequestCode.QUERY_DATA_VERSION, header, version, timeout=SILENT_S)
 
     async def release(self) -> None:
         await self.finish()

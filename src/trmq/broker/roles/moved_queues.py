@@ -20,10 +20,12 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.mappings import with_returned, without_moved
 from trmq.errors import TrmqError
 from trmq.route.selection import mapping_infos
+from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.mapping import QueueMapping
-from trmq.wire.bodies.route import TopicConfigAndQueueMapping, TopicRouteData
+from trmq.wire.bodies.route import KVTable, TopicConfigAndQueueMapping, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.roster import ROSTER, RosterEntry
 
 logger = logging.getLogger("trmq.broker")
 
@@ -41,13 +43,29 @@ async def watch_mappings(broker: BrokerState) -> None:
 
 async def _check(broker: BrokerState, topic: str) -> None:
     """All name servers are asked, because one that has just started may not know the leader."""
-    found = [await _newer_groups(broker, name_server, topic) for name_server in broker.config.namesrv_addresses]
+    led = {broker.config.broker_name}
+    found = [await _newer_groups(broker, name_server, topic, led) for name_server in broker.config.namesrv_addresses]
     newer = sorted({address for addresses in found for address in addresses or ()})
     others = list[QueueMapping]()
     answered = [await _follow(broker, address, topic, others) for address in newer]
     if all(answered) and any(addresses is not None for addresses in found):
         broker.routes.unchecked.discard(topic)
-        _take_returned(broker, topic, others)
+        if others and await _are_all_groups(broker, topic, led):  # a queue may have moved on, to a group that is down
+            _take_returned(broker, topic, others)
+
+
+async def _are_all_groups(broker: BrokerState, topic: str, names: set[str]) -> bool:
+    """Whether the roster has no further group that may have the topic."""
+    listed = set[str]()
+    for name_server in broker.config.namesrv_addresses:
+        with suppress(TrmqError, OSError):
+            answer = await broker.remoting.request(name_server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, timeout=ASK_S)
+            if answer.code == ResponseCode.SUCCESS:
+                async for name, text in paced((await finished(decode_in_steps(answer.body, KVTable))).table.items()):
+                    entry = RosterEntry.decode(text)
+                    if entry.cluster == broker.config.broker_cluster_name if entry.topics is None else topic in entry.topics:
+                        listed.add(name)
+    return bool(listed) and listed <= names
 
 
 def _take_returned(broker: BrokerState, topic: str, others: list[QueueMapping]) -> None:
@@ -55,20 +73,23 @@ def _take_returned(broker: BrokerState, topic: str, others: list[QueueMapping]) 
     if (own := broker.topics.mappings.get(topic)) is None or (whole := with_returned(own, others)) == own:
         return
     logger.warning("this broker leads the queues %s of the static topic %s, by the mappings of other groups", sorted(whole.led()), topic)
-    config = broker.topics.table[topic]
+    config, epoch = broker.topics.table[topic], max(one.epoch for one in (own, *others))
     count = max(config.read_queue_nums, *(part.queue_id + 1 for _, part in whole.own()))
-    broker.topics.update(replace(config, read_queue_nums=count, write_queue_nums=count), whole)
+    broker.topics.update(replace(config, read_queue_nums=count, write_queue_nums=count), replace(whole, epoch=epoch))
     watch_remapping(broker, topic)
 
 
-async def _newer_groups(broker: BrokerState, name_server: str, topic: str) -> list[str] | None:
-    """An address of each other group with a higher epoch. None if the name server does not answer."""
+async def _newer_groups(broker: BrokerState, name_server: str, topic: str, led: set[str]) -> list[str] | None:
+    """An address of each other group with a higher epoch. None if the name server does not answer.
+
+    The groups of the route that have a master are added to `led`."""
     with suppress(TrmqError, OSError):
         answer = await broker.remoting.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
         if answer.code == ResponseCode.TOPIC_NOT_EXIST or (own := broker.topics.mappings.get(topic)) is None:
             return []
         if answer.code == ResponseCode.SUCCESS:
             route = await finished(decode_in_steps(answer.body, TopicRouteData))
+            led.update(group.broker_name for group in route.broker_datas if 0 in group.broker_addrs)
             infos = mapping_infos(topic, route) if route.topic_queue_mapping_by_broker else {}
             names = {name for name, info in infos.items() if info.epoch > own.epoch and name != own.bname}
             return [min(group.broker_addrs.items())[1] for group in route.broker_datas if group.broker_name in names and group.broker_addrs]

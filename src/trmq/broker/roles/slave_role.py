@@ -238,12 +238,12 @@ class SlaveRole:
     def _on_request(self, conn: Connection, command: Command) -> Answer:
         """The master says that a table changed."""
         if command.code == RequestCode.TRMQ_METADATA_CHANGED:
-            self._notified(command.header(MetadataChanged))
+            self._notified(conn, command.header(MetadataChanged))
             if not command.is_oneway:
                 return Job(partial(self._have_copied, command, self._copied, self._failed))
         return None
 
-    def _notified(self, notice: MetadataChanged) -> None:
+    def _notified(self, conn: Connection, notice: MetadataChanged) -> None:
         path = topics.PATH if notice.path == deletion.PATH else notice.path  # the topic table carries the deletions of topics and of groups
         if path in self._tables:
             self._due[path] = None

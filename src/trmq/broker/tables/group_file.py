@@ -10,7 +10,7 @@
 A slave of a manual group also has these:
 
 * `copiedBelow`: for each table, the log offset below which its whole copy has each change (`roles/manual_reader.py`).
-* `masterEnd`: its master's log has reached this offset. `lacksTables`: it began empty, and has not copied all tables yet.
+* `masterEnd`: its master's log has reached this offset. `lacksTables`: it has not copied all tables since it last joined a master.
 """
 
 from __future__ import annotations
@@ -101,17 +101,18 @@ class GroupFile:
 
     @property
     def lost_by_promotion(self) -> str:
-        """Words for what a manual group loses or may lose if this slave becomes its master, or "" after a complete hand-over."""
+        """Words for what a manual group loses or may lose if this slave becomes its master."""
         store, lacks = self._store, list[str]()
         if (behind := self.known.master_end - store.max_phy) > 0:
             lacks.append(f"at least the last {behind} bytes of its master's log")
         if self.known.lacks_tables:
-            lacks.append("a whole copy of its master's tables")
+            lacks.append("a new copy of its master's tables")
         if self._handed_over and not lacks:
-            return ""
+            return "this broker has everything until its master handed over; it lacks messages and changes only if a master has run since"
         certain = f"lacks {' and '.join(lacks)}, and " if lacks else ""
+        is_dated = store.max_phy and store.last_store_ms and not self.known.lacks_tables  # older changes may have no records
         last = datetime.fromtimestamp(store.last_store_ms // 1000, UTC)
-        since = f" after {last:%Y-%m-%d %H:%M:%S} UTC, the time of its last record" if store.max_phy and store.last_store_ms else ""
+        since = f" after {last:%Y-%m-%d %H:%M:%S} UTC, the time of its last record" if is_dated else ""
         return (
             f"this broker {certain}may lack the messages and changes that the former master took{since}: repeat such changes of users, "
             "rights, topics, groups and settings, and such purges"

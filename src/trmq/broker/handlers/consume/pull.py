@@ -373,6 +373,8 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
 
 def _passes_hidden(broker: BrokerState, header: PullMessage, pull: Pull) -> bool:
     """Whether a slave without a master serves its first message for a lower offset. The master has hidden all earlier ones too."""
+    if broker.identity.was_master:  # the group may have lost its last purge
+        return False
     is_alone = broker.is_slave and not broker.replication.link_is_up
     return is_alone and pull.min_offset < pull.max_offset and broker.deleted.hidden_below(header.topic) > broker.store.min_phy
 
