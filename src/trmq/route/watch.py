@@ -21,6 +21,8 @@ from .values import Notice
 
 log = logging.getLogger(__name__)
 
+LATE_S = 0.2
+
 
 class LivenessWatch:
     """`tell` gets a notice for each group whose lowest member has changed. `run` must be running."""
@@ -85,6 +87,8 @@ class LivenessWatch:
             self._until = math.inf if expiry is None else expiry
             with trio.move_on_at(self._until):
                 await self._wake.wait()
+            if trio.current_time() > self._until + LATE_S:  # this process was paused, and heartbeats may wait in its sockets
+                await trio.sleep(LATE_S)
             now = trio.current_time()
             for link in self._registry.links.keys() & self._unheard:
                 for cluster, address in self._registry.links[link]:
