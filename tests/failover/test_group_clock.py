@@ -11,7 +11,7 @@ import trio
 
 from broker.timed import after, later, recall
 from failover.group import OK, Group, group
-from trmq.broker.clock.keeper import COMPARE_S, DOUBT_ALONE_S
+from trmq.broker.clock.keeper import COMPARE_S, DOUBT_ALONE_S, ClockKeeper
 from trmq.broker.handlers.admin import runtime_info
 from trmq.log.durability.clock_file import ClockFile
 from trmq.metrics.broker.replication import CLOCK_SKEW, replication_points
@@ -155,15 +155,66 @@ async def test_a_single_broker_gives_its_time_server_a_while_after_a_reboot(auto
         assert await counts_around(made, "0", due) == (0, 3)
 
 
-@pytest.mark.parametrize("mode", ["single", "manual"])
-async def test_a_long_outage_counts_in_the_end_without_a_second_clock(autojump_clock, mode):
-    async with brokers(mode) as made:
+async def power_cut(made: Group, seconds: float) -> None:
+    await trio.sleep(12)
+    for name in made.names:
+        made.crash(name, "power")
+    await trio.sleep(seconds)
+
+
+@pytest.mark.parametrize("boots_with_ms", [0, -HOURS_MS])
+async def test_a_single_broker_counts_a_long_outage_in_the_end(autojump_clock, boots_with_ms):
+    async with brokers("single") as made:
         await later(await made.client("0"), 1800)
-        await trio.sleep(12)
+        await power_cut(made, 2000)
+        set_clocks(made, boots_with_ms)
+        await after(await made.start("0"), 20)
+        set_clocks(made, 0)
+        assert await after(made["0"], DOUBT_ALONE_S) == [b"x"]
+
+
+async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_returns(autojump_clock):
+    async with brokers("manual") as made:
+        await send_timers(made, "0", due := trio.current_time() + 500)
+        await power_cut(made, 20)
+        set_clocks(made, HOURS_MS, "0")
+        await made.start("0")
+        await later(client := await made.client("0"), due - trio.current_time())
+        dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + 60_000)}, born_timestamp=true_ms(made))
+        assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
+        await restart(made, "0", HOURS_MS)
+        await trio.sleep(400)
+        await made.start("1")
+        assert await counts_around(made, "0", due) == (0, 3)
+
+
+@pytest.mark.parametrize("is_heard", [True, False])
+async def test_a_promoted_slave_takes_neither_an_outage_nor_its_wrong_clock_for_age(autojump_clock, monkeypatch, is_heard):
+    async with brokers("manual") as made:
+        async with made.lab.connect() as mq:
+            await mq.admin.create_topic("T", attributes={"reserve.time": "0.5"})
+        await made.send("0", b"before")
+        await power_cut(made, 2000)
+        if not is_heard:
+            monkeypatch.setattr(ClockKeeper, "_take", lambda self, master: False)
+        set_clocks(made, HOURS_MS, "1")
         for name in made.names:
-            made.crash(name, "power")
-        await trio.sleep(2000)
-        assert await after(await made.start("0"), 310) == [b"x"]
+            await made.start(name)
+        await trio.sleep(10)
+        await made.send("0", b"after")
+        await make_master(made, "1")
+        assert await after(made["1"], 30) == [b"before", b"after"]
+
+
+async def test_one_timer_from_the_future_of_another_kind_of_master_hurries_no_other(autojump_clock):
+    async with brokers("single") as made:
+        broker, client, due = made["0"], await made.client("0"), trio.current_time() + 30
+        await broker.timers.stopped()
+        for skew_ms, seconds in (HOURS_MS, 100), (0, 30):
+            broker._now_ms = broker.store.now_ms = lambda skew_ms=skew_ms: true_ms(made) + skew_ms
+            await later(client, seconds)
+        await restart(made, "0", 0)
+        assert await counts_around(made, "0", due) == (0, 1)
 
 
 @pytest.mark.parametrize("mode", ["single", "manual", "vote", "controller"])

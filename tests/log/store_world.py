@@ -34,7 +34,7 @@ class Machine:
         self.now_ms = now_ms
 
     def uptime_ms(self) -> int:
-        return 0
+        return int(trio.current_time() * 1000)
 
     def wall_ms(self) -> int:
         return self.now_ms

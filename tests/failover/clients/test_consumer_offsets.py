@@ -115,6 +115,7 @@ async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):
         master = await read_beyond_a_power_cut(made)
         for name in made.names:
             made[name].host.clock.skew_ms = 601_000
+        await trio.sleep(11)  # the group's clock follows
         made.crash(master)
         assert bodies(await pull(made, await made.master(), 9)) == [b"new5"]
 

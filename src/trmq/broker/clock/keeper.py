@@ -31,8 +31,8 @@ logger = logging.getLogger("trmq.broker")
 QUEUE = 2
 """Of the timer topic. Its last record has the `Corrections`. Apache's brokers and earlier releases copy it, and do not read it."""
 COMPARE_S, COMPARE_SOON_S = 30.0, 2.0
-DOUBT_MAX_S = 300.0
-"""How long a master waits for a second clock after a reboot. It waits no longer than the outage seems to have lasted."""
+CORRECT_EVERY_S = 1.0
+"""At most, although a wall clock that stands still asks for more."""
 LONG_OUTAGE_MS, DOUBT_ALONE_S = 1_800_000, 120.0
 """A single broker doubts only a long outage, for as long as a time server needs to set the clock of a machine that has booted."""
 
@@ -49,6 +49,8 @@ class ClockKeeper(Feature):
         self._replication: Replication | None = None
         self._lead, self._follow = Signal(), Signal()
         self._doubt_until, self._is_unsaved = inf, False
+        self._copies_from: int | None = None
+        """Where the log ended when this broker became a slave."""
         self._logged = self._read_log()
         if self._logged.count > self._clock.corrections.count:
             self._file.resume(self._logged)
@@ -76,7 +78,7 @@ class ClockKeeper(Feature):
     def reading(self) -> Reading:
         clock, wall_ms = self._clock, self.broker.store_service.host.wall_ms()
         group_ms = None if clock.doubt else clock.now_ms()
-        return Reading(self.broker.config.broker_name, self._own_address(), wall_ms, group_ms, clock.corrections)
+        return Reading(self.broker.config.broker_name, self._own_address(), wall_ms, group_ms, clock.corrections, clock.stops)
 
     async def _ask(self, addresses: list[str]) -> list[Peer]:
         return await ask_peers(self.client, addresses, self._clock, self.reading()) if addresses else []
@@ -114,11 +116,12 @@ class ClockKeeper(Feature):
         """Returns whether anything has changed."""
         clock = self._clock
         skew, corrections = (master.wall, clock.corrections) if master.corrections is None else (master.group, master.corrections)
-        if skew is None or (skew.agrees and corrections == clock.corrections and not clock.doubt and not clock.stops):
+        stops = clock.stops if master.corrections is None else master.stops
+        if skew is None or (skew.agrees and corrections == clock.corrections and not clock.doubt and stops == clock.stops):
             return False
         if not skew.agrees:
             clock.set(clock.now_ms() + skew.low_ms)
-        clock.corrections, clock.doubt, clock.stops = corrections, None, ()
+        clock.corrections, clock.doubt, clock.stops = corrections, None, stops
         return True
 
     async def _save(self) -> None:
@@ -131,6 +134,7 @@ class ClockKeeper(Feature):
         self._replication = replication
         self._follow.set()
         if self.broker.is_slave:
+            self._copies_from = self._store.max_phy if self._copies_from is None else self._copies_from
             return
         clock, store = self._clock, self._store
         self._logged = self._read_log()
@@ -139,18 +143,26 @@ class ClockKeeper(Feature):
                 clock.set(clock.now_ms() + self._logged.total_ms - clock.corrections.total_ms)
             clock.corrections = self._logged
         self._fit_to_log()
+        if clock.doubt and self._copies_from not in (None, store.max_phy):  # it has copied records, and has not heard their clock
+            last_ms = store.last_store_ms + sum_after(clock.corrections.steps, store.max_phy - 1)
+            former, clock.doubt = clock.doubt, Step(store.max_phy, max(0, clock.now_ms() - last_ms))
+            clock.stops += (Step(former.phy, -min(former.ms, clock.doubt.ms)), clock.doubt)
+        clock.stops, self._copies_from = fitted(clock.stops, store.min_phy, store.max_phy), None
         if clock.doubt:
-            since_last_ms = clock.now_ms() - store.last_store_ms - sum_after(clock.corrections.steps, store.max_phy - 1)
-            has_copied = store.max_phy > clock.doubt.phy
-            outage_ms = max(0, since_last_ms if has_copied else clock.doubt.ms)
-            doubt_s = self._doubt_s(outage_ms)
-            self._is_unsaved = not doubt_s
-            clock.doubt, self._doubt_until = Step(store.max_phy, outage_ms) if doubt_s else None, trio.current_time() + doubt_s
+            self._begin_doubt(clock.doubt.ms)
 
-    def _doubt_s(self, outage_ms: int) -> float:
+    def _begin_doubt(self, outage_ms: int) -> None:
+        """In a group only a second clock confirms an outage, unless it is so short that a wrong clock does little harm."""
+        is_long = outage_ms >= (LONG_OUTAGE_MS if self._is_single else COMPARE_S * 1000)
         if not self._is_single:
-            return min(DOUBT_MAX_S, max(COMPARE_S, outage_ms / 1000))
-        return DOUBT_ALONE_S if outage_ms >= LONG_OUTAGE_MS and self._file.was_found else 0
+            self._doubt_until, until = inf if is_long else trio.current_time() + COMPARE_S, "when another broker of the group answers"
+        elif self._file.was_found and (is_long or self._clock.skew_ms()):
+            self._doubt_until, until = trio.current_time() + DOUBT_ALONE_S, f"in {DOUBT_ALONE_S:.0f} s, unless the clock is set by then"
+        else:
+            self._clock.doubt, self._is_unsaved = None, True
+            return
+        if is_long:
+            logger.warning("this machine's clock says that %d s have passed: waiting messages will count them %s", outage_ms // 1000, until)
 
     def _fit_to_log(self, *new: Step) -> None:
         """A slave may have heard of a correction beyond the end of its log."""
@@ -180,6 +192,8 @@ class ClockKeeper(Feature):
             if has_changed or self._is_unsaved:
                 self._is_unsaved = False
                 await self._save()
+            if clock.corrections != before[1]:
+                await trio.sleep(CORRECT_EVERY_S)
             with trio.move_on_after(COMPARE_SOON_S if clock.doubt or clock.skew_ms() else inf if self._is_single else COMPARE_S):
                 await self._lead.wait()
 
@@ -188,10 +202,11 @@ class ClockKeeper(Feature):
         clock, own_ms = self._clock, self._clock.skew_ms()
         doubt = clock.doubt
         assert doubt is not None
+        was_set = self._is_single and own_ms != 0 and own_ms >= -doubt.ms
         if running := [(peer.group, peer.corrections) for peer in peers if peer.group and peer.corrections]:
             skew, corrections = max(running, key=lambda one: one[1].count)
             skew = skew.plus(clock.corrections.total_ms - corrections.total_ms)
-        elif peers or (own_ms and self._is_single) or trio.current_time() >= self._doubt_until:
+        elif peers or was_set or trio.current_time() >= self._doubt_until:
             skew = after_outage([Skew(own_ms, own_ms), *(peer.wall for peer in peers)], doubt.ms)
         else:
             return

@@ -15,7 +15,7 @@ from trmq.broker.base.turns import finished
 from trmq.broker.cluster.cluster_lookup import ABOUT_BYTES_MAX, ASK_S
 from trmq.broker.cluster.replication import Replication
 from trmq.errors import TrmqError
-from trmq.log.base.clock import JUMP_MS, Corrections, GroupClock
+from trmq.log.base.clock import JUMP_MS, Corrections, GroupClock, Step
 from trmq.remoting import RemotingClient, parse_address
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.route import KVTable
@@ -34,6 +34,7 @@ class Reading(msgspec.Struct, frozen=True):
     group_ms: int | None
     """None while the broker's clock is in doubt."""
     corrections: Corrections
+    stops: tuple[Step, ...]
 
 
 class Skew(NamedTuple):
@@ -55,6 +56,7 @@ class Peer(NamedTuple):
     group: Skew | None
     corrections: Corrections | None
     """None from a broker that has only its wall clock."""
+    stops: tuple[Step, ...] = ()
 
 
 def correction_ms(own_ms: int, others: Sequence[Skew]) -> int:
@@ -102,7 +104,7 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
                     peers[address] = Peer(Skew(wall.low_ms, wall.high_ms + 1000), None, None)
                 elif (told := msgspec.json.decode(table[CLOCK_FIELD], type=Reading)).broker_name == own.broker_name:
                     group = None if told.group_ms is None else zero.plus(told.group_ms)
-                    peers[told.address] = Peer(zero.plus(told.wall_ms), group, told.corrections)
+                    peers[told.address] = Peer(zero.plus(told.wall_ms), group, told.corrections, told.stops)
 
     async with trio.open_nursery() as nursery:
         for address in addresses:

@@ -25,6 +25,7 @@ class Era:
     phy: int
     ahead_ms: int = 0
     """The `CLOCK_AHEAD` of its timers."""
+    stored_ms: int = 0
     future_ms: int = 0
     """How far its first store time lay in the future. Only a master without a group clock leaves such a time."""
 
@@ -43,8 +44,8 @@ class Eras:
         last = self.all[-1]
         return last.phy >= 0 and last.ahead_ms == ahead_ms and phy < self.clock.next_step(last.phy)
 
-    def begin(self, era: Era, stored_ms: int) -> None:
-        if (future_ms := stored_ms - self.clock.now_at(era.phy)) > STEP_BACK_MS and not self.clock.doubt:
+    def begin(self, era: Era) -> None:
+        if (future_ms := era.stored_ms - self.clock.now_at(era.phy)) > STEP_BACK_MS and not self.clock.doubt:
             era.future_ms = future_ms
         self.all.append(era)
 

@@ -157,9 +157,11 @@ class TimerQueue:
             count = same
         if ahead_ms:  # a crash may have kept the copies without their progress
             progress.own_clocks_below = max(progress.own_clocks_below, start + count)
-        if start in pending.era_starts or not eras.continues(phy, ahead_ms):
-            eras.begin(Era(start, phy, ahead_ms), await self.store_ms(start) or 0)
-        return count
+        last = eras.all[-1]
+        fell_back = last.future_ms and (await self.store_ms(start) or 0) < last.stored_ms
+        if fell_back or start in pending.era_starts or not eras.continues(phy, ahead_ms):
+            eras.begin(Era(start, phy, ahead_ms, await self.store_ms(start) or 0))
+        return 1 if eras.all[-1].future_ms else count  # only the store times tell where that wrong clock was set right
 
     async def _ahead_ms(self, offset: int, code: int, previous_ms: int) -> int:
         if code & KIND_MASK == RECALL:  # it has no clock

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -23,11 +23,13 @@ from trmq.log import Put
 from trmq.log.base.clock import stamp_ms
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
+from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import (
     HOST_V6_SIZE,
     PROPERTIES_BYTES_MAX,
     TIMER_DEL_UNIQKEY,
+    TIMER_DELIVER_MS,
     TIMER_OUT_MS,
     TIMER_TOPIC,
     TIMERS,
@@ -38,7 +40,7 @@ from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.recall import RecallHandle
 
-from .admission import QUEUE, slot_ms, timer_request
+from .admission import QUEUE, checked_ms, slot_ms, timer_request
 from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue, clock_ahead_ms, decoded
 from .wheel import Checkpoint
@@ -107,11 +109,22 @@ class TimerService(Feature):
 
     def put_hook(self, request: PutRequest) -> PutRequest | None:
         """Raises `RemoteProtocolError` or `MessageIllegal`."""
+        if not request.again and request.born_ms is not None:
+            self.check_date(request.properties, request.born_ms)
         moved = timer_request(request, self.broker.config, self.broker.now_ms())
         if moved is not None:
             self.admit(moved, len(request.topic), 1)
             self.broker.stats.note(Event.TIMER_SET, request.topic, int(moved.properties[TIMER_OUT_MS]))
         return moved
+
+    def check_date(self, properties: Mapping[str, str], born_ms: int) -> None:
+        """Raises `RemoteProtocolError` for a date that has passed only by a clock in doubt, and not by its producer's."""
+        if (doubt := self._clock.doubt) is None or TIMER_OUT_MS in properties or TIMER_DELIVER_MS not in properties:
+            return
+        now_ms = self.broker.now_ms()
+        if max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX < checked_ms(properties, self.broker.config, now_ms) < now_ms:
+            complaint = "the timer's date has passed by this broker's clock, which is unconfirmed since a reboot: check it, and send again"
+            raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def admit(self, request: PutRequest, topic_size: int, share: int) -> None:
         """Check a record for the timer queue. It may fill the broker up to `share` times timerPendingMax."""
@@ -137,7 +150,7 @@ class TimerService(Feature):
     def rules_for_run(self, count: int) -> TimerRules | None:
         """Prepare for at most `count` timers that the kernel encodes now. None leaves them to `admit`."""
         config, queue = self.broker.config, self._store.opened_queue((TIMER_TOPIC, QUEUE))
-        if queue is None or not config.timer_wheel_enable:
+        if queue is None or not config.timer_wheel_enable or self._clock.doubt:
             return None
         if self._count_before(queue.next_offset + count, config.timer_pending_max) >= config.timer_pending_max:
             return None

@@ -27,9 +27,8 @@ UNSAVED_MS_MAX = 1_200_000
 class Saved(msgspec.Struct, omit_defaults=True):
     now_ms: int = 0
     boot_id: str = ""
-    """Empty if the clock was in doubt."""
     uptime_ms: int = 0
-    doubt_ms: int = 0
+    doubt: Step | None = None
     corrections: Corrections = Corrections()
     stops: tuple[Step, ...] = ()
     settings: tuple[tuple[int, float], ...] = ()
@@ -39,7 +38,8 @@ class Saved(msgspec.Struct, omit_defaults=True):
 class ClockFile:
     def __init__(self, host: Host, store: Store) -> None:
         self._host, self._store, self._writing = host, store, trio.Lock()
-        self.clock = GroupClock(host.wall_ms, trio.lowlevel.current_clock().current_time)
+        uptime_ms = host.uptime_ms  # unlike Trio's clock, it goes on while the machine sleeps
+        self.clock = GroupClock(host.wall_ms, lambda: uptime_ms() / 1000)
         self._saved = Saved()
         with suppress(StoreMismatch, msgspec.DecodeError):
             self._saved = msgspec.json.decode(load_json_text(host.disk, PATH) or "{}", type=Saved)
@@ -63,8 +63,10 @@ class ClockFile:
         stopped_ms = max(saved_ms, min(last_ms, saved_ms + UNSAVED_MS_MAX))
         if saved.boot_id and saved.boot_id == host.boot_id and saved.uptime_ms <= host.uptime_ms():
             now_ms = saved_ms + host.uptime_ms() - saved.uptime_ms
+            clock.doubt = saved.doubt
         else:
-            clock.doubt = Step(store.max_phy, max(0, now_ms - stopped_ms) + saved.doubt_ms)
+            earlier = saved.doubt or Step(store.max_phy, 0)
+            clock.doubt = Step(min(earlier.phy, store.max_phy), earlier.ms + max(0, now_ms - stopped_ms))
         clock.set(now_ms)
         clock.stops = fitted([*saved.stops, Step(store.max_phy, max(0, now_ms - stopped_ms))], store.min_phy, store.max_phy)
 
@@ -72,6 +74,5 @@ class ClockFile:
         """Raises `DiskFull`, `DiskFailed`."""
         host, clock = self._host, self.clock
         async with self._writing:
-            boot_id, doubt_ms = (host.boot_id, 0) if clock.doubt is None else ("", clock.doubt.ms)
-            saved = Saved(clock.now_ms(), boot_id, host.uptime_ms(), doubt_ms, clock.corrections, clock.stops)
+            saved = Saved(clock.now_ms(), host.boot_id, host.uptime_ms(), clock.doubt, clock.corrections, clock.stops)
             await persist(host.disk, PATH, msgspec.json.encode(saved))

@@ -54,6 +54,7 @@ def _half(group: str, broker: BrokerState, message: Encoded) -> tuple[Put, None]
 def _timer(asked: Mapping[str, str], broker: BrokerState, message: Encoded) -> tuple[Put, dict[str, str] | None]:
     config, now_ms = broker.config, broker.now_ms()
     if (due_ms := checked_ms(asked, config, now_ms)) <= now_ms:
+        broker.timers.check_date(asked, message.born_ms)
         return broker.put_encoded(message), None
     out_ms = slot_ms(due_ms, config.timer_slot_ms)
     properties = message.properties + f"{TIMER_OUT_MS}\x01{out_ms}\x02{message.real_queue}".encode()
