@@ -70,6 +70,33 @@ async def test_a_group_with_an_unfinished_message_is_retired_only_by_force(autoj
         assert await problems(mq) == {}
 
 
+@pytest.mark.parametrize("options", [{}, {"delay_level": 18}, {"properties": {"TIMER_DELAY_SEC": "3600"}}])
+@pytest.mark.parametrize("case", ["known before", "found after the start", "killed during the look"])
+async def test_an_unfinished_message_is_known_after_a_restart(autojump_clock, monkeypatch, options, case):
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await producer.send("T", b"unfinished", **options)
+        await trio.sleep(6 if case == "found after the start" else 40)
+        lab.crash()
+        await trio.sleep(1)
+        if case == "killed during the look":
+            monkeypatch.setattr("trmq.broker.operations.roster._look", lambda *_, **__: trio.sleep_forever())
+        await lab.start_broker("a")
+        await trio.sleep(40 if case == "found after the start" else 1)
+        lab.crash()
+        await trio.sleep(1)
+        with pytest.raises(ConfigError, match="was not drained"):
+            await forget_group(mq, "a")
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_an_empty_group_is_retired_with_a_warning_unless_it_stopped_cleanly(autojump_clock, capsys, is_killed):
+    async with running() as lab, lab.connect() as mq:
+        lab.crash() if is_killed else lab.brokers["a"].stop()
+        await trio.sleep(10)
+        await forget_group(mq, "a")
+        assert ("it is unknown whether a still holds" in capsys.readouterr().err) == is_killed
+
+
 async def test_a_group_whose_messages_are_consumed_is_retired(autojump_clock):
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await producer.send("T", b"read")

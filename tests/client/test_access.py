@@ -84,13 +84,27 @@ async def test_a_change_does_not_pass_over_a_group_that_is_wholly_down(autojump_
         await access.create_user("shop", "secret-2")
         lab.crash("b")
         await trio.sleep(1)
-        for change in partial(access.delete_user, "shop"), partial(by_broker_group, access, None, None):
+        for change in partial(access.allow, "shop", "Topic:orders", "Pub"), partial(by_broker_group, access, None, None):
             with pytest.raises(trmq.ConfigError, match="group b is down"):
                 await change()
         await (await by_broker_group(access, None, "a"))["a"].update_user("shop", enabled=False)
         assert User("shop", False, False) in await access.users()
         await mq.admin.name_servers.forget((await mq.admin.name_servers.groups())[0]["b"])
         await access.delete_user("shop")
+
+
+@pytest.mark.parametrize("change", ["revoke", "delete_user"])
+async def test_a_right_is_withdrawn_at_the_running_groups_although_one_is_down(autojump_clock, change):
+    async with pair(slave=SECURED, **SECURED) as lab, lab.connect(credentials=ROOT) as mq:
+        access = mq.admin.access
+        await lab.start_broker("b", **SECURED)
+        await access.create_user("shop", "secret-2")
+        await access.allow("shop", "Topic:orders", "Pub")
+        lab.crash("b")
+        await trio.sleep(1)
+        with pytest.raises(trmq.ConfigError, match=r"in force only at a.*group b is down"):
+            await getattr(access, change)("shop")
+        assert await access.permissions("shop") == []
 
 
 def test_credentials_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,13 +8,17 @@ import trio
 import trmq
 from grpc_proxy.rig import bodies, running
 from trmq import kernel
+from trmq.client.core.roster import Listing, Roster
+from trmq.client.core.routes import TopicRoute
 from trmq.errors import TrmqError
 from trmq.grpc import leases
 from trmq.grpc.handlers.fast_paths import Acks
 from trmq.grpc.links import Links
-from trmq.grpc.topics import Topics
+from trmq.grpc.topics import Topic, Topics
+from trmq.wire.bodies.route import BrokerData
 from trmq.wire.command import Command
 from trmq.wire.headers.pop import PopMessage
+from trmq.wire.roster import RosterEntry
 from trmq_lab.features.search import FeatureStory
 
 
@@ -61,7 +65,8 @@ async def test_while_a_group_is_down_only_messages_without_a_message_group_move(
 
 
 async def test_a_message_group_is_refused_while_the_queues_of_a_lost_group_are_unknown(autojump_clock, seed, monkeypatch):
-    monkeypatch.setattr("trmq.broker.operations.roster.TOPICS_MAX", 0)
+    for module in "broker.operations.roster", "route.config_requests":
+        monkeypatch.setattr(f"trmq.{module}.TOPICS_MAX", 0)
     async with running(seed, groups=2) as rig:
         await rig.cluster.kill("a-0")
         await trio.sleep(5)
@@ -69,6 +74,16 @@ async def test_a_message_group_is_refused_while_the_queues_of_a_lost_group_are_u
         await client.send("T", b"anywhere")
         with pytest.raises(TrmqError, match="could lose their order"):
             await client.send("T", b"keyed", message_group=b"k")
+
+
+@pytest.mark.parametrize(("topics", "count"), [({"T": 0}, 0), ({"T": 2}, 2), (None, 4)])
+def test_a_new_endpoint_that_sees_only_a_slave_takes_the_writable_queues_of_its_master(topics, count):
+    queues, slave = tuple(trmq.MessageQueue("T", "a", id) for id in range(4)), {1: "10.0.0.2:10911"}
+    groups = {"a": BrokerData("a", slave, "C"), "far": BrokerData("far", {}, "another cluster")}
+    roster, topic = Roster([Listing(("10.0.0.1", 9876), groups, {"a": RosterEntry("C", topics)})]), Topic("T")
+    topic.follow(TopicRoute("T", (), queues, {"a": slave}), ("a",), roster)
+    assert topic.writable == queues[:count]
+    assert topic.uncounted == ()
 
 
 @pytest.mark.parametrize("sent_after", [None, 3.5])

@@ -56,30 +56,33 @@ class Topic:
     """The broker groups that are down, and of which nobody knows how many queues of this topic they have."""
 
     def needs_roster(self, route: TopicRoute) -> bool:
-        """Whether the route may lack a broker group of this topic."""
-        return not self.brokers or bool(self.uncounted) or any(name not in route.brokers for name in self.brokers)
+        """Whether the route may lack queues of this topic."""
+        has_new_slave = any(name not in self.brokers for name in route.brokers.keys() - route.masters().keys())
+        return not self.brokers or bool(self.uncounted) or has_new_slave or any(name not in route.brokers for name in self.brokers)
 
     def follow(self, route: TopicRoute, masterless: tuple[str, ...], roster: Roster | None) -> None:
         away = {} if roster is None else _queues_beside(route, roster)
         unseen = {name: count for name, count in away.items() if name not in self.brokers}
         recalled = [MessageQueue(self.name, name, id) for name, count in unseen.items() for id in range(min(count or 0, QUEUES_MAX))]
+        # Without an entry, the readable queues of a slave are all that is known of its master's.
+        recalled += [queue for queue in route.subscribe if unseen.get(queue.broker_name, 0) is None]
         kept = {*masterless, *away}
 
         def with_former(listed: tuple[MessageQueue, ...], former: tuple[MessageQueue, ...]) -> tuple[MessageQueue, ...]:
             return tuple(sorted({*listed, *(queue for queue in former if queue.broker_name in kept)}))
 
-        self.uncounted = tuple(name for name, count in unseen.items() if count is None)
-        self.writable = with_former((*route.publish, *recalled), self.writable if self.brokers else route.subscribe)
+        self.uncounted = tuple(name for name, count in unseen.items() if count is None and name not in route.brokers)
+        self.writable = with_former((*route.publish, *recalled), self.writable)
         self.readable = with_former(route.subscribe, self.readable)
         self.brokers = tuple(sorted({queue.broker_name for queue in (*self.writable, *self.readable)}))
         self.readable_brokers = tuple(sorted({queue.broker_name for queue in self.readable}))
 
 
 def _queues_beside(route: TopicRoute, roster: Roster) -> dict[str, int | None]:
-    """The topic's broker groups that its route lacks, each with its number of writable queues. One may have returned just now."""
-    counts = {name: roster.write_queues(name, route.topic) for name in roster.groups if name not in route.brokers}
-    unrouted = roster.unrouted(route.topic)
-    return {name: count for name, count in counts.items() if count or name in unrouted}
+    """The topic's broker groups whose master its route lacks, each with its number of writable queues. One may have returned just now."""
+    homes = roster.homes(route.topic)
+    away = {*route.brokers, *roster.unrouted(route), *homes} - route.masters().keys()
+    return {name: roster.write_queues(name, route.topic) if name in homes else None for name in sorted(away)}
 
 
 def _outage(topic: str, down: Sequence[str]) -> Refused:
@@ -111,7 +114,7 @@ class Topics:
                 if route.leaders:
                     raise Refused(Code.ILLEGAL_TOPIC, f"{name} is a static topic, which gRPC cannot use: use a remoting client")
                 roster = await instance.name_servers.roster() if topic.needs_roster(route) else None
-                homes = [group for group in roster.unrouted(name) if roster.write_queues(group, name)] if roster else []
+                homes = [group for group in roster.unrouted(route) if roster.write_queues(group, name)] if roster else []
                 if homes and name in instance.table.borrowed:  # the topic is not new, but all its brokers are down
                     raise _outage(name, homes)
                 topic.follow(route, instance.table.masterless(name), roster)

@@ -17,13 +17,14 @@ import trio
 from trmq.config import properties_text
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError
 from trmq.host import Disk
+from trmq.message import WRITE
 from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.runtime.durable_file import read_file, replace_file
 from trmq.runtime.signals import Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
-from trmq.wire.roster import ROSTER, RosterEntry
+from trmq.wire.roster import ROSTER, TOPICS_MAX, RosterEntry
 
 from .kv import ORDER_TOPICS, KeyValues
 from .registry import DOWN_MAX, Registry
@@ -32,6 +33,8 @@ from .settings import Settings
 log = logging.getLogger(__name__)
 
 WRITE_AGAIN_S = 60.0
+SAVED_BYTES_A_SECOND = 4 << 20
+"""Each write encodes the whole table in one step. So the larger it is, the longer is the pause before the roster's next write."""
 
 
 class ConfigRequests:
@@ -44,6 +47,8 @@ class ConfigRequests:
         self._settings = Settings(registry.config, origins)
         self._writing = trio.Lock()
         self._roster_changed = Signal()
+        self._kept_by_master: set[str] = set()
+        """The groups whose present master writes their entry itself."""
 
     def load(self) -> None:
         """Read both files. Raises `ConfigError` if one is damaged."""
@@ -55,16 +60,36 @@ class ConfigRequests:
             self._registry.down[name] = RosterEntry.decode(text).cluster
 
     def enrol(self, name: str, cluster: str, *, has_new_master: bool) -> None:
-        """Add a broker group to the roster. A new master voids the details of its entry: it may be Apache's, which never updates them."""
-        is_listed = self.kv.get(ROSTER, name) is not None
-        has_room = is_listed or self.kv.count(ROSTER) < DOWN_MAX
-        if has_room and (has_new_master or not is_listed):
+        """Add a broker group to the roster, with its registered topics. Apache's masters, and trmq's earlier ones, write no entry."""
+        stored = self.kv.get(ROSTER, name)
+        if has_new_master or stored is None:
+            self._kept_by_master.discard(name)
+        if name in self._kept_by_master or (stored is None and self.kv.count(ROSTER) >= DOWN_MAX):
+            return
+        entry = RosterEntry(cluster) if stored is None else RosterEntry.decode(stored)
+        if self._registry.master_address(name) is not None:  # the group takes sends, so it is no longer known to be empty
+            entry = RosterEntry(cluster, self._registered_topics(name), entry.unfinished or None)
+        for text in entry.texts():
             with suppress(RemoteProtocolError):  # a full table must not keep a broker out of the routes
-                self.kv.put(ROSTER, name, RosterEntry(cluster).encode())
-                self._roster_changed.set()
+                if text != stored:
+                    self.kv.put(ROSTER, name, text)
+                    self._roster_changed.set()
+                return
+
+    def _registered_topics(self, name: str) -> dict[str, int] | None:
+        table = self._registry.queues
+        if len(topics := table.topics_of.get(name, ())) > TOPICS_MAX:
+            return None
+        queues = ((topic, table.topics[topic][name]) for topic in topics)
+        return {topic: its.write_queue_nums if its.perm & WRITE else 0 for topic, its in queues}
+
+    def is_own_entry(self, conn: Connection, command: Command) -> bool:
+        """Whether a master asks about its group's entry in the roster."""
+        return command.ext.get("namespace") == ROSTER and self._registry.is_link_of_master(conn, command.ext.get("key", ""))
 
     def retire(self, name: str) -> None:
         self.kv.delete(ROSTER, name)
+        self._kept_by_master.discard(name)
         self._roster_changed.set()
 
     async def save_roster(self) -> None:
@@ -73,7 +98,9 @@ class ConfigRequests:
             await self._roster_changed.wait()
             try:
                 async with self._writing:
-                    await replace_file(self._disk, self._kv_file, self.kv.to_json())
+                    content = self.kv.to_json()
+                    await replace_file(self._disk, self._kv_file, content)
+                await trio.sleep(len(content) / SAVED_BYTES_A_SECOND)
             except (DiskFull, DiskFailed) as error:
                 log.warning("the list of broker groups is not saved, so a restart would forget those that are down: %s", error)
                 await trio.sleep(WRITE_AGAIN_S)
@@ -82,6 +109,8 @@ class ConfigRequests:
     def put_kv(self, conn: Connection, command: Command) -> Job | bytes:
         header = command.header(headers.PutKVConfig)
         self.kv.put(header.namespace, header.key, header.value)
+        if self.is_own_entry(conn, command):
+            self._kept_by_master.add(header.key)
         if header.namespace == ROSTER:
             self._roster_changed.set()
             return encode_response(command, ResponseCode.SUCCESS)
@@ -90,6 +119,8 @@ class ConfigRequests:
     def delete_kv(self, conn: Connection, command: Command) -> Job:
         header = command.header(headers.DeleteKVConfig)
         self.kv.delete(header.namespace, header.key)
+        if header.namespace == ROSTER:
+            self._kept_by_master.discard(header.key)
         return self._kv_changed(command, header.namespace, header.key)
 
     def get_kv(self, conn: Connection, command: Command) -> bytes:

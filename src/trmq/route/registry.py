@@ -359,6 +359,11 @@ class Registry:
         group = self._groups.get(broker_name)
         return None if group is None else group.broker_addrs.get(MASTER_ID)
 
+    def is_link_of_master(self, link: Hashable, broker_name: str) -> bool:
+        """Whether the group's master has registered on this connection."""
+        address, keys = self.master_address(broker_name), self._links.get(link, ())
+        return address is not None and any((cluster, address) in keys for cluster in self._clusters_of.get(broker_name, ()))
+
     def has_members(self, broker_name: str, count: int) -> bool:
         """Whether a group has at least `count` members."""
         group = self._groups.get(broker_name)

@@ -32,7 +32,6 @@ from trmq.wire.bodies.route import WITH_DOWN, TopicList
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
-from trmq.wire.roster import ROSTER
 
 from .answers import encode_route
 from .broker_requests import BrokerRequests
@@ -132,7 +131,8 @@ class NameServer:
         if len(command.body) > size_max and command.code != RequestCode.REGISTER_BROKER:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
-        details = _change_details(command)
+        is_part_of_registration = command.code == RequestCode.PUT_KV_CONFIG and self._configuration.is_own_entry(conn, command)
+        details = None if is_part_of_registration else _change_details(command)
         if details is None:
             answer = handler(conn, command)
         else:
@@ -261,8 +261,6 @@ def _change_details(command: Command) -> dict[str, str] | None:
         return settings_in(command, UPDATABLE)
     if command.code == RequestCode.UNREGISTER_BROKER and not command.ext.get("brokerAddr"):  # `trmq ha retire`
         return fields_in(command, ("clusterName", "brokerName"))
-    if command.code == RequestCode.PUT_KV_CONFIG and command.ext.get("namespace") == ROSTER:  # a part of a master's registration
-        return None
     return fields_in(command, CHANGES[command.code]) if command.code in CHANGES else None
 
 

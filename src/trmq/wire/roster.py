@@ -1,16 +1,22 @@
 """The roster: the durable list of broker groups. It lies in the name servers' key-value store, which Apache's name servers have too.
 
 The keys are the names of the groups. trmq's name server adds each group that registers, a trmq master writes the details of its own, and
-only `trmq ha retire` removes one.
+`trmq ha retire` removes one.
 """
 
 from __future__ import annotations
 
 import msgspec
 
+from .codes import RequestCode
+
 ROSTER = "TRMQ_BROKER_GROUPS"
 DRAINED = "TRMQ_DRAINED"
 """The namespace of the groups whose drain has finished, and that have not been opened since."""
+RETIRED = "TRMQ_RETIRED"
+"""The namespace of the groups that were once removed from the roster. It tells a client that remembers one not to wait for it."""
+TOPICS_MAX, ENTRY_CHARS_MAX = 2_000, 60_000
+"""A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change."""
 
 
 class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -19,11 +25,15 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     cluster: str = ""
     topics: dict[str, int] | None = None
     """Each topic with the number of its queues that take sends. None if they are unknown."""
-    unfinished: bool = False
-    """The master has last seen messages that an application still has to get."""
+    unfinished: bool | None = None
+    """True: a master has last seen messages that an application still has to get. False: it had none at its clean stop. None: unknown."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()
+
+    def texts(self) -> list[str]:
+        """The values to store, the best first. A full name server gets one without topics, so that it keeps no outdated ones."""
+        return [text for text in (self.encode(), msgspec.structs.replace(self, topics=None).encode()) if len(text) <= ENTRY_CHARS_MAX]
 
     @classmethod
     def decode(cls, text: str) -> RosterEntry:
@@ -32,3 +42,12 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
             return msgspec.json.decode(text, type=cls)
         except (msgspec.DecodeError, RecursionError):
             return cls(text)
+
+
+def retirement(name: str, cluster: str) -> list[tuple[int, dict[str, str]]]:
+    """The requests that let a name server forget a group that is down."""
+    return [
+        (RequestCode.UNREGISTER_BROKER, {"brokerName": name, "brokerAddr": "", "clusterName": cluster, "brokerId": "0"}),
+        (RequestCode.DELETE_KV_CONFIG, {"namespace": ROSTER, "key": name}),
+        (RequestCode.PUT_KV_CONFIG, {"namespace": RETIRED, "key": name, "value": "true"}),
+    ]

@@ -21,6 +21,7 @@ import msgspec
 import trio
 
 from trmq.broker.base.turns import finished, joined_in_steps
+from trmq.broker.tables.identity import last_led_group
 from trmq.broker.tables.topics import TopicTable
 from trmq.common.record import CRC_MASK
 from trmq.config import BrokerConfig
@@ -211,8 +212,10 @@ class Registration:
         """A name server has answered a registration."""
         self.accepted = Signal()
         """A name server has accepted a registration, of all topics or of changed ones."""
-        self.has_unfinished = False
-        """What the group's entry in the roster says of its messages."""
+        self.has_unfinished: bool | None = None
+        """Whether this master's last look has found unfinished messages. None before the first result."""
+        self.former_name = last_led_group(host)
+        """The brokerName of this store before the start, if it was a master's."""
         self.replaced = False
         """Another master has replaced this one, so routes must not lead here."""
         self.on_replaced: Callable[[str], None] = lambda address: None
@@ -230,6 +233,7 @@ class Registration:
             self.master, self.answered = None, trio.Event()
         self.config, self.replaced, self._registering = config, False, trio.CancelScope()
         self.expiry_ms = None
+        self.has_unfinished = None
         for link in self.links:
             link.lost()
 

@@ -8,26 +8,24 @@ from contextlib import suppress
 from functools import partial
 
 import trio
-from msgspec.structs import replace
 
 from trmq.broker.base.turns import finished
 from trmq.broker.state import BrokerState
 from trmq.errors import LogError, TrmqError
 from trmq.log.base.cold_reads import loaded
-from trmq.message import REPLY_TOPIC_SUFFIX, SCHEDULE_TOPIC, WRITE
+from trmq.message import HALF_TOPIC, REPLY_TOPIC_SUFFIX, SCHEDULE_TOPIC, TIMER_TOPIC, WRITE
 from trmq.runtime.pacing import Pace
-from trmq.runtime.signals import paced
+from trmq.runtime.signals import Signal, paced
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.names import is_system_topic
-from trmq.wire.roster import DRAINED, ROSTER, RosterEntry
+from trmq.wire.roster import DRAINED, ROSTER, TOPICS_MAX, RosterEntry
 
 from .addresses import follow_names
+from .former_name import retire_former_name
 from .lag import consumed_topics, known_topics, owed
 
 logger = logging.getLogger("trmq.broker")
 
-TOPICS_MAX, ENTRY_CHARS_MAX = 2_000, 60_000
-"""A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change."""
 ASK_S, STOP_S = 3.0, 1.0
 PAUSE_S = 0.05
 """The topics that are created within this time cost one entry."""
@@ -39,50 +37,65 @@ async def beside_registration(broker: BrokerState) -> None:
     """The tasks that run while the broker registers."""
     async with trio.open_nursery() as nursery:
         if not broker.is_slave:
-            nursery.start_soon(_keep_entry, broker)
+            look_due = Signal()
+            nursery.start_soon(_keep_entry, broker, look_due)
+            nursery.start_soon(_keep_looking, broker, look_due)
+            nursery.start_soon(retire_former_name, broker)
         await follow_names(broker)
 
 
 async def write_last_entry(broker: BrokerState) -> None:
-    """Call this before the broker unregisters."""
+    """Call this before the broker unregisters. Only this entry can say that the group is empty: after any other, a send may follow."""
     if not broker.is_slave and _name_servers(broker):
+        is_empty = False
         with trio.move_on_after(STOP_S):
-            await _look(broker, opens_queues=True)
+            is_empty = await _look(broker, opens_queues=True) is False
         with trio.move_on_after(STOP_S):
-            await _write_everywhere(broker)
+            await _write_everywhere(broker, is_empty=is_empty)
 
 
-async def _keep_entry(broker: BrokerState) -> None:
-    looked_at = trio.current_time()
+async def _keep_entry(broker: BrokerState, look_due: Signal) -> None:
+    look_at = trio.current_time()
     while True:
         await broker.registration.accepted.wait()
-        if trio.current_time() >= looked_at + LOOK_S:
-            looked_at = trio.current_time()
-            with trio.move_on_after(ASK_S):
-                await _look(broker, opens_queues=False)
+        if trio.current_time() >= look_at:
+            look_at = trio.current_time() + LOOK_S
+            look_due.set()
         await _write_everywhere(broker)
         await trio.sleep(PAUSE_S)
+
+
+async def _keep_looking(broker: BrokerState, due: Signal) -> None:
+    """A look may be long, so the entry's topics do not wait for it. Once all queues were found finished, only those in use can change."""
+    registration = broker.registration
+    while True:
+        await due.wait()
+        before = registration.has_unfinished
+        await _look(broker, opens_queues=before is not False)
+        if registration.has_unfinished != before:
+            registration.accepted.set()  # the entry is written again
 
 
 def _name_servers(broker: BrokerState) -> list[str]:
     return [link.address for link in broker.registration.links if link.registered and not broker.registration.replaced]
 
 
-async def _write_everywhere(broker: BrokerState) -> None:
+async def _write_everywhere(broker: BrokerState, *, is_empty: bool = False) -> None:
     async with trio.open_nursery() as nursery:
         for address in _name_servers(broker):
-            nursery.start_soon(_write, broker, address)
+            nursery.start_soon(_write, broker, address, is_empty)
 
 
-async def _write(broker: BrokerState, address: str) -> None:
+async def _write(broker: BrokerState, address: str, is_empty: bool) -> None:
     """It reads first, because a name server may have lost its disk. A failure is mended after the next registration."""
     ask = partial(broker.remoting.request, address, timeout=ASK_S)
     place, mark = ({"namespace": namespace, "key": broker.config.broker_name} for namespace in (ROSTER, DRAINED))
     try:
-        stored, entry = (await ask(RequestCode.GET_KV_CONFIG, place)).ext.get("value"), _entry(broker)
-        for text in entry.encode(), replace(entry, topics=None).encode():  # a full name server must not keep outdated topics
-            if len(text) > ENTRY_CHARS_MAX:
-                continue
+        answer = await ask(RequestCode.GET_KV_CONFIG, place)
+        if answer.code not in (ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND):
+            return
+        stored = answer.ext.get("value")
+        for text in _entry(broker, stored, is_empty).texts():
             if text == stored or (await ask(RequestCode.PUT_KV_CONFIG, place | {"value": text})).code == ResponseCode.SUCCESS:
                 break
         is_marked = (await ask(RequestCode.GET_KV_CONFIG, mark)).code == ResponseCode.SUCCESS
@@ -92,25 +105,44 @@ async def _write(broker: BrokerState, address: str) -> None:
         logger.debug("the list of broker groups at name server %s is not updated: %s", address, error)
 
 
-def _entry(broker: BrokerState) -> RosterEntry:
+def _entry(broker: BrokerState, stored: str | None, is_empty: bool) -> RosterEntry:
     topics = None
     if len(broker.topics.table) <= TOPICS_MAX:
         announced = broker.topics.registration().topic_config_table
         topics = {name: config.write_queue_nums if config.perm & WRITE else 0 for name, config in announced.items()}
-    return RosterEntry(broker.config.broker_cluster_name, topics, broker.registration.has_unfinished)
+    unfinished = broker.registration.has_unfinished
+    if unfinished is None and stored is not None:  # what the previous master has seen holds until this one knows better
+        unfinished = RosterEntry.decode(stored).unfinished
+    return RosterEntry(broker.config.broker_cluster_name, topics, False if is_empty else unfinished or None)
 
 
-async def _look(broker: BrokerState, *, opens_queues: bool) -> None:
-    """Without `opens_queues`, only the queues count that were used since the start."""
+async def _look(broker: BrokerState, *, opens_queues: bool) -> bool | None:
+    """Note and return whether there are unfinished messages. None if it cannot tell. Without `opens_queues`, only those in use count."""
     with suppress(LogError):  # the readers of a damaged queue report it
-        broker.registration.has_unfinished = _has_waiting(broker) or await _has_unread(broker, opens_queues)
+        is_loaded = await _is_loaded(broker)
+        found = await _has_waiting(broker) or await _has_unread(broker, opens_queues)
+        if found or is_loaded:
+            broker.registration.has_unfinished = found
+            return found
+    return None
 
 
-def _has_waiting(broker: BrokerState) -> bool:
+async def _end_of(broker: BrokerState, topic: str, queue_id: int) -> int:
+    queue = await loaded(broker.host.disk, partial(broker.store.find_queue, topic, queue_id))
+    return 0 if queue is None else queue.index.max_offset
+
+
+async def _is_loaded(broker: BrokerState) -> bool:
+    """A new master registers before it has read its timers and transactions."""
+    timers_end, halves_end = await _end_of(broker, TIMER_TOPIC, 0), await _end_of(broker, HALF_TOPIC, 0)
+    scanned = 0 if broker.timers.pending is None else broker.timers.pending.scanned
+    return scanned >= timers_end and (broker.transactions.ledger is not None or not halves_end)
+
+
+async def _has_waiting(broker: BrokerState) -> bool:
     """Whether there are delayed messages, pending timers or open transactions."""
-    for level in broker.delay.levels:
-        queue = broker.store.opened_queue((SCHEDULE_TOPIC, level.queue_id))
-        if queue is not None and level.offset < queue.index.max_offset:
+    for level in list(broker.delay.levels):
+        if await _end_of(broker, SCHEDULE_TOPIC, level.queue_id) > level.offset:
             return True
     timers = () if broker.timers.pending is None else broker.timers.pending.parts()
     return sum(-part.size if part.recalls else part.size for part in timers) > 0 or any(broker.transactions.parts())

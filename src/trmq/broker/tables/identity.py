@@ -168,6 +168,14 @@ def load_identity(host: Host) -> Identity:
     return found
 
 
+def last_led_group(host: Host) -> str:
+    """The broker group whose master last had this store, or "". A damaged file is left for `load_identity` to report."""
+    with suppress(RemoteProtocolError, StoreMismatch):
+        if (text := load_json_text(host.disk, PATH)) is not None and (found := decode_body(text, Identity)).was_master:
+            return found.broker_name
+    return ""
+
+
 async def save_identity(
     host: Host, identity: Identity, config: BrokerConfig, metadata: Metadata, *, demoted: bool = False, changed: bool = False
 ) -> Identity:

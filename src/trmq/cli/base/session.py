@@ -15,7 +15,7 @@ import trio
 from trmq.client import Client, connect
 from trmq.common.plain_text import inert
 from trmq.config import load_tls
-from trmq.errors import RemoteRefused
+from trmq.errors import RemoteRefused, RouteNotFound
 from trmq.host import Host
 from trmq.real_host import RealHost, environment_credentials
 from trmq.tls import configured_host
@@ -46,6 +46,24 @@ def unless_denied(what: str) -> Iterator[None]:
         if error.code != ResponseCode.NO_PERMISSION or error.remark == NOT_AUTHENTICATED:
             raise
         print(inert(f"cannot tell {what}: {error.remark}"), file=sys.stderr)
+
+
+def of_all_groups(
+    work: Callable[[Client], Awaitable[R]], topic: str | None = None, cluster: str | None = None
+) -> Callable[[Client], Awaitable[R]]:
+    """For a command that only reads. It shows what the running broker groups know, and then fails with the names of the others."""
+
+    async def checked(mq: Client) -> R:
+        async with mq.admin.name_servers.one_roster():
+            try:
+                result = await work(mq)
+            except RouteNotFound:  # the topic may be in a group that is down
+                await mq.admin._groups.check_complete(topic, cluster)
+                raise
+            await mq.admin._groups.check_complete(topic, cluster)
+            return result
+
+    return checked
 
 
 def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | None) -> int:

@@ -6,6 +6,8 @@ import os
 import signal
 import sys
 from collections import deque
+from collections.abc import Collection
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal
@@ -20,10 +22,10 @@ from trmq.cli.servers.nodes import RELAY, plan
 from trmq.cli.servers.own_console import checked_console
 from trmq.cli.servers.server_options import parse_options
 from trmq.cli.servers.supervisor import NodeProcess, Supervisor, choose_ports, take_folder
-from trmq.client import connect
+from trmq.client import Client, connect
 from trmq.config import load_broker
 from trmq.config.shape import ClusterShape, Mode, usual_slaves
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, TrmqError
 from trmq.grpc import check_installed
 from trmq.real_host import RealHost, environment_credentials
 
@@ -154,8 +156,18 @@ async def run(supervisor: Supervisor, screen: Screen) -> None:
         for member in supervisor.members.values():
             if member.state == "down" and member.process is not None and member.process.returncode == EXIT_USAGE:
                 raise ConfigError(f"{member.node.name} does not start: {member.ended}")
+        await retire_unplanned(mq, {member.node.broker_name for member in supervisor.brokers})
         screen.started()
         await trio.sleep_forever()
+
+
+async def retire_unplanned(mq: Client, planned: Collection[str]) -> None:
+    """An earlier run in this folder may have had more groups. Their stores stay, but no command should wait for them."""
+    with suppress(TrmqError):  # the screen shows a name server that is down
+        roster = await mq.admin.name_servers.roster()
+        for name in roster.down():
+            if name not in planned:
+                await mq.admin.name_servers.forget(roster.groups[name])
 
 
 class Screen:

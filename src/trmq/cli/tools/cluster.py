@@ -6,7 +6,7 @@ from typing import Any
 
 from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show
-from trmq.cli.base.session import with_client
+from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import TrmqError
@@ -38,4 +38,4 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
             rows.append(row)
         show(rows, output, empty="no broker is registered")
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work), namesrv)

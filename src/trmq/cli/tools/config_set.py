@@ -64,10 +64,11 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
 
 async def _groups_with_masters(mq: Client, broker: str | None) -> dict[str, list[BrokerInfo]]:
     """The brokers of each group, its master first. Raises `ConnectionLost` if a group has no master, so that none is left behind."""
-    down = await mq.admin._groups.gone()
-    groups: dict[str, list[BrokerInfo]] = {name: [] for name in down if broker in (None, name)}
-    for info in [] if broker in groups else await members_of(mq, broker):
-        groups.setdefault(info.broker_name, []).append(info)
+    async with mq.admin.name_servers.one_roster():
+        down = [name for name, members in (await mq.admin._groups.to_change()).items() if not members]
+        groups: dict[str, list[BrokerInfo]] = {name: [] for name in down if broker in (None, name)}
+        for info in [] if broker in groups else await members_of(mq, broker):
+            groups.setdefault(info.broker_name, []).append(info)
     if not groups:
         raise ConfigError("no broker is registered at the name server: start one, or check -n")
     if lacking := [name for name, members in groups.items() if not members or members[0].broker_id]:

@@ -8,7 +8,7 @@ from trmq.cli.base.common import moment_ms, when
 from trmq.cli.base.exit_codes import fail
 from trmq.cli.base.options import Change, Format, NameServer
 from trmq.cli.base.output import Output, as_json, show
-from trmq.cli.base.session import unless_denied, with_client
+from trmq.cli.base.session import of_all_groups, unless_denied, with_client
 from trmq.client import Client
 from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
@@ -28,9 +28,8 @@ def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format 
         if output is Output.table:
             rows = [_for_people(row) | {"finding": ", ".join(_causes(row["findings"]))} for row in rows]
         show(rows, output, empty="no groups (yet); --all shows system groups")
-        await mq.admin._groups.check_complete()
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work), namesrv)
 
 
 def _for_people(row: dict[str, Any]) -> dict[str, Any]:
@@ -121,10 +120,9 @@ def show_group(
             if not why:
                 _show_tables(group, view)
             _show_findings(view, even_none=why)
-        await mq.admin._groups.check_complete(topic)
         return None
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work, topic), namesrv)
 
 
 def _queue_row(row: dict[str, Any], last: str) -> dict[str, Any]:
@@ -166,6 +164,7 @@ def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: 
         if await mq.admin.group(group) is None:
             return fail(f"group {group} does not exist")
         if topic not in await mq.admin.topics():
+            await mq.admin._check_absent(topic)
             return fail(f"topic {topic} does not exist")
         if not yes:
             raise ConfigError(f"resetting {group} on {topic} skips or repeats messages; add --yes to do it")

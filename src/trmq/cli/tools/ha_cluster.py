@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import sys
+
 from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.client.core.roster import Roster
 from trmq.errors import ConfigError
 from trmq.moving.marks import has_mark, remove_mark
 from trmq.survey.cluster import name_server_problems
@@ -33,18 +36,23 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
 
 async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
     """Raises `ConfigError` if the group runs, or if its master has last reported unfinished messages and no drain has dealt with them."""
-    known, errors = await mq.admin.name_servers.groups()
+    listings, errors = await mq.admin.name_servers.listings()
+    roster = Roster(listings)
+    known = roster.groups
     if errors:
         raise ConfigError(f"nothing was changed: {name_server_problems(errors)[0]}")
     if name not in known:
         raise ConfigError(f"no name server knows a broker group {name}")
     if known[name].broker_addrs:
         raise ConfigError(f"brokers of {name} are running: stop them first")
-    has_unfinished = (await mq.admin.name_servers.roster()).has_unfinished(name)
-    if has_unfinished and not force and not await has_mark(mq.admin._instance, name):
+    has_unfinished = False if force or await has_mark(mq.admin._instance, name) else roster.has_unfinished(name)
+    if has_unfinished:
         raise ConfigError(
             f"{name} was not drained, and still has unread messages, dead letters, timers or open transactions: "
             f"start it and run `trmq cluster drain {name}`, or give them up with --force"
         )
     await mq.admin.name_servers.forget(known[name])
     await remove_mark(mq.admin._instance, name)
+    if has_unfinished is None:
+        remedy = f"keep its store, and to get them, start it again and run `trmq cluster drain {name}`"
+        print(f"warning: it is unknown whether {name} still holds unfinished messages: {remedy}", file=sys.stderr)

@@ -11,7 +11,7 @@ from trmq.cli.base.common import moment_ms, when
 from trmq.cli.base.exit_codes import EXIT_FAILED, fail
 from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show, show_one
-from trmq.cli.base.session import with_client
+from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.admin.offset_query import MessageExpired
 from trmq.client.values.messages import Received
@@ -194,6 +194,7 @@ def query_message(
                 topic, key, max_count=max, begin_ms=begin, end_ms=end_ms, waiting=waiting or output is Output.table
             )
         except RouteNotFound:
+            await mq.admin._groups.check_complete(topic)
             return fail(f"topic {topic} does not exist", EXIT_FAILED)
         if output is not Output.table:
             show([fields(message, bodies, output) for message in found], output)
@@ -204,7 +205,7 @@ def query_message(
             _show_fate(await fate_of(mq, found[0]))
         return bodies.code if found else EXIT_FAILED
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work, topic), namesrv)
 
 
 def resume_message(id: str, *, namesrv: NameServer = None) -> int:

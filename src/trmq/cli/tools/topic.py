@@ -11,7 +11,7 @@ from trmq.cli.base.common import when
 from trmq.cli.base.exit_codes import fail
 from trmq.cli.base.options import Format, NameServer
 from trmq.cli.base.output import Output, show, show_one
-from trmq.cli.base.session import with_client
+from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.admin.admin import NEW_TOPIC_QUEUES
 from trmq.common.plain_text import amount, inert
@@ -57,9 +57,8 @@ def list_topic(
             counted = [_for_people(row) | {"groups": UNKNOWN if row["groups"] is None else len(row["groups"])} for row in rows]
             show(counted, output, empty="no topics (yet); --all shows system topics")
             _say_unknown(rows)
-        await mq.admin._groups.check_complete()
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work), namesrv)
 
 
 def _for_people(row: Mapping[str, Any]) -> dict[str, Any]:
@@ -187,9 +186,8 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
             show_one(await topic_row(mq, topic), output)
         if not totals:
             show([queue_row(one) | {"newest": when(one.last_update_ms)} for one in stats], output)
-        await mq.admin._groups.check_complete(topic)
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work, topic), namesrv)
 
 
 def purge_topic(topic: str, *, yes: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
@@ -202,6 +200,7 @@ def purge_topic(topic: str, *, yes: bool = False, cluster: str | None = None, na
 
     async def work(mq: Client) -> int | None:
         if topic not in await mq.admin.topics():
+            await mq.admin._check_absent(topic, cluster)
             return fail(f"topic {topic} does not exist")
         if not yes:
             raise ConfigError(f"purging topic {topic} loses its messages; add --yes to do it")
@@ -217,6 +216,7 @@ def delete_topic(topic: str, *, yes: bool = False, cluster: str | None = None, n
 
     async def work(mq: Client) -> int | None:
         if topic not in await mq.admin.topics():
+            await mq.admin._check_absent(topic, cluster)
             return fail(f"topic {topic} does not exist")
         if not yes:
             raise ConfigError(f"deleting topic {topic} loses its messages; add --yes to do it")

@@ -11,7 +11,7 @@ from cyclopts import Parameter
 
 from trmq.cli.base.options import Change, Format, NameServer
 from trmq.cli.base.output import Output, show
-from trmq.cli.base.session import with_client
+from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.admin.access import by_broker_group
 from trmq.errors import ConfigError
@@ -37,7 +37,7 @@ def list_user(*, cluster: str | None = None, namesrv: NameServer = None, output:
         rows = [{"user": one.name, "super": one.is_super, "enabled": one.enabled, "send_rate": one.send_rate or None} for one in users]
         show(rows, output, empty="no users")
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work, cluster=cluster), namesrv)
 
 
 def create_user(user: str, *, super: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
@@ -124,7 +124,7 @@ def show_user(user: str | None = None, *, cluster: str | None = None, namesrv: N
         ]
         show(rows, output, empty="no policy entries")
 
-    return with_client(work, namesrv)
+    return with_client(of_all_groups(work, cluster=cluster), namesrv)
 
 
 def export_user(*, broker: BrokerGroup = None, cluster: str | None = None, namesrv: NameServer = None) -> int:

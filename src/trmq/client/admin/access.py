@@ -12,8 +12,9 @@ from typing import Protocol, TypeVar
 
 import attrs
 
-from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses
 from trmq.client.core.instance import Instance
+from trmq.client.core.parallel import NO_ANSWER, ask_each
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.wire.bodies import Body, decode_body, encode_body
@@ -74,7 +75,8 @@ class Permission:
 
 class Access:
     """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
-    It raises `ConfigError` and changes nothing if a broker group has no master.
+    It raises `ConfigError` and changes nothing if a broker group has no master. Only `revoke`, `deny`, `delete_user` and disabling a user
+    take effect at the other groups first: repeat them when the group is back.
 
     >>> async def main(namesrv):
     ...     async with trmq.connect(namesrv, credentials=trmq.Credentials("root", "secret-1")) as mq:
@@ -116,26 +118,25 @@ class Access:
         if password is not None and not password.strip():
             raise ConfigError("password is blank, and a broker would keep the old one: give another")
         info = UserInfo(password, None if enabled is None else "enable" if enabled else "disable", _type(is_super), name)
-        await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
+        await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info, withdraws=enabled is False)
 
     async def limit_user(self, name: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
         """Let the user send `rate` messages a second at each broker group, and return their names. None removes the limit.
 
         Raises `ConfigError` if a broker has ignored the limit, as Apache's does."""
         info = UserInfo(username=name, trmq_send_rate=checked_rate(rate) or 0)
-        await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
-        masters, unable = [one for one in await self._brokers(cluster) if one.broker_id == MASTER], []
-        for master in masters if rate else ():
-            answer = await self._instance.ask(master.address, RequestCode.AUTH_GET_USER, {"username": name})
+        groups, unable = await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info), []
+        for group in groups if rate else ():
+            answer = await self._instance.ask(groups[group][MASTER], RequestCode.AUTH_GET_USER, {"username": name})
             if not answer.body or decode_body(answer.body, UserInfo).trmq_send_rate is None:
-                unable.append(master.broker_name)
+                unable.append(group)
         if unable:
             raise ConfigError(f"user {name} is not limited at {', '.join(unable)}: {NO_LIMITS_THERE}")
-        return [master.broker_name for master in masters]
+        return list(groups)
 
     async def delete_user(self, name: str, *, cluster: str | None = None) -> None:
         """Delete a user with its policies."""
-        await self._change(cluster, RequestCode.AUTH_DELETE_USER, {"username": name})
+        await self._change(cluster, RequestCode.AUTH_DELETE_USER, {"username": name}, withdraws=True)
 
     async def users(self, *, cluster: str | None = None) -> list[User]:
         """The users of all masters. A user appears twice if two broker groups disagree about it."""
@@ -162,7 +163,7 @@ class Access:
         if resource is not None:
             _check_resource(resource)
         fields = {"subject": SUBJECT_PREFIX + user, "policyType": _policy_type(default)} | ({"resource": resource} if resource else {})
-        await self._change(cluster, RequestCode.AUTH_DELETE_ACL, fields)
+        await self._change(cluster, RequestCode.AUTH_DELETE_ACL, fields, withdraws=True)
 
     async def permissions(self, user: str | None = None, *, cluster: str | None = None) -> list[Permission]:
         """The policy entries of one user or of all, at all masters."""
@@ -178,64 +179,93 @@ class Access:
     async def _put(self, cluster: str | None, user: str, entry: PolicyEntryInfo, default: bool) -> None:
         subject = SUBJECT_PREFIX + user
         body = AclInfo([PolicyInfo([entry], _policy_type(default))], subject)
-        await self._change(cluster, RequestCode.AUTH_UPDATE_ACL, {"subject": subject}, body)
+        await self._change(cluster, RequestCode.AUTH_UPDATE_ACL, {"subject": subject}, body, withdraws=entry.decision == "Deny")
 
-    async def _brokers(self, cluster: str | None) -> list[ListedBroker]:
-        brokers = [one for one in await self._all_brokers() if cluster in (None, one.cluster)]
-        if not brokers:
+    async def _members(self, cluster: str | None, *, changes: bool) -> dict[str, GroupAddresses]:
+        """The brokers of each group. For a change, also the groups that are down."""
+        groups: dict[str, GroupAddresses] = {}
+        if self._one_group:
+            for one in await self._all_brokers():
+                if cluster in (None, one.cluster):
+                    groups[one.broker_name] = {**groups.get(one.broker_name, {}), one.broker_id: one.address}
+        else:
+            groups = await (self._groups.to_change(cluster) if changes else self._groups.running(cluster))
+        if not groups:
             raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
-        if missing := {one.broker_name for one in brokers} - {one.broker_name for one in brokers if one.broker_id == MASTER}:
-            raise ConfigError(f"{', '.join(sorted(missing))} has no master now, and keeps users of its own: try again later")
-        return brokers
+        return groups
 
     async def _configured_users(self) -> set[str]:
         """The users from the masters' configurations, which no request can change. Apache's brokers name none."""
         found = await self._read(None, RequestCode.AUTH_LIST_USER, {MARK_CONFIGURED: "true"}, list[UserInfo])
         return {one.username or "" for one in found if one.trmq_configured}
 
-    async def _refuse_down_groups(self, cluster: str | None) -> None:
-        """A group without any running broker is not among the listed brokers."""
-        for name, members in (await self._groups.concerned(cluster)).items():
-            if not members:
-                remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user export` and `apply` take -b GROUP"
-                raise ConfigError(f"broker group {name} is down, and keeps users of its own: {remedy}")
+    async def _change(
+        self, cluster: str | None, code: int, fields: Mapping[str, str], body: Body | None = None, *, withdraws: bool = False
+    ) -> dict[str, GroupAddresses]:
+        """Returns the groups that have the change. One that `withdraws` a right is urgent, so no group keeps it from the others."""
+        groups = await self._members(cluster, changes=True)
 
-    async def _change(self, cluster: str | None, code: int, fields: Mapping[str, str], body: Body | None = None) -> None:
+        async def change(name: str) -> None:
+            await self._change_group(name, groups[name], code, fields, encode_body(body) if body else b"")
+
+        if withdraws:
+            done, failures = await ask_each([name for name in groups if MASTER in groups[name]], change)
+            for error in failures.values():
+                if done:
+                    logger.warning("the change is in force only at %s: repeat it", ", ".join(done))
+                raise error
+            _require_masters(groups, f"the change is in force only at {', '.join(done)}, so repeat it later; " if done else "")
+        else:
+            _require_masters(groups)
+            for name in groups:
+                await change(name)
+        return groups
+
+    async def _change_group(self, name: str, members: GroupAddresses, code: int, fields: Mapping[str, str], body: bytes) -> None:
         """A trmq slave copies the users of its master. Apache's slaves need the request too."""
-        if not self._one_group:
-            await self._refuse_down_groups(cluster)
-        done: set[str] = set()
-        for broker in await self._brokers(cluster):  # each master comes before its slaves
-            if broker.broker_name not in done:
-                try:
-                    answer = await self._instance.ask(broker.address, code, fields, encode_body(body) if body else b"", timeout=CHANGE_S)
-                except RemoteRefused as error:
-                    raise RemoteRefused(error.code, f"{broker.broker_name} at {broker.address}: {error.remark}") from None
-                if answer.remark and REPLICATED in answer.ext:
-                    logger.warning("%s: %s", broker.broker_name, answer.remark)
-                if REPLICATED in answer.ext:
-                    done.add(broker.broker_name)
+        for _, address in sorted(members.items()):
+            try:
+                answer = await self._instance.ask(address, code, fields, body, timeout=CHANGE_S)
+            except RemoteRefused as error:
+                raise RemoteRefused(error.code, f"{name} at {address}: {error.remark}") from None
+            except NO_ANSWER as error:
+                raise type(error)(f"broker group {name} does not answer: {error}", definite=error.definite) from error
+            if REPLICATED in answer.ext:
+                if answer.remark:
+                    logger.warning("%s: %s", name, answer.remark)
+                return
 
     async def _read(self, cluster: str | None, code: int, fields: Mapping[str, str], kind: type[list[T]]) -> list[T]:
-        if not self._one_group:
-            await self._groups.running(cluster)  # warns of those that are down
-        masters = [one.address for one in await self._brokers(cluster) if one.broker_id == MASTER]
-        bodies = [(await self._instance.ask(address, code, fields)).body for address in masters]
+        groups = await self._members(cluster, changes=False)
+        _require_masters(groups)
+        bodies = [(await self._instance.ask(members[MASTER], code, fields)).body for members in groups.values()]
         return [one for body in bodies if body for one in decode_body(body, kind)]
 
 
 async def by_broker_group(access: Access, cluster: str | None, only: str | None) -> dict[str, Access]:
     """An `Access` for each broker group, or for the group `only`. Raises `ConfigError` if there is none, or one is down."""
 
-    async def members(group: str | None) -> list[ListedBroker]:
-        return [one for one in await access._all_brokers() if cluster in (None, one.cluster) and group in (None, one.broker_name)]
+    async def members(group: str) -> list[ListedBroker]:
+        return [one for one in await access._all_brokers() if cluster in (None, one.cluster) and one.broker_name == group]
 
-    if only is None:
-        await access._refuse_down_groups(cluster)
-    if not (groups := sorted({one.broker_name for one in await members(only)})):
+    groups = {name: found for name, found in (await access._groups.concerned(cluster)).items() if only in (None, name)}
+    _require_masters(groups)
+    if not groups:
         place = f"{f' in group {only!r}' if only else ''}{f' in cluster {cluster!r}' if cluster else ''}"
         raise ConfigError(f"no broker is registered{place}: `trmq cluster list` shows the brokers")
     return {group: Access(access._instance, partial(members, group), one_group=True) for group in groups}
+
+
+def _require_masters(groups: Mapping[str, GroupAddresses], outcome: str = "") -> None:
+    problems = []
+    for name, members in groups.items():
+        if not members:
+            remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user export` and `apply` take -b GROUP"
+            problems.append(f"broker group {name} is down, and keeps users of its own: {remedy}")
+        elif MASTER not in members:
+            problems.append(f"{name} has no master now, and keeps users of its own: try again later")
+    if problems:
+        raise ConfigError(outcome + "; ".join(problems))
 
 
 def _type(is_super: bool | None) -> str | None:

@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
+from functools import partial
 from typing import Any
 
 import trio
@@ -109,13 +110,12 @@ class Admin:
         broker-a True True
         50 SYNC_MASTER 0
         """
-        answer = await self._instance.name_servers.ask(RequestCode.GET_BROKER_CLUSTER_INFO)
-        found = fastjson.loads(answer.body)
+        roster = await self._instance.name_servers.roster(with_entries=False)
         return sorted(
             (
-                BrokerInfo(str(data.get("cluster") or ""), str(name), int(member), str(address))
-                for name, data in (found.get("brokerAddrTable") or {}).items()
-                for member, address in (data.get("brokerAddrs") or {}).items()
+                BrokerInfo(group.cluster, name, member, address)
+                for name, group in roster.groups.items()
+                for member, address in group.broker_addrs.items()
             ),
             key=lambda info: (info.cluster, info.broker_name, info.broker_id),
         )
@@ -137,21 +137,23 @@ class Admin:
 
     async def _all_groups(self, cluster: str | None = None) -> dict[str, GroupAddresses]:
         """Also the broker groups that are down. Raises `ConfigError` when there is none (of that cluster)."""
-        return _some(await self._groups.concerned(cluster), cluster)
+        return _some(await self._groups.to_change(cluster), cluster)
 
     async def _every_master(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, str]:
         """The address of each master, of a cluster or of a route's topic. Raises `ConnectionLost` if a broker group has none."""
-        groups = await (self._all_groups(cluster) if route is None else self._groups.concerned(cluster, route))
+        groups = await (self._all_groups(cluster) if route is None else self._groups.to_change(cluster, route))
         self._groups.every_master(groups)
         return {name: members[MASTER] for name, members in groups.items() if MASTER in members}
 
-    async def _masters_to_set(self, cluster: str | None, what: str, *, only_declares: bool) -> list[str]:
-        """A setting needs every master. An application that `only_declares` a name must also start during an outage: it gets a warning."""
+    async def _masters_to_set(self, cluster: str | None, what: str, only_declares: Callable[[str], Awaitable[bool]]) -> list[str]:
+        """A change needs every master. But an application must also start during an outage. So it gets only a warning if its call
+        `only_declares` at each running master: it gives just a name, or the values that the master has already."""
         groups = await self._all_groups(cluster)
         found, missing = self._groups.masters(groups)
-        if not (only_declares and found):
-            return self._groups.every_master(groups)
         if missing:
+            declares = [await only_declares(address) for address in found]
+            if not (declares and all(declares)):
+                return self._groups.every_master(groups)
             logger.warning("%s: %s is not set there; set it again when the master is back", without_master(missing), what)
         return found
 
@@ -190,6 +192,18 @@ class Admin:
         """The route as it is now. Raises `RouteNotFound`."""
         await self._instance.refresh(topic)
         return await self._instance.route(topic)
+
+    async def _route_to_change(self, topic: str, cluster: str | None = None) -> TopicRoute:
+        """Raises `ConnectionLost` instead of `RouteNotFound` if the topic may be in a broker group that is down."""
+        try:
+            return await self.route(topic)
+        except RouteNotFound:
+            await self._check_absent(topic, cluster)
+            raise
+
+    async def _check_absent(self, topic: str, cluster: str | None = None) -> None:
+        """For a topic without a route. Raises `ConnectionLost` if a broker group that is down may have it."""
+        await self._every_master(cluster, no_route(topic))
 
     async def topic_stats(self, topic: str) -> list[QueueStats]:
         """Offsets of every queue. Warns once while a broker group of the topic is down. Raises `RouteNotFound`."""
@@ -230,8 +244,8 @@ class Admin:
         messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
         unless you give them. A new topic has 8, 6 and False.
 
-        Raises `ConnectionLost`, and changes nothing, while a broker group has no master. A call with only the name, or with the `queues`
-        of a new or unchanged topic, goes to the other groups and logs a warning.
+        Raises `ConnectionLost`, and changes nothing, while a broker group has no master. A call that changes nothing at the other
+        groups, or that gives only the `queues` of a new topic, goes to those groups and logs a warning.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -256,13 +270,14 @@ class Admin:
             read_queues = before
         has_settings = bool(attributes) or any(one is not None for one in (read_queues, perm, order))
         keeps_queues = queues in (None, before) or not (before or shrink)
-        only_declares = keeps_queues and not has_settings
         read_queues = read_queues or queues
+        wanted = {"write_queue_nums": queues, "read_queue_nums": read_queues, "perm": perm, "order": order, "attributes": attributes}
+        only_declares = partial(self._topic_has, topic, wanted if has_settings or not keeps_queues else {})
         fields = {"topic": topic, "defaultTopic": AUTO_CREATE_TOPIC}
         if attributes:
             fields["attributes"] = ",".join(f"+{name}={value}" for name, value in attributes.items())
         perms, new_at = [], []
-        for address in [broker] if broker else await self._masters_to_set(cluster, f"topic {topic}", only_declares=only_declares):
+        for address in [broker] if broker else await self._masters_to_set(cluster, f"topic {topic}", only_declares):
             if (known := await self._topic_config(address, topic)) is None:
                 new_at.append(address)
             old = known or TopicConfig(topic, before or NEW_TOPIC_QUEUES, before or NEW_TOPIC_QUEUES)
@@ -281,6 +296,12 @@ class Admin:
             await introduce_groups(self._instance, self._groups, topic, new_at)
         if any(each & 2 for each in perms):
             await self._until_known(topic, queues or old.write_queue_nums)
+
+    async def _topic_has(self, topic: str, wanted: Mapping[str, Any], address: str) -> bool:
+        if not wanted:
+            return True
+        known = await self._topic_config(address, topic)
+        return known is not None and all(_includes(getattr(known, name), value) for name, value in wanted.items() if value is not None)
 
     async def _topic_config(self, address: str, topic: str) -> TopicConfig | None:
         """The topic's configuration on this broker. None if the topic is new there, or if the broker is too old to tell."""
@@ -333,9 +354,9 @@ class Admin:
         Raises `RouteNotFound` for an unknown topic, and `ConnectionLost` while one of its masters is down: that master would restore it.
         """
         _require(check_topic(topic))
-        route = await self.route(topic)
-        await self._every_master(cluster, route)
-        for address in self._groups.masters(await self._all_groups(cluster))[0]:
+        route = await self._route_to_change(topic, cluster)
+        homes = await self._every_master(cluster, route)
+        for address in dict.fromkeys([*self._groups.masters(await self._all_groups(cluster))[0], *homes.values()]):
             await self._instance.ask(address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=5.0)
         only = {} if cluster is None else {"clusterName": cluster}
         await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
@@ -356,7 +377,7 @@ class Admin:
         1 [1]
         """
         _require(check_topic(topic))
-        route = await self.route(topic)
+        route = await self._route_to_change(topic, cluster)
         await self._all_groups(cluster)  # refuses an unknown cluster
         return await purge(self._instance, topic, await self._every_master(cluster, route))
 
@@ -382,8 +403,8 @@ class Admin:
         """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
 
         `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
-        Raises `ConfigError` for an unknown setting. While a broker group has no master, a call with settings raises `ConnectionLost` and
-        changes nothing. One without goes to the other broker groups, and logs a warning.
+        Raises `ConfigError` for an unknown setting. While a broker group has no master, a call with new settings raises `ConnectionLost`
+        and changes nothing. Any other goes to the other broker groups, and logs a warning.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -415,11 +436,23 @@ class Admin:
         if parent := (settings.get("attributes") or {}).get(f"+{BIND_TOPIC}"):
             settings["attributes"] = {**settings["attributes"], f"+{BIND_TOPIC}": full_name(self._instance.namespace, parent)}
         defaults = {**NEW_GROUP, "groupName": group}
-        for address in await self._masters_to_set(cluster, f"group {group}", only_declares=not settings):
-            answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
-            before = (fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, defaults)
+        for address in await self._masters_to_set(cluster, f"group {group}", partial(self._group_has, group, settings)):
+            before = await self._group_config(address, group) or defaults
             body = fastjson.dumps({**before, "attributes": {}, **settings}, quoted_keys=True)  # "attributes" lists only changes
             await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
+
+    async def _group_config(self, address: str, group: str) -> dict[str, Any]:
+        """Empty if the group is new at this broker."""
+        answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
+        return dict((fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, {}))
+
+    async def _group_has(self, group: str, settings: Mapping[str, Any], address: str) -> bool:
+        known = await self._group_config(address, group)
+        changes = settings.get("attributes") or {}
+        wanted = {**settings, "attributes": {name[1:]: value if name.startswith("+") else None for name, value in changes.items()}}
+        if policy := settings.get("groupRetryPolicy"):  # one without a list removes the stored list
+            wanted["groupRetryPolicy"] = {"customizedRetryPolicy": None, **policy}
+        return _includes(known, wanted)
 
     async def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
         """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down.
@@ -558,7 +591,7 @@ class Admin:
         Raises `ConnectionLost`, and moves nothing, while a master of the topic is down.
         """
         ms = whole_ms("to_ms", to_ms)
-        route = _ordinary(await self.route(topic))
+        route = _ordinary(await self._route_to_change(topic))
         masters = list((await self._every_master(route=route)).values())
         return await OffsetReset(self._instance, group, route, ms, force).run(masters)
 
@@ -579,7 +612,7 @@ class Admin:
         >>> trio.run(main)
         1
         """
-        route = _ordinary(await self.route(topic))
+        route = _ordinary(await self._route_to_change(topic))
         await self._every_master(route=route)
         stored, offsets = BrokerOffsets(self._instance, source_group), {}
         for stats in await self.topic_stats(topic):
@@ -794,6 +827,14 @@ def _some(groups: Mapping[str, GroupAddresses], cluster: str | None) -> dict[str
     if not groups:
         raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
     return dict(groups)
+
+
+def _includes(known: Any, wanted: Any) -> bool:
+    """Whether a stored value is the wanted one. A stored table may have further keys."""
+    if isinstance(wanted, Mapping):
+        table = known if isinstance(known, Mapping) else {}
+        return all(_includes(table.get(name), value) for name, value in wanted.items())
+    return bool(known == wanted)
 
 
 def _properties(text: bytes) -> dict[str, str]:

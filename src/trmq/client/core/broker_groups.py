@@ -14,12 +14,15 @@ from collections.abc import Collection, Mapping
 
 import attrs
 
-from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout, TrmqError
+from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout, RouteNotFound, TrmqError
+from trmq.host import address_text
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 
 from .calls import API_TIMEOUT
 from .instance import Instance
 from .parallel import NO_ANSWER, ask_each
+from .roster import Roster
 from .routes import MASTER, TopicRoute
 
 logger = logging.getLogger("trmq.client")
@@ -45,19 +48,54 @@ class BrokerGroups:
         self._instance = instance
         self._masterless: set[str] = set()
         self._down: list[str] = []
+        self._disputed: set[str] = set()
 
     async def concerned(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, GroupAddresses]:
-        """The broker groups that a change must reach, or that an answer must cover: all, or those of a cluster, or of a route's topic.
+        """The broker groups that an answer must cover: all, or those of a cluster, or of a route's topic.
 
-        A group that is missing has no addresses. If its topics are unknown, it counts for each topic."""
+        A group that is missing has no addresses. If its topics are unknown, it counts for each topic of its cluster."""
+        return await self._concerned(await self._instance.name_servers.roster(), cluster, route)
+
+    async def to_change(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, GroupAddresses]:
+        """Like `concerned`. It also enters the running groups that the roster lacks, so that a later change misses them."""
         roster = await self._instance.name_servers.roster()
+        await self._instance.name_servers.enrol(roster)
+        return await self._concerned(roster, cluster, route)
+
+    async def _concerned(self, roster: Roster, cluster: str | None, route: TopicRoute | None) -> dict[str, GroupAddresses]:
+        self._warn_of_disputed(roster)
         found: dict[str, GroupAddresses] = {name: group.broker_addrs for name, group in roster.groups.items()}
         if route is not None:
-            # The client's own memory covers Apache's brokers at Apache's name servers, which are in no roster.
-            missing = *roster.unrouted(route.topic), *self._instance.table.masterless(route.topic)
-            found = {name: route.brokers.get(name, {}) for name in (*route.brokers, *missing)}
+            found = {name: route.brokers.get(name, {}) for name in (*route.brokers, *await self._missing(roster, route))}
         elsewhere = {name for name, group in roster.groups.items() if cluster not in (None, group.cluster)}
         return {name: found[name] for name in sorted(found.keys() - elsewhere)}
+
+    async def _missing(self, roster: Roster, route: TopicRoute) -> set[str]:
+        """The topic's broker groups whose masters the route lacks."""
+        missing = set(roster.unrouted(route))
+        for name in self._instance.table.masterless(route.topic):  # the client's own memory covers the groups that are in no roster
+            if name in roster.groups or not await self._instance.name_servers.was_retired(name):
+                missing.add(name)
+        # Such a group has returned since the route was fetched, or its entry still names a topic that was deleted.
+        for name in sorted(roster.homes(route.topic) - route.brokers.keys() - missing):
+            if not await self._denies_topic(roster.groups[name].broker_addrs[MASTER], route.topic):
+                missing.add(name)
+        return missing
+
+    async def _denies_topic(self, address: str, topic: str) -> bool:
+        try:
+            await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
+        except TrmqError as error:
+            return isinstance(error, RemoteRefused) and error.code == ResponseCode.TOPIC_NOT_EXIST
+        return False
+
+    def _warn_of_disputed(self, roster: Roster) -> None:
+        """A name server that `trmq ha retire` did not know of brings the group back."""
+        for name in roster.down():
+            if name not in self._disputed and (knowing := roster.only_known_at(name)):
+                self._disputed.add(name)
+                servers = ", ".join(address_text(*address) for address in knowing)
+                logger.warning("broker group %s is known only at name server %s: if it was retired, retire it there too", name, servers)
 
     async def gone(self, route: TopicRoute | None = None) -> list[str]:
         """The broker groups, of the route's topic or of all, of which no broker can be asked."""
@@ -72,11 +110,17 @@ class BrokerGroups:
             logger.warning("the result is partial: %s; wait for it%s", without_master(self._down), retire_hint(self._down))
         return found
 
-    async def check_complete(self, topic: str | None = None) -> None:
+    async def check_complete(self, topic: str | None = None, cluster: str | None = None) -> None:
         """For the end of a command that has shown what the running groups know. Raises `ConnectionLost` if that is not all."""
-        gone = await self.gone()
-        if gone and topic is not None:
-            gone = [name for name in await self.gone(no_route(topic)) if name in gone]
+        route = None
+        if topic is not None:
+            try:
+                route = await self._instance.route(topic)  # the one that the command has used
+            except RouteNotFound:
+                route = no_route(topic)
+        roster = await self._instance.name_servers.roster()
+        down = roster.down()
+        gone = [name for name, members in (await self._concerned(roster, cluster, route)).items() if not members or name in down]
         if gone:
             raise ConnectionLost(f"the result is partial: {without_master(gone)}; ask again later{retire_hint(gone)}", definite=True)
 

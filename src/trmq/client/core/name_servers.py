@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 
 import trio
 
@@ -21,7 +22,7 @@ from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, KVTable, 
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.route import TELL_NEW_MASTERS
-from trmq.wire.roster import ROSTER, RosterEntry
+from trmq.wire.roster import RETIRED, ROSTER, RosterEntry, retirement
 
 from .calls import API_TIMEOUT, call
 from .parallel import NO_ANSWER, ask_each, ask_first
@@ -52,6 +53,7 @@ class NameServers:
         self._current = addresses[first]
         self._has_routes = has_routes
         self._silent = False
+        self._pinned: Roster | None = None
 
     def text(self, separator: str) -> str:
         return separator.join(f"{ip}:{port}" for ip, port in self._given)
@@ -132,27 +134,32 @@ class NameServers:
         for error in failures.values():
             raise error
 
-    async def _listing(self, address: Address) -> Listing:
-        """The roster is read first. Else a group that starts between the two requests would seem to be down."""
+    async def _entries(self, address: Address) -> dict[str, RosterEntry]:
         try:
             answer = await self._ask_one(address, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, b"", API_TIMEOUT)
-            entries = {name: RosterEntry.decode(text) for name, text in decode_body(answer.body, KVTable).table.items()}
         except RemoteRefused as error:
             if error.code != ResponseCode.QUERY_NOT_FOUND:
                 raise
-            entries = {}
+            return {}
+        return {name: RosterEntry.decode(text) for name, text in decode_body(answer.body, KVTable).table.items()}
+
+    async def _listing(self, address: Address, *, with_entries: bool = True) -> Listing:
+        """The roster is read first. Else a group that starts between the two requests would seem to be down."""
+        entries = await self._entries(address) if with_entries else {}
         answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
         enrolled = {name: BrokerData(name, {}, entry.cluster) for name, entry in entries.items()}
-        return Listing(enrolled | decode_body(answer.body, ClusterInfo).broker_addr_table, entries)
+        return Listing(address, enrolled | decode_body(answer.body, ClusterInfo).broker_addr_table, entries)
 
-    async def roster(self) -> Roster:
+    async def roster(self, *, with_entries: bool = True) -> Roster:
         """All broker groups. Every name server is asked, because one may have lost its disk. After the first answer, the others have
-        `HEAD_START`. Raises like `ask`."""
+        `HEAD_START`. Raises like `ask`. Without the entries, which are large, it may lack groups that are down."""
+        if self._pinned is not None:
+            return self._pinned
         listings: dict[Address, Listing] = {}
         failures: dict[Address, TrmqError] = {}
 
         async def one(address: Address) -> None:
-            listings[address] = await self._listing(address)
+            listings[address] = await self._listing(address, with_entries=with_entries)
             waiting.deadline = min(waiting.deadline, trio.current_time() + HEAD_START)
 
         await self._look_up()
@@ -163,20 +170,49 @@ class NameServers:
             raise self._no_answer(error) if isinstance(error, NO_ANSWER) and not self._remoting.closed else error
         return Roster([listings[address] for address in sorted(listings, key=lambda address: address != self._current)])
 
+    @asynccontextmanager
+    async def one_roster(self) -> AsyncIterator[None]:
+        """For a short command that owns the client: all its steps see the same broker groups."""
+        self._pinned = await self.roster()
+        try:
+            yield
+        finally:
+            self._pinned = None
+
+    async def enrol(self, roster: Roster) -> None:
+        """Nobody else enters Apache's brokers at Apache's name servers. After a failure, the next change tries again."""
+
+        async def put(place: tuple[Address, str]) -> None:
+            address, name = place
+            fields = {"namespace": ROSTER, "key": name, "value": RosterEntry(roster.groups[name].cluster).encode()}
+            await self._ask_one(address, RequestCode.PUT_KV_CONFIG, fields, b"", API_TIMEOUT)
+
+        await ask_each(roster.without_entry(), put, patience=HEAD_START)
+
+    async def was_retired(self, name: str) -> bool:
+        try:
+            await self.ask(RequestCode.GET_KV_CONFIG, {"namespace": RETIRED, "key": name})
+        except RemoteRefused:
+            return False
+        return True
+
+    async def listings(self) -> tuple[list[Listing], dict[str, str]]:
+        """Wait for every name server. Returns what each knows, and the errors by address."""
+        await self._look_up()
+        answers, failures = await ask_each(self.addresses, self._listing)
+        return list(answers.values()), {f"{ip}:{port}": str(error) for (ip, port), error in failures.items()}
+
     async def groups(self) -> tuple[dict[str, BrokerData], dict[str, str]]:
         """For monitoring: wait for every name server. Returns the broker groups by name, and the errors by address. A group has no
         addresses if no name server lists a broker of it."""
-        await self._look_up()
-        answers, failures = await ask_each(self.addresses, self._listing)
-        listed = [entry for listing in answers.values() for entry in listing.groups.items()]
-        found = dict(sorted(listed, key=lambda entry: len(entry[1].broker_addrs)))
-        return found, {f"{ip}:{port}": str(error) for (ip, port), error in failures.items()}
+        listings, errors = await self.listings()
+        listed = [entry for listing in listings for entry in listing.groups.items()]
+        return dict(sorted(listed, key=lambda entry: len(entry[1].broker_addrs))), errors
 
     async def forget(self, group: BrokerData) -> None:
         """Let every name server forget a group that is down. Raises the first failure."""
-        fields = {"brokerName": group.broker_name, "brokerAddr": "", "clusterName": group.cluster, "brokerId": "0"}
-        await self.ask_all(RequestCode.UNREGISTER_BROKER, fields)
-        await self.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": ROSTER, "key": group.broker_name})
+        for code, fields in retirement(group.broker_name, group.cluster):
+            await self.ask_all(code, fields)
 
     async def route_data(self, topic: str) -> TopicRouteData:
         """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it."""

@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from trmq.host import Address
 from trmq.wire.bodies.route import BrokerData
 from trmq.wire.roster import RosterEntry
 
-from .routes import MASTER
+from .routes import MASTER, TopicRoute
 
 
 class Listing(NamedTuple):
     """What one name server knows. A group whose brokers are all down has no addresses."""
 
+    address: Address
     groups: Mapping[str, BrokerData]
     entries: Mapping[str, RosterEntry]
 
@@ -29,22 +31,46 @@ class Roster:
                 if name not in self.groups or not self.groups[name].broker_addrs:
                     self.groups[name] = group
 
-    def unrouted(self, topic: str) -> list[str]:
-        """The groups that have the topic, or may have it, and whose master the routes lack."""
+    def unrouted(self, route: TopicRoute) -> list[str]:
+        """The groups that have the route's topic, or may have it, and whose master the routes lack."""
         routed = {name for name, group in self._listings[0].groups.items() if MASTER in group.broker_addrs}
-        return [name for name in sorted(self.groups.keys() - routed) if self.may_have(name, topic)]
+        homes = self.homes(route.topic)
+        clusters = {self.groups[name].cluster for name in (*route.brokers, *homes) if name in self.groups}
 
-    def may_have(self, name: str, topic: str) -> bool:
-        tables = self._topic_tables(name)
-        return not tables or any(topic in table for table in tables)
+        def may_have(name: str) -> bool:
+            """A group with unknown topics counts only in the clusters that have the topic."""
+            return not self._topic_tables(name) and (not clusters or self.groups[name].cluster in clusters)
+
+        return [name for name in sorted(self.groups.keys() - routed) if name in homes or may_have(name)]
+
+    def homes(self, topic: str) -> set[str]:
+        """The groups whose entries name the topic."""
+        return {name for name in self.groups if any(topic in table for table in self._topic_tables(name))}
+
+    def down(self) -> list[str]:
+        return sorted(name for name, group in self.groups.items() if not group.broker_addrs)
+
+    def only_known_at(self, name: str) -> list[Address]:
+        """The name servers that know a group, unless all do."""
+        knowing = [listing.address for listing in self._listings if name in listing.groups]
+        return knowing if len(knowing) < len(self._listings) else []
+
+    def without_entry(self) -> list[tuple[Address, str]]:
+        """The running groups that a name server would forget, each with that server."""
+        running = [name for name, group in self.groups.items() if group.broker_addrs]
+        return [(one.address, name) for one in self._listings for name in running if name in one.groups and name not in one.entries]
 
     def write_queues(self, name: str, topic: str) -> int | None:
         """The number of the topic's queues that take sends in a group. None if it is unknown, or if the name servers disagree."""
         counts = {table.get(topic, 0) for table in self._topic_tables(name)}
         return counts.pop() if len(counts) == 1 else None
 
-    def has_unfinished(self, name: str) -> bool:
-        return any(entry.unfinished for entry in self._entries(name))
+    def has_unfinished(self, name: str) -> bool | None:
+        """None if it is unknown."""
+        told = {entry.unfinished for entry in self._entries(name)}
+        if True in told:
+            return True
+        return False if told == {False} else None
 
     def _topic_tables(self, name: str) -> list[dict[str, int]]:
         return [entry.topics for entry in self._entries(name) if entry.topics is not None]
