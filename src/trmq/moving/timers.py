@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
+import msgspec
 import trio
 
 from trmq import message as names
@@ -22,7 +23,7 @@ from trmq.errors import RemoteRefused
 from trmq.message import TIMER_TOPIC, MessageQueue, StoredMessage
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import MOVED
-from trmq.wire.recall import MovedTimers, RecallHandle, first_offset
+from trmq.wire.recall import CLOCK_STEPS, MovedTimers, RecallHandle, clock_ahead_ms, first_offset
 
 from .broker_group import BrokerGroup
 from .copies import CATCH_UP_S, CATCH_UP_STEP_S, Move, copy_once, has_copy, send, way_mark
@@ -49,6 +50,8 @@ class Timer(NamedTuple):
     offset: int
     phy_offset: int
     first: int
+    later_ms: int = 0
+    """It is due this much later than its record says, because the group's clock was corrected since."""
 
 
 class PendingTimers:
@@ -56,6 +59,7 @@ class PendingTimers:
 
     def __init__(self) -> None:
         self._scanned = 0
+        self._clock_steps: list[tuple[int, int]] = []
         self._timers: dict[Slot, dict[str, Timer]] = {}
         self._recalled_below: dict[Slot, float] = {}
         self._unrecallable: set[Slot] = set()
@@ -67,8 +71,10 @@ class PendingTimers:
         """Read the new records of `queue`, and forget the timers that were delivered. `on_read` gets the number of unread records."""
         if not queue or source.config.get("timerWheelEnable") == "false":
             return
-        delivered_before_ms = int.from_bytes((await source.ask(RequestCode.GET_TIMER_CHECK_POINT)).body[:8], signed=True)
-        self._timers = {slot: timers for slot, timers in self._timers.items() if slot.out_ms >= delivered_before_ms}
+        checkpoint = await source.ask(RequestCode.GET_TIMER_CHECK_POINT)
+        delivered_before_ms = int.from_bytes(checkpoint.body[:8], signed=True)
+        if (steps := msgspec.json.decode(checkpoint.ext.get(CLOCK_STEPS, "[]"), type=list[tuple[int, int]])) != self._clock_steps:
+            self._clock_steps, self._scanned = steps, 0
         self._scanned = max(self._scanned, queue.start)
         while self._scanned < queue.stop:
             on_read(queue.stop - self._scanned)
@@ -77,8 +83,12 @@ class PendingTimers:
                 out_ms = record.properties.get(names.TIMER_OUT_MS, "")
                 if out_ms.isdecimal() and int(out_ms) >= delivered_before_ms:
                     self._take(record, int(out_ms), recalls_reach_forward=not source.separates_routes)
+        self._timers = {slot: timers for slot, timers in self._timers.items() if self._earliest_ms(slot) >= delivered_before_ms}
         if source.separates_routes and self._timers:
             self._forget_deleted(await source.tables.deletions())
+
+    def _earliest_ms(self, slot: Slot) -> int:
+        return slot.out_ms + min([0, *(timer.later_ms for timer in self._timers[slot].values())])
 
     def _forget_deleted(self, deletions: Mapping[str, int]) -> None:
         """trmq's broker drops the timers of a deleted topic, also if the topic was created again."""
@@ -96,7 +106,8 @@ class PendingTimers:
             self._recalled_below[slot] = max(below, self._recalled_below.get(slot, 0))
         else:
             slot = Slot(record.properties.get(names.UNIQ_KEY, ""), out_ms)
-            self._timers.setdefault(slot, {})[_identity(record)] = Timer(topic, record.queue_offset, record.phy_offset, first or 0)
+            later = sum(ms for phy, ms in self._clock_steps if phy > record.phy_offset) - clock_ahead_ms(record)
+            self._timers.setdefault(slot, {})[_identity(record)] = Timer(topic, record.queue_offset, record.phy_offset, first or 0, later)
         below = self._recalled_below.get(slot, 0)
         if left := {identity: timer for identity, timer in self._timers.pop(slot, {}).items() if timer.first >= below}:
             self._timers[slot] = left
@@ -106,7 +117,7 @@ class PendingTimers:
 
     def far(self, homes: Mapping[str, Sequence[BrokerGroup]], after_ms: float) -> list[Slot]:
         """The timers that are due after this time, and can move to the `homes` of their topic."""
-        far = (slot for slot in self._timers if slot.out_ms > after_ms and slot.key)
+        far = (slot for slot in self._timers if self._earliest_ms(slot) > after_ms and slot.key)
         return [slot for slot in far if all(homes.get(timer.topic) for timer in self._timers[slot].values())]
 
     async def end_recalls(self, source: BrokerGroup, slots: Sequence[Slot], warn: Callable[[str], None]) -> None:
@@ -139,7 +150,7 @@ class PendingTimers:
 
         async def move_slot(slot: Slot) -> None:
             await trio.lowlevel.checkpoint()
-            if slot.out_ms <= after_ms():
+            if self._earliest_ms(slot) <= after_ms():
                 return
             await move.lease.hold()
             try:
@@ -197,6 +208,7 @@ async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGrou
     record = await _record_of(move.source, timer)
     asked = record.properties.get(names.TIMER_DELIVER_MS, "")
     due_ms = int(asked) if asked.isdecimal() and 0 < int(asked) - slot.out_ms <= SLOT_MS else slot.out_ms + SLOT_MS
+    due_ms += timer.later_ms
     if not target.separates_routes:
         due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
     queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums

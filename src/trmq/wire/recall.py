@@ -11,6 +11,10 @@ from typing import NamedTuple
 
 from trmq.message import TIMER_ROLL_TIMES, StoredMessage
 
+CLOCK_AHEAD = "TRMQ_CLOCK"
+"""A property of a rolled timer: by how many ms its clock is ahead of the one under which the copy was stored."""
+CLOCK_STEPS = "trmqClockSteps"
+"""A field of the answer to GET_TIMER_CHECK_POINT: the corrections of the group's clock, as JSON pairs of a log offset and ms."""
 FIRST_OFFSET = "TRMQ_TIMER_FIRST"
 """In the copy of a timer or recall that was rolled out of an old log file: the queue offset of the original."""
 MOVED_TIMERS = "trmq.state.timers.moved"
@@ -56,6 +60,11 @@ class RecallHandle(NamedTuple):
             return cls(topic, broker_name, int(at_ms) - 1, unique_key) if version == "v1" and unique_key else None
         except ValueError:
             return None
+
+
+def clock_ahead_ms(message: StoredMessage) -> int:
+    text = message.properties.get(CLOCK_AHEAD, "")
+    return int(text) if TIMER_ROLL_TIMES in message.properties and text.removeprefix("-").isdecimal() else 0
 
 
 def first_offset(message: StoredMessage) -> int | None:

@@ -33,7 +33,7 @@ from trmq.message import (
 )
 from trmq.remoting import Wait
 from trmq.wire.fate import Detour, DetourState
-from trmq.wire.recall import first_offset
+from trmq.wire.recall import clock_ahead_ms, first_offset
 
 T = TypeVar("T")
 Work: TypeAlias = Generator[Any, None, T]
@@ -85,10 +85,12 @@ def with_key(
 
 
 def due_ms(broker: BrokerState, message: StoredMessage) -> int:
-    """Of a record in the schedule topic or the timer topic."""
+    """Of a record in the schedule topic or the timer topic, by the present clock."""
     if message.topic == SCHEDULE_TOPIC:
-        return delivery_ms(message.properties, message.store_ms, broker.store.config.delay_levels_ms) or message.store_ms
-    return (timer_code(message.properties, message.store_ms) or 0) >> KIND_BITS
+        named_ms = delivery_ms(message.properties, message.store_ms, broker.store.config.delay_levels_ms) or message.store_ms
+    else:
+        named_ms = ((timer_code(message.properties, message.store_ms) or 0) >> KIND_BITS) - clock_ahead_ms(message)
+    return broker.store.corrected(message.phy_offset, named_ms)
 
 
 def is_unfinished(broker: BrokerState, message: StoredMessage) -> bool:

@@ -10,8 +10,6 @@ import attrs
 
 from trmq.log.base.clock import STEP_BACK_MS, GroupClock
 
-CLOCK_AHEAD = "TRMQ_CLOCK"
-"""By how many ms the clock of a copy is ahead of the one under which it was stored."""
 CROWDED = 32
 ROUNDING_MS = 2
 """A correction compares two clocks that are read in whole milliseconds, and not at the same instant."""

@@ -36,7 +36,7 @@ class Progress(msgspec.Struct):
     eras: list[int] = []
     """The offsets at which the clock may have been set anew. A master without a group clock leaves no other trace of that."""
     own_clocks_below: int = 0
-    """Copies below this offset may have a clock of their own (`eras.CLOCK_AHEAD`)."""
+    """Copies below this offset may have a clock of their own (`CLOCK_AHEAD`)."""
     redated_below: int = 0
     """After a correction of the clock, `Worker` has looked through the timers below this offset for those that name a date."""
 

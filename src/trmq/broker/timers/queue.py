@@ -21,9 +21,10 @@ from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import record_front
 from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, KIND_MASK, RECALL, ROLLED, timer_code
 from trmq.message import TIMER_TOPIC, StoredMessage
+from trmq.wire.recall import clock_ahead_ms
 
 from .admission import QUEUE
-from .eras import CLOCK_AHEAD, Era, Eras
+from .eras import Era, Eras
 from .pending import Pending
 from .progress import Done, Progress
 from .wheel import read_apache_progress
@@ -174,12 +175,6 @@ class TimerQueue:
             return code
         message = await self.read(offset)
         return 0 if message is None else timer_code(message.properties, message.store_ms) or 0
-
-
-def clock_ahead_ms(message: StoredMessage) -> int:
-    with suppress(ValueError):
-        return int(message.properties.get(CLOCK_AHEAD, 0))
-    return 0
 
 
 def decoded(record: memoryview, queue_id: int = QUEUE) -> StoredMessage | None:

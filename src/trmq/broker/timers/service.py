@@ -38,11 +38,11 @@ from trmq.message import (
 )
 from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
-from trmq.wire.recall import RecallHandle
+from trmq.wire.recall import RecallHandle, clock_ahead_ms
 
 from .admission import QUEUE, checked_ms, slot_ms, timer_request
 from .pending import Pending
-from .queue import PROGRESS_QUEUE, TimerQueue, clock_ahead_ms, decoded
+from .queue import PROGRESS_QUEUE, TimerQueue, decoded
 from .wheel import Checkpoint
 from .worker import PRIVATE, TimerSink, Worker
 

@@ -32,10 +32,10 @@ from trmq.message import (
     TIMER_TOPIC,
     StoredMessage,
 )
-from trmq.wire.recall import FIRST_OFFSET, first_offset
+from trmq.wire.recall import CLOCK_AHEAD, FIRST_OFFSET, first_offset
 
 from .admission import QUEUE
-from .eras import CLOCK_AHEAD, Era
+from .eras import Era
 from .heap import BLOCK, TimerHeap
 from .pending import CANCELS_FOR_MS, Pending
 from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, decoded, owe

@@ -25,7 +25,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import RecallMessage
 from trmq.wire.limits import MOVED
 from trmq.wire.names import check_topic
-from trmq.wire.recall import MovedTimers, RecallHandle, first_offset
+from trmq.wire.recall import CLOCK_STEPS, MovedTimers, RecallHandle, first_offset
 
 RECALL_TAG = "_RECALL_TAG_"
 ENGINE_FIELD, WHEEL_ENGINE = "E_T", "F"
@@ -108,7 +108,9 @@ def checkpoint(broker: BrokerState, conn: Connection, command: Command) -> Answe
     found = broker.timers.checkpoint()
     if found is None:
         raise RemoteProtocolError("only a master that has read its timers has a checkpoint: ask it again", ResponseCode.SYSTEM_ERROR)
-    return encode_response(command, ResponseCode.SUCCESS, body=found.encode())
+    steps = broker.store_service.clock.steps
+    fields = {CLOCK_STEPS: msgspec.json.encode(steps).decode()} if steps else None
+    return encode_response(command, ResponseCode.SUCCESS, fields, body=found.encode())
 
 
 def metrics(broker: BrokerState, conn: Connection, command: Command) -> Answer:
