@@ -312,7 +312,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=100, help="in each mode")
     parser.add_argument("--modes", default="vote,controller,manual")
-    parser.add_argument("--proxy", action="store_true", help="the clients go through `trmq proxy`")
+    parser.add_argument("--proxy", action="store_true", help="the clients go through `trmq proxy`; no rolling restarts")
     parser.add_argument("--faults", default=",".join(FAULTS), help="they are shuffled for each pass")
     parser.add_argument("--poll", type=int, default=POLL_MS, help="ms between Java's route requests and heartbeats; its default is 30000")
     parser.add_argument("--seed", type=int, default=random.getrandbits(31), help="chooses the faults, but not their timing")
@@ -320,6 +320,8 @@ def main() -> None:
     kinds = options.faults.split(",")
     if unknown := set(kinds) - set(FAULTS):
         parser.error(f"--faults has {', '.join(unknown)}: choose from {', '.join(dict.fromkeys(FAULTS))}")
+    if options.proxy:  # it closes its connections when the master changes, which fails a send that has one try
+        kinds = [kind for kind in kinds if kind != "rolling"]
     if not jvm.available() or not network.available():
         parser.error(network.MISSING if jvm.available() else jvm.MISSING)
     jvm.classes()  # Maven needs the machine's network
