@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from trmq.errors import DiskFull
 from trmq.host import Buffer, Disk
 
 
@@ -62,30 +61,6 @@ async def replace_file(disk: Disk, path: str, data: Buffer, *, backup: bool = Fa
     with closing(Replacement(disk, path, backup=backup)) as fresh:
         fresh.write(data)
         await fresh.finish()
-
-
-async def reuse_file(disk: Disk, spare: str, path: str, data: Buffer) -> None:
-    """Write `path` on a full disk, into the blocks of the file `spare` or its own. Blocks that were freed could go to another writer first.
-
-    A crash may leave no file at `path`. Raises `DiskFull` or `DiskFailed`."""
-    temporary = f"{path}.new"
-    await disk.ready()
-    try:
-        if source := next(filter(disk.exists, (spare, path)), None):
-            disk.rename(source, temporary)
-            await sync_name(disk, source)
-        with closing(disk.open(temporary)) as file:
-            file.write_at(0, data)
-            file.truncate(len(data))
-            await file.sync()
-    except DiskFull:  # this file system copies on write
-        disk.remove(spare)
-        disk.remove(temporary)
-        await disk.freed()
-        await replace_file(disk, path, data)
-    else:
-        disk.rename(temporary, path)
-        await sync_name(disk, path)
 
 
 async def remove_file(disk: Disk, path: str) -> bool:

@@ -9,7 +9,7 @@ Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Uphold
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime
 from functools import partial
 from math import inf
@@ -17,7 +17,7 @@ from math import inf
 import trio
 
 from trmq.errors import ConfigError, DiskFull
-from trmq.host import Host
+from trmq.host import Disk, Host
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.index_files import UNUSABLE
@@ -28,7 +28,7 @@ from trmq.log.consumequeue.queue_starts import Starts, encode_starts, read_start
 from trmq.log.durability.clock_file import ClockFile
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.retention_policy import RetentionPolicy
-from trmq.runtime.durable_file import reuse_file
+from trmq.runtime.durable_file import replace_file, sync_name
 from trmq.runtime.signals import paced
 
 NOTE_S = 600.0
@@ -196,7 +196,7 @@ class Cleaner:
             if self.level is not Pressure.FORCE or durability.truncating or durability.durable_flushed <= oldest.end:
                 raise
             starts = encode_starts(await self._unsaved_starts(oldest.end))
-            await reuse_file(disk, f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}", starts_path(oldest.end), starts)
+            await _reuse_file(disk, f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}", starts_path(oldest.end), starts)
 
     async def _unsaved_starts(self, end: int) -> Starts:
         """The first offset from log offset `end` on, of each queue whose files may lack units."""
@@ -260,3 +260,27 @@ class Cleaner:
         async for key in paced(queues):
             with suppress(*UNUSABLE):  # pulls skip the expired units anyway
                 await loaded(store.disk, partial(store.indexes.correct_min, *key))
+
+
+async def _reuse_file(disk: Disk, spare: str, path: str, data: bytes) -> None:
+    """Write `path` on a full disk, into the blocks of the file `spare` or its own. Blocks that were freed could go to another writer first.
+
+    A crash may leave no file at `path`. Raises `DiskFull` or `DiskFailed`."""
+    temporary = f"{path}.new"
+    await disk.ready()
+    try:
+        if source := next(filter(disk.exists, (spare, path)), None):
+            disk.rename(source, temporary)
+            await sync_name(disk, source)
+        with closing(disk.open(temporary)) as file:
+            file.write_at(0, data)
+            file.truncate(len(data))
+            await file.sync()
+    except DiskFull:  # this file system copies on write
+        disk.remove(spare)
+        disk.remove(temporary)
+        await disk.freed()
+        await replace_file(disk, path, data)
+    else:
+        disk.rename(temporary, path)
+        await sync_name(disk, path)
