@@ -80,18 +80,18 @@ def the_house_loses_its_power(seed: str, patient: bool) -> Iterator[History]:
 @scenario
 def a_topic_begins_again(seed: str, patient: bool) -> Iterator[History]:
     """A topic is deleted and recreated. Then its master dies or the slave takes over. A new consumer gets all new messages."""
-    for switched in (False, True):
+    for switched, read_s in (False, 12), (True, 12), (False, 0.5):  # the last crash comes before a checkpoint covers the old messages
 
-        async def story(lab: Cluster, switched: bool = switched) -> None:
+        async def story(lab: Cluster, switched: bool = switched, read_s: float = read_s) -> None:
             await make_topic(lab, 1)
             one = await join(lab, "c1")
             await lab.send_many(9)
-            await trio.sleep(12)
+            await trio.sleep(read_s)
             await one.leave()
             began = trio.current_time()
             await (await lab.clients.client("producer")).admin.delete_topic(TOPIC)
             lab.note(TopicDeleted(TOPIC, "a", began, trio.current_time()))
-            await trio.sleep(3)
+            await trio.sleep(min(3, read_s))
             if switched:
                 lab.kill("a0")
                 lab.kill("a1")
