@@ -188,3 +188,6 @@ async def test_a_group_that_would_allow_more_than_the_others_is_not_added(autoju
             await add_group(Session(mq, Lines()), "b", like="a")
         await access["b"].deny("shop", "Topic:salaries", "All")
         await add_group(Session(mq, Lines()), "b", like="a")
+        await access["a"].delete_user("shop")
+        with pytest.raises(ConfigError, match="only b has the users shop"):
+            await add_group(Session(mq, Lines()), "b", like="a")

@@ -61,7 +61,7 @@ async def test_after_an_undone_drain_only_the_moved_timers_cannot_be_recalled(au
             await producer.recall(moved)
 
 
-@pytest.mark.parametrize("then", ["repeated", "timer is near", "undone", "other targets", "target was drained", "target is down"])
+@pytest.mark.parametrize("then", ["repeated", "timer is near", "undone", "added", "other targets", "target was drained", "target is down"])
 async def test_a_timer_stays_single_after_a_drain_that_died_between_copy_and_recall(autojump_clock, monkeypatch, then):
     async with two_groups() as (lab, mq, producer):
         for number in range(6):
@@ -82,7 +82,12 @@ async def test_a_timer_stays_single_after_a_drain_that_died_between_copy_and_rec
             await trio.sleep(1)
             await drain(mq, seconds=10)
             await lab.start_broker("b")
-        await (undo_drain(Session(mq, Lines()), ["a"]) if then == "undone" else drain(mq, seconds=20))
+        if then == "undone":
+            await undo_drain(Session(mq, Lines()), ["a"])
+        elif then == "added":
+            await add_group(Session(mq, Lines()), "a")
+        else:
+            await drain(mq, seconds=20)
         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
             await take(consumer, 6, within=1100)
             with pytest.raises(trio.TooSlowError):
@@ -102,6 +107,14 @@ async def test_a_cancelled_drain_finishes_the_timer_that_it_has_copied(autojump_
         with trio.CancelScope() as scope:
             await drain(mq)
         assert await timer_keys(mq) == [("b", "far")]
+
+
+async def test_a_command_whose_clock_is_behind_moves_no_near_timer(autojump_clock, monkeypatch):
+    async with two_groups() as (lab, mq, producer), lab.connect("operator") as operator:
+        await producer.send("orders", b"x", queue=OLD, delay=30, keys="near")
+        monkeypatch.setattr(lab.world.host("operator"), "wall_ms", lambda: lab.world.host("client").wall_ms() - 300_000)
+        await drain(operator, seconds=5)
+        assert await timer_keys(mq) == [("a", "near")]
 
 
 async def test_two_drains_at_once_make_one_copy(autojump_clock):

@@ -112,6 +112,15 @@ async def test_one_broadcasting_member_does_not_hide_the_lag_of_the_others(autoj
             assert await lag_of(mq, "billing") == 1
 
 
+async def test_one_broadcasting_member_does_not_hide_the_backlog_of_stopped_members_from_a_drain(autojump_clock):
+    async with two_groups() as (lab, mq, producer):
+        await mq.admin.create_group("billing")
+        lab.brokers["a"].offsets.commit("billing", "orders", 0, 0)
+        await producer.send("orders", b"x", queue=OLD)
+        async with mq.consumer("orders", group="billing", broadcasting=True):
+            assert (await drain(mq, seconds=5))[0].last_status.startswith("lag 1")
+
+
 async def test_the_default_group_of_go_holds_a_drain_up(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await mq.admin.create_group("DEFAULT_CONSUMER")

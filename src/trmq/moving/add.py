@@ -23,6 +23,7 @@ from trmq.wire.names import is_system_group, retry_topic
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
 
 from .broker_group import BrokerGroup
+from .drain import finish_moves
 from .order import Ordered
 from .routes import RouteChange, change_routes, check_order
 from .session import Groups, Session, listed
@@ -67,6 +68,7 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
         await session.wait(session.routes_s * (1 + REBALANCE_SHARE), "consumers find the new queues")
         await session.patiently(prepare)  # a failover may have lost a definition meanwhile
     await change_routes(session, names, plan, in_order, ordered)
+    await finish_moves(session, [name])
     new = (await session.patiently(lambda: session.groups([name])))[name]
     if ordered is Ordered.later and in_order:
         session.report.say(f"{name} takes no sends of {listed(in_order)} until their present groups are drained")

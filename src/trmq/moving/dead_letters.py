@@ -27,6 +27,7 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig
 from .broker_group import BrokerGroup, Spans
 from .copies import Move, copy_once, place_of
 from .lease import DRAIN_GROUP
+from .readers import give_offsets, readers_of
 
 PROGRESS_GROUP = DRAIN_GROUP
 
@@ -77,6 +78,7 @@ async def move_dead_letters(move: Move, target: BrokerGroup, letters: Spans, on_
     for (topic, queue_id), span in letters.items():
         if topic not in target.topics:
             await target.write_topic(msgspec.structs.replace(definition(source.topics[topic]), perm=READ | WRITE))
+        await give_offsets(target, [topic], await readers_of([source]))
         offset = span.start
         while offset < span.stop:
             page, offset = await source.records(topic, queue_id, offset)

@@ -61,6 +61,8 @@ async def drain_groups(session: Session, drained: Sequence[str], options: DrainO
         if not options.force:
             await _check_countable(broker)
             await _check_key_indexes(broker, _others(groups, drained))
+    if options.force:
+        session.report.say("warning: with --force, the drain waits for no broadcasting consumer, and copies also without a key index")
     plan = partial(_plan, drained)
     in_order = await check_order(session, list(groups), plan, options.ordered)
     await change_routes(session, list(groups), plan, in_order, options.ordered)
@@ -74,24 +76,28 @@ async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | 
     async def plan(groups: Groups) -> RouteChange:
         return RouteChange(opened=names)
 
-    async def finish_moves() -> None:
-        groups = await session.groups(everyone)
-        for source in (groups[name] for name in names):
-            timers = PendingTimers()
-            await timers.scan(source, await source.span(TIMER_TOPIC, 0), partial(_show_scan, session))
-            async with lease_of(source, session.name) as lease:
-                await timers.finish_moves(Move(source, _peers(groups, source), lease), (), lambda count: session.note_progress())
-
     await session.check_names(names)
     # The queues may be needed just because another group is down. Only a pause must reach that one too.
     everyone = list(await session.patiently(partial(session.groups, None if ordered is Ordered.pause else names)))
     await change_routes(session, everyone, plan, await check_order(session, everyone, plan, ordered), ordered)
     session.report.say(f"the routes send producers to {listed(names)} again")
-    await session.patiently(finish_moves)
-    if absent := await session.absent(everyone):
-        session.report.say(
-            f"warning: if a drain was interrupted, {listed(absent)} may have copies of timers; repeat --undo when it is back"
-        )
+    await finish_moves(session, names)
+
+
+async def finish_moves(session: Session, names: Sequence[str]) -> None:
+    """For groups that are in use again: recall the timers that an interrupted drain has copied."""
+
+    async def step() -> list[str]:
+        groups = await session.groups(names)
+        for source in (groups[name] for name in names):
+            timers = PendingTimers()
+            await timers.scan(source, await source.span(TIMER_TOPIC, 0), partial(_show_scan, session))
+            async with lease_of(source, session.name) as lease:
+                await timers.finish_moves(Move(source, _peers(groups, source), lease), (), lambda count: session.note_progress())
+        return await session.absent(groups)
+
+    if absent := await session.patiently(step):
+        session.report.say(f"warning: if a drain was interrupted, {listed(absent)} may have copies of timers; repeat this when it is back")
 
 
 def _show_scan(session: Session, left: int) -> None:
@@ -203,7 +209,9 @@ class Drain:
         session = self._session
         while True:
             began_at = trio.current_time()
-            self._is_closing = await session.patiently(self._look)
+            was_closing, self._is_closing = self._is_closing, await session.patiently(self._look)
+            if was_closing and not self._is_closing:
+                continue  # a late message has come, and Apache's broker must take it back if it fails
             # A send may arrive just before the group refuses them, so one more look follows.
             if self._is_closing and not await session.patiently(self._refuse_sends):
                 break
@@ -259,13 +267,15 @@ class Drain:
 
     async def _move_timers(self, move: Move, timers: PendingTimers, others: Sequence[BrokerGroup]) -> None:
         homes = {topic: [one for one in others if one.takes(topic)] for topic in move.source.users_topics}
-        far, on_moved = timers.far(homes, self._far_ms()), partial(self._count_moved, TIMERS)
+        far_ms = partial(self._far_ms, timers)
+        far, on_moved = timers.far(homes, far_ms()), partial(self._count_moved, TIMERS)
         await timers.finish_moves(move, far, on_moved)
         await timers.end_recalls(move.source, far, self._session.report.say)
-        await timers.move(move, homes, self._far_ms, on_moved)
+        await timers.move(move, homes, far_ms, on_moved)
 
-    def _far_ms(self) -> float:
-        return self._session.instance.host.wall_ms() + self._options.move_timers_after_s * 1000
+    def _far_ms(self, timers: PendingTimers) -> float:
+        """The deliveries may be behind, or this machine's clock."""
+        return max(timers.now_ms(), self._session.instance.host.wall_ms()) + self._options.move_timers_after_s * 1000
 
     def _count_moved(self, kind: str, count: int) -> None:
         self._moved[kind] += count
@@ -297,6 +307,8 @@ async def _left_behind(broker: BrokerGroup, spans: Spans, broadcasters: Broadcas
         found.append(f"warning: no consumer group has an offset in {listed(unread)}; their messages stay in {broker.name}")
     if behind := broadcasters.behind():
         found.append(f"warning: the broadcasting members {listed(behind)} have not finished the messages of {broker.name}")
+    if broadcasters.lags:
+        found.append(f"warning: if the broadcasting groups {listed(broadcasters.lags)} have stopped members, let these catch up first")
     stopped = {group for group, online in (await broker.consumers()).items() if not online.client_ids}
     if unknown := stopped.difference(broadcasters.lags, *readers.values()):
         found.append(

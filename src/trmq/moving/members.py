@@ -41,23 +41,31 @@ class Broadcasters:
     def __init__(self) -> None:
         self.lags: dict[str, dict[str, list[Lag]]] = {}
         """By consumer group and client id."""
+        self._reports: dict[str, dict[str, dict[str, Any]]] = {}
+        self._sizes: dict[str, int] = {}
+        """How many members each group had when it was first seen."""
 
     async def look(self, broker: BrokerGroup, spans: Spans) -> None:
-        """A member that has left with a lag keeps it until one joins, because a restart changes the client id."""
+        """A restart changes the client id. So members that have left count with their last offsets while their group is too small."""
         online = await _broadcasting_members(broker)
-        found: dict[str, dict[str, list[Lag]]] = {group: {} for group in online}
+        reports: dict[str, dict[str, dict[str, Any]]] = {group: {} for group in online}
 
         async def ask(member: tuple[str, str]) -> None:
             group, client_id = member
-            found[group][client_id] = await _lags_of_member(broker, group, client_id, spans)
+            told = await running_info(broker, group, client_id) or self._reports.get(group, {}).get(client_id, {})
+            subscriptions = told.get("subscriptionSet") or (await broker.tables.connections(group)).subscriptions
+            reports[group][client_id] = {"subscriptionSet": subscriptions, "mqTable": told.get("mqTable") or {}}
 
         await ask_together([(group, client_id) for group, client_ids in online.items() for client_id in client_ids], ask)
-        for group, members in found.items():
-            before = self.lags.get(group, {})
-            joined = len(members.keys() - before.keys())
-            gone = sorted(before.keys() - members.keys(), key=lambda client_id: (bool(before[client_id]), client_id))
-            members |= {client_id: before[client_id] for client_id in gone[joined:]}
-        self.lags = {group: members for group, members in found.items() if members}
+        for group, members in reports.items():
+            self._sizes[group] = self._sizes.get(group) or len(members)
+            if len(members) < self._sizes[group]:
+                reports[group] = self._reports.get(group, {}) | members
+        self._reports = {group: members for group, members in reports.items() if members}
+        self.lags = {
+            group: {client_id: await _lags_of_member(broker, group, told, spans) for client_id, told in members.items()}
+            for group, members in self._reports.items()
+        }
 
     def behind(self) -> dict[str, int]:
         """The lag of each member that has one, under its description."""
@@ -78,16 +86,16 @@ async def _broadcasting_members(broker: BrokerGroup) -> Mapping[str, Collection[
     return found | {state.group: (await broker.tables.connections(state.group)).client_ids for state in states if state.broadcasts}
 
 
-async def _lags_of_member(broker: BrokerGroup, group: str, client_id: str, spans: Spans) -> list[Lag]:
+async def _lags_of_member(broker: BrokerGroup, group: str, told: Mapping[str, Any], spans: Spans) -> list[Lag]:
     """A member has read nothing of a queue that it does not report."""
-    told, found = await running_info(broker, group, client_id), []
-    for subscription in told.get("subscriptionSet") or (await broker.tables.connections(group)).subscriptions:
+    found = []
+    for subscription in told["subscriptionSet"]:
         topic = subscription.get("topic")
         if topic not in broker.topics or topic.startswith(RETRY_PREFIX):
             continue
         for queue_id in range(broker.topics[topic].read_queue_nums):
             span = spans.get((topic, queue_id), range(0))
-            reported = (told.get("mqTable") or {}).get(MessageQueue(topic, broker.name, queue_id), {})
+            reported = told["mqTable"].get(MessageQueue(topic, broker.name, queue_id), {})
             unfinished = range(max(span.start, int(reported.get("commitOffset", 0))), span.stop)
             if await broker.selects_any(subscription, queue_id, unfinished):
                 found.append(Lag(group, topic, queue_id, unfinished.start, len(unfinished)))

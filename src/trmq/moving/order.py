@@ -90,13 +90,11 @@ async def check_send_backs(broker: BrokerGroup) -> None:
     """Raises `ConfigError` if a pause at Apache's broker could lose messages.
 
     It pauses only by becoming read-only, and then refuses the messages that consumers fail. Go's client drops such a message."""
-    consumers = await broker.consumers()
+    consumers, readers = await broker.consumers(), set[str]().union(*(await readers_of([broker])).values())
     if of_go := [group for group, online in consumers.items() if "GO" in online.languages and not online.broadcasts]:
         cause, remedy = f"the Go consumers of {listed(of_go)} would drop them", "give --ordered ignore"
-    elif stopped := {lag.group for lag in await lags_of(broker, await broker.spans(broker.users_topics))} - {
-        group for group, online in consumers.items() if online.client_ids
-    }:
-        cause, remedy = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them", "start these groups first"
+    elif stopped := [group for group, online in consumers.items() if group in readers and not online.client_ids]:
+        cause, remedy = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them", "start or delete them first"
     else:
         return
     raise ConfigError(f"nothing was changed: during a pause, Apache's {broker.name} refuses failed messages, and {cause}; {remedy}")

@@ -83,11 +83,13 @@ async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
         for queue in topic.queues
         if queue.lag and topic.topic in topics
     ]
-    # A broker lists only the groups that exist.
-    if unlisted := _kept_for(broker) - {(topic.topic, state.group) for state in states for topic in state.topics}:
-        offsets, broadcasting = await broker.tables.offsets(), {state.group for state in states if state.broadcasts}
-        for topic, group in sorted(unlisted):
-            if topic in topics and group not in broadcasting:
+    # A broker lists only the groups that exist. And one broadcasting member hides the offsets of a group whose other members are down.
+    listed = {(topic.topic, state.group) for state in states for topic in state.topics}
+    unlisted, broadcasting = _kept_for(broker) - listed, {state.group for state in states if state.broadcasts}
+    if unlisted or broadcasting:
+        offsets = await broker.tables.offsets()
+        for topic, group in sorted(unlisted | {key for key in offsets.keys() - listed if key[1] in broadcasting}):
+            if topic in topics:
                 found += _behind_offsets(broker, group, topic, offsets, spans)
     return found
 

@@ -16,7 +16,7 @@ RECALLS = "recallMessageEnable"
 async def refuse_recalls(source: BrokerGroup, topic: str, moved: MovedTimers) -> bool:
     """Apache's broker and earlier releases of trmq can only refuse all recalls. Returns whether this call has made it do so."""
     if source.separates_routes:
-        config = source.topics[topic]
+        config = source.topics[topic] = await source.tables.topic(topic)  # an operator may have changed it during a long scan
         before = MovedTimers.of(config.attributes) or moved
         both = MovedTimers(min(before.first_ms, moved.first_ms), max(before.last_ms, moved.last_ms), max(before.below, moved.below))
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from trmq.client.admin.access import by_broker_group
+from trmq.client.admin.access import Access, by_broker_group
 from trmq.config.updates import GROUP_KEYS, PATH, read_updates
 from trmq.errors import ConfigError
 from trmq.wire.codes import RequestCode
@@ -52,14 +52,18 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
 
     No broker tells a password, so users cannot be copied."""
     for key in AUTHENTICATION, AUTHORIZATION:
-        if new.config.get(key) == "false" and all(model.config.get(key) == "true" for model in models):
-            raise ConfigError(f"nothing was changed: {new.name} would allow what {models[0].name} forbids; start it with {key}=true")
+        stricter = [model.name for model in models if "true" in (model.config.get(key), model.config.get("aclEnable"))]
+        if stricter and new.config.get(key) == "false" and new.config.get("aclEnable") != "true":
+            raise ConfigError(f"nothing was changed: {new.name} would allow what {stricter[0]} forbids; start it with {key}=true")
     guarded = [model for model in models if model.config.get(AUTHENTICATION) == "true"]
     if new.config.get(AUTHENTICATION) != "true" or not guarded:
         return
     has_rates = all(one.separates_routes for one in (new, *guarded))
     has_policies = all(one.config.get(AUTHORIZATION) == "true" for one in (new, *guarded))
     present, *wanted = [await _accounts(one, has_rates=has_rates, has_policies=has_policies) for one in (new, *guarded)]
+    # A group that was stopped for a while has missed `trmq user delete`. Apache's broker does not tell which users its file makes.
+    if new.separates_routes and (extra := set(present).difference(await (await _access(new))._configured_users(), *wanted)):
+        raise ConfigError(f"nothing was changed: only {new.name} has the users {listed(extra)}; delete them, or create them in all groups")
     for model, accounts in zip(guarded, wanted, strict=True):
         if missing := accounts.keys() - present.keys():
             problem = f"lacks the users {listed(missing)}"
@@ -73,9 +77,13 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
         )
 
 
+async def _access(broker: BrokerGroup) -> Access:
+    return (await by_broker_group(broker.admin.access, None, broker.name))[broker.name]
+
+
 async def _accounts(broker: BrokerGroup, *, has_rates: bool, has_policies: bool) -> dict[str, set[object]]:
     """By user: the facts that decide what it may do."""
-    access = (await by_broker_group(broker.admin.access, None, broker.name))[broker.name]
+    access = await _access(broker)
     users = {user.name: user for user in await access.users()}
     found: dict[str, set[object]] = {name: {(user.is_super, user.enabled, has_rates and user.send_rate)} for name, user in users.items()}
     for one in await access.permissions() if has_policies else ():

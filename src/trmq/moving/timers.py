@@ -32,7 +32,7 @@ from .session import is_final
 
 SLOT_MS = 1000
 """The longest slot of a timer wheel. A timer is due within this time after its TIMER_OUT_MS."""
-RECALL_MS = 2000
+RECALL_MS = 3000
 """A timer that is due sooner cannot be recalled in time."""
 
 
@@ -64,6 +64,8 @@ class PendingTimers:
         self._recalled_below: dict[Slot, float] = {}
         self._unrecallable: set[Slot] = set()
         self._without_copy: set[Slot] = set()
+        self._clock_ms = 0.0
+        """The broker's time minus Trio's, by its last checkpoint."""
         self.obstacle = ""
         """Why the last `move` has left a far timer."""
 
@@ -73,6 +75,7 @@ class PendingTimers:
             return
         checkpoint = await source.ask(RequestCode.GET_TIMER_CHECK_POINT)
         delivered_before_ms = int.from_bytes(checkpoint.body[:8], signed=True)
+        self._clock_ms = delivered_before_ms - trio.current_time() * 1000
         if (steps := msgspec.json.decode(checkpoint.ext.get(CLOCK_STEPS, "[]"), type=list[tuple[int, int]])) != self._clock_steps:
             self._clock_steps, self._scanned = steps, 0
         self._scanned = max(self._scanned, queue.start)
@@ -111,6 +114,10 @@ class PendingTimers:
         below = self._recalled_below.get(slot, 0)
         if left := {identity: timer for identity, timer in self._timers.pop(slot, {}).items() if timer.first >= below}:
             self._timers[slot] = left
+
+    def now_ms(self) -> float:
+        """The time that the broker's deliveries have reached. The clock of this machine may be wrong."""
+        return self._clock_ms + trio.current_time() * 1000
 
     def by_topic(self) -> Counter[str]:
         return Counter(timer.topic for timers in self._timers.values() for timer in timers.values())
@@ -170,7 +177,7 @@ class PendingTimers:
         source, own = move.source, move.source.users_topics
 
         async def finish(slot: Slot) -> None:
-            if slot.out_ms <= source.admin._instance.host.wall_ms() + RECALL_MS:
+            if slot.out_ms <= self.now_ms() + RECALL_MS:
                 return
             for timer in self._timers[slot].values():
                 if timer.topic not in own or not may_be_copied(source, timer.topic, slot.out_ms):

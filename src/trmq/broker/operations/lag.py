@@ -19,8 +19,9 @@ from trmq.broker.pop.progress import Place, Progress
 from trmq.broker.pop.search import YOUNG_BYTES
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
-from trmq.errors import RemoteProtocolError
+from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import Queue
+from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX
 from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
@@ -73,7 +74,7 @@ def consumed_topics(broker: BrokerState, group: str, known: Iterable[str]) -> li
     if settings is not None and BIND_TOPIC in settings.attributes:  # its progress is in lite topics, and not in offsets
         return [topic for topic in sorted(known) if topic in broker.topics and broker.offsets.queues_of(group, topic)]
     if online is not None and online.all_broadcast:  # each member keeps its own offsets. Those here are from before.
-        return []
+        return sorted(topic for topic in known if group in _kept_for(broker, topic))
     subscribed = () if online is None else online.subscriptions
     topics = {*known, *(topic for topic in subscribed if not topic.startswith(RETRY_PREFIX))}
     return sorted(topic for topic in topics if topic in broker.topics and not _has_left(broker, group, topic))
@@ -119,7 +120,10 @@ def _unwanted(broker: BrokerState, group: str, queue: Queue, fetched: range) -> 
     if known is None or not known.subscription.selects_like(subscription):
         known = Unwanted(queue.number, subscription, range(fetched.start, fetched.start), is_whole=False)
     if not known.is_whole and (offset := known.offsets.stop) < fetched.stop:
-        pull = broker.compaction.pull(queue.topic, queue.queue_id, offset, 1, 1, subscription.filter, unpacks=False)
+        try:
+            pull = broker.compaction.pull(queue.topic, queue.queue_id, offset, 1, 1, subscription.filter, unpacks=False)
+        except (CorruptRecord, *UNUSABLE):  # what cannot be judged counts as lag
+            return None
         stop = max(offset, pull.next_offset - pull.count)
         known = by_queue[queue.queue_id] = known._replace(offsets=range(fetched.start, stop), is_whole=bool(pull.count) or stop == offset)
     return known

@@ -175,8 +175,8 @@ class DeadLetters:
         self._retry_topic_works = False
         self._for_pops: set[tuple[str, str]] = set()
         """The topics that the group is known to pop, each with a broker group."""
-        self._done: dict[tuple[str, bool], tuple[str, str | None]] = {}
-        """By the original's id and `dry_run`: the id of the dead letter that was resent, and where to."""
+        self._done: dict[tuple[str, bool], tuple[str, Resent]] = {}
+        """By the original's id and `dry_run`: the id of the dead letter that was resent, and the result."""
 
     def __aiter__(self) -> Self:
         return self
@@ -222,12 +222,12 @@ class DeadLetters:
         make all checks, and send nothing.
         """
         key = _original(letter).id, dry_run
-        done_id, topic = self._done.get(key, (letter.offset_message_id, None))
-        if done_id != letter.offset_message_id:  # while a drained broker group runs, the list has a dead letter and its moved copy
-            return Resent(Outcome.ALREADY_RESENT, topic)
+        done_id, done = self._done.get(key, ("", None))
+        if done and done_id != letter.offset_message_id:  # while a drained broker group runs, the list has a dead letter and its copy
+            return done if done.outcome is Outcome.UNKNOWN else Resent(Outcome.ALREADY_RESENT, done.topic)
         resent = await self._resend(letter, to_origin=to_origin, again=again, dry_run=dry_run)
-        if resent.outcome in (Outcome.RESENT, Outcome.WOULD_RESEND):
-            self._done[key] = letter.offset_message_id, resent.topic
+        if resent.outcome in (Outcome.RESENT, Outcome.WOULD_RESEND, Outcome.UNKNOWN):
+            self._done[key] = letter.offset_message_id, resent
         return resent
 
     async def _resend(self, letter: DeadLetter, *, to_origin: bool, again: bool, dry_run: bool) -> Resent:
@@ -239,6 +239,8 @@ class DeadLetters:
                 return Resent(Outcome.ALREADY_RESENT, found)
             for_pops = not to_origin and await self._is_for_pops(letter, letter.origin_topic)
             copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None, for_pops=for_pops)
+            if for_pops and await self._is_drained(letter):  # the sign of the resend would be retired with that broker group
+                return Resent(Outcome.FAILED, None, f"{letter.queue.broker_name} is being drained: resend the copy in another broker group")
             if for_pops:
                 topic = real_topic(letter.origin_topic, self._group, RETRY_V2)
             elif (obstacle := await self._obstacle(topic)) is not None:
@@ -259,6 +261,10 @@ class DeadLetters:
                 if await query.any_is(original.is_resent_as, self._admin._groups, await self._admin.route(route_of)):
                     return topic
         return None
+
+    async def _is_drained(self, letter: DeadLetter) -> bool:
+        homes = {queue.broker_name for queue in (await self._instance.route(letter.queue.topic)).publish}
+        return bool(homes) and letter.queue.broker_name not in homes
 
     async def _queue_beside(self, letter: DeadLetter, topic: str) -> MessageQueue | None:
         """The copy is the only sign of the resend. In another broker group, it could be retired before the dead letter."""
