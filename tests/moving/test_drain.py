@@ -152,6 +152,7 @@ async def test_dead_letters_are_copied_once_and_can_be_resent(autojump_clock):
             await drain(mq, seconds=seconds)
         lab.crash("a")
         await trio.sleep(1)
+        await forget_group(mq, "a")
         async with lab.connect("operator") as operator:  # an older client would miss the group a
             dead = operator.admin.dead_letters_of("billing")
             letters = [letter async for letter in dead]
