@@ -13,12 +13,12 @@ from trmq.broker import state
 from trmq.broker.cluster import assignment, join_protocol
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.replica_state import ReplicaState
-from trmq.broker.failover import change_reader
-from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.failover.master import ElectedMaster
 from trmq.broker.failover.slave import ElectedJoining
 from trmq.broker.failover.vote import GroupVote
 from trmq.broker.handlers.consume import offset
+from trmq.broker.roles import change_reader
+from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.table_log.change_writer import ChangeWriter
 from trmq.broker.table_log.lock_journal import LockJournal
 from trmq.broker.tables.lost_tail import LostTail

@@ -9,7 +9,7 @@ from broker.pair import pair
 from broker.secured import ROOT, SECURED, user
 from client.lab import pair as secured_pair
 from failover.group import MODES, OK, group, until
-from trmq.broker.failover.change_reader import ChangeReader
+from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.table_log.changes import ChangeDecoder
 from trmq.broker.tables.offsets import OffsetEntry

@@ -10,7 +10,7 @@ import trio
 
 from broker.harness import Client
 from failover.group import MODES, OK, Group, group, until
-from trmq.broker.failover import change_reader
+from trmq.broker.roles import change_reader
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.table_log.changes import log_topic
 from trmq.wire.bodies import encode_body

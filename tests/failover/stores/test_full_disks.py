@@ -10,7 +10,7 @@ import trio
 from broker.features import test_compaction as compaction
 from broker.timed import later, messages
 from failover.group import MODES, OK, Group, group, until
-from trmq.broker.failover import change_reader
+from trmq.broker.roles import change_reader
 from trmq.runtime.durable_file import replace_file
 
 SEGMENT = 1 << 16

@@ -13,6 +13,7 @@ from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.replica_state import Permission
 from trmq.broker.operations import late_log
+from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
 from trmq.broker.server.requests import REQUESTS
@@ -30,7 +31,6 @@ from trmq.replica.sync_state_set import SyncStateSet
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 
-from .change_reader import ChangeReader
 from .disk_watch import DiskWatch
 
 logger = logging.getLogger("trmq.replica")

@@ -10,13 +10,13 @@ import trio
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.assignment import Elector, Failover, RoleAssignment, forget_epochs
 from trmq.broker.cluster.replica_state import Condition, Loss, Permission, ReplicaState, loss_at_start
+from trmq.broker.roles.change_reader import ChangeReader, forget_position
 from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
 from trmq.errors import DiskFull
 from trmq.runtime.nursery import unless
 
 from .broker_id import forget_id
-from .change_reader import ChangeReader, forget_position
 from .controller_link import ControllerLink
 from .disk_watch import DiskWatch
 from .master import ElectedMaster, give_up

@@ -21,6 +21,7 @@ from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation
 from trmq.broker.cluster.replica_state import Condition
 from trmq.broker.operations import late_log
 from trmq.broker.roles.apache_master import ApacheMaster
+from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.joining import Joining
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
@@ -36,8 +37,6 @@ from trmq.wire.bodies.controller import EpochEntryCache
 from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
-
-from .change_reader import ChangeReader
 
 logger = logging.getLogger("trmq.replica")
 

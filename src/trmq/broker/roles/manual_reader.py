@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from trmq.broker.failover.change_reader import ChangeReader, Forget, forget_position
 from trmq.broker.state import BrokerState
 from trmq.broker.table_log.change_recorder import recorded
 from trmq.broker.table_log.changes import Change, Deletion
 from trmq.errors import DiskFull
 
+from .change_reader import ChangeReader, Forget, forget_position
 from .loading import refit_tables
 from .topic_copy import DeletionCopy
 

@@ -17,7 +17,6 @@ import trio
 
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
-from trmq.broker.failover.change_reader import ChangeReader
 from trmq.broker.operations.parting import doubt_as_slave
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.server.refusals import as_slave
@@ -37,6 +36,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers.replica import MetadataChanged
 
+from .change_reader import ChangeReader
 from .joining import Joining
 from .progress_copy import ProgressCopy
 from .table_source import TableSource

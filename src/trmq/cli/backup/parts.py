@@ -9,8 +9,9 @@ from pathlib import Path
 
 from trmq.broker.base import reading_rule
 from trmq.broker.cluster import assignment
-from trmq.broker.failover import change_reader, disk_watch, vote
+from trmq.broker.failover import disk_watch, vote
 from trmq.broker.pop import apache_database
+from trmq.broker.roles import change_reader
 from trmq.broker.tables import group_file, topics
 from trmq.broker.timers import wheel
 from trmq.cli.base.group_stores import GROUPS, LINK
