@@ -225,7 +225,7 @@ def test_all_packages_and_the_changelog_have_the_version_that_trmq_prints(site: 
     assert run(python(site, MAIN, "--version")).out.startswith(f"trmq {metadata(site).version}, ")
     others = [ROOT / "lab" / "pyproject.toml", *ROOT.glob("integrations/*/pyproject.toml")]
     assert {tomllib.loads(path.read_text())["project"]["version"] for path in others} == {metadata(site).version}
-    assert re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[0] == metadata(site).version
+    assert re.findall(r"(?m)^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text())[0] == metadata(site).version
 
 
 def test_the_lab_is_a_wheel_of_its_own(site: Path, tmp_path: Path) -> None:
