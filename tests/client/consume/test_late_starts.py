@@ -12,6 +12,7 @@ from client.consuming import Clock, fill
 from client.lab import ClusterRig, pair, running, take
 from trmq.broker.handlers.consume import offset
 from trmq.broker.tables.offsets import OffsetTable
+from trmq.wire.codes import RequestCode
 
 pytestmark = pytest.mark.slow
 
@@ -97,7 +98,9 @@ async def test_what_a_user_has_skipped_stays_skipped(how: str, autojump_clock: C
         assert await member_gets(lab, (lambda consumer: consumer.seek_to_end(AT_A)) if how == "seek" else None) == [3]
         async with lab.connect("tool") as tool:
             if how == "reset":
-                await tool.admin.reset_offset("g", "T", to_ms=-1)
+                # As mqadmin does it. trmq's own reset is refused while the old broker is down.
+                fields = {"topic": "T", "group": "g", "timestamp": "-1", "isForce": "true"}
+                await tool.admin._instance.ask(lab.address("a"), RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)
             elif how == "clone":
                 lab.brokers["a"].offsets.commit("source", "T", 0, 4)
                 lab.brokers["a"].offsets.clone("source", "g", "T")

@@ -169,7 +169,7 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
         conn.states[ConnectionHistory].note_trail_group(header.consumer_group)
     if (trail or in_doubt(broker, header.topic)) and (verdict := changed_for_pull(broker, conn, command, header)) is not None:
         if not isinstance(verdict, AskMaster):
-            return _rewind(broker, command, header, verdict.offset)
+            return _rewind(broker, conn, command, header, verdict.offset)
         if (redirect := _send_to_master(broker, command, header)) is not None:
             return redirect
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
@@ -193,9 +193,13 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     return answer(broker, conn, command, header, pull, code)
 
 
-def _rewind(broker: BrokerState, command: Command, header: PullMessage, diverges_at: int) -> bytes:
+def _rewind(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, diverges_at: int) -> bytes:
     """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
     offset = _resume_at(broker, header, header.queue_offset, diverges_at)
+    known, queue = broker.clients.consumers.get(header.consumer_group), broker.store.find_queue(header.topic, header.queue_id)
+    if header.last_read and known is not None and known.broadcasting and queue is not None:
+        # The member drops its trail with this move, and has no commit either. Its next pull would be moved back once more.
+        conn.states[ConnectionHistory].note_given(queue, offset)
     if header.sys_flag & PULL_COMMIT_OFFSET:
         # The pull's own commit may be from the lost log too. If the consumer dies now, the next member must begin at the corrected offset.
         broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset)
