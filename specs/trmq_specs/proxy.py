@@ -13,7 +13,7 @@ closed when the master changes. So the client's own retry finds the new master (
 - A send while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
 - A send that meets a master which stops without a hand-over (`handOverDrainMs=0`). Its refusals can use up the tries.
 - A request that a master had read when its machine died, if that broker is the next master too. The request runs into its timeout.
-- A pull at a slave while a name server still lists the dead master. After a silent death in a manual group, that lasts two minutes.
+- A pull at a slave while a name server still lists the dead master. After a silent death in a manual group, that lasts 20 s.
 - The same ports after all name servers have lost their disks while no proxy ran, unless the groups have names such as `broker-a`.
 - The same ports at once, if two proxies give one number to two new groups and a write of one takes over 50 ms longer.
 - That a port refuses another group's broker which has taken over an address and has not registered yet.
