@@ -68,7 +68,7 @@ class ConfigRequests:
             return
         entry = RosterEntry(cluster) if stored is None else RosterEntry.decode(stored)
         if self._registry.master_address(name) is not None:  # the group takes sends, so it is no longer known to be empty
-            entry = RosterEntry(cluster, self._registered_topics(name), entry.unfinished or None)
+            entry = RosterEntry(cluster, self._registered_topics(name), entry.unfinished or None, entry.state_version)
         for text in entry.texts():
             with suppress(RemoteProtocolError):  # a full table must not keep a broker out of the routes
                 if text != stored:

@@ -34,7 +34,8 @@ def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str
         disks = [(report.info, disk_problem(report.runtime, report.config)) for report in mine]
         problems += [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
-        if warnings := setup_warnings(mine):
+        missed = [report.runtime["haMissedMaster"] for report in mine if "haMissedMaster" in report.runtime]
+        if warnings := missed + setup_warnings(mine):
             group["warnings"] = warnings
         if controllers and name in controllers:
             group["controller"] = describe_controller(name, controllers[name])

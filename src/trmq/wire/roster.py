@@ -27,6 +27,8 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """Each topic with the number of its queues that take sends. None if they are unknown."""
     unfinished: bool | None = None
     """True: a master has last seen messages that an application still has to get. False: it had none at its clean stop. None: unknown."""
+    state_version: int = 0
+    """That of a manual group's last master. Each promotion raises it."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()

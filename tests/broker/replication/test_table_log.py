@@ -15,6 +15,7 @@ from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.service import Broker
 from trmq.broker.table_log.change_recorder import ChangeRecorder
 from trmq.broker.tables.topics import queues
+from trmq.survey.cluster import survey
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 
@@ -168,3 +169,16 @@ async def test_a_slave_that_has_returned_without_copying_the_tables_names_no_tim
         slave = await two.slave()
         await trio.sleep(2)
         assert "UTC" not in slave.group_file.lost_by_promotion
+
+
+@pytest.mark.parametrize(("returns", "warns"), [("a", True), ("a1", False)])
+async def test_a_master_warns_if_another_has_led_while_it_was_down(autojump_clock, caplog, returns, warns):
+    async with pair() as two, two.lab.connect() as mq:
+        await promote(two, "restart")
+        two.lab.crash("a1")
+        await trio.sleep(1)
+        await two.lab.start_broker(returns, broker_name="a", broker_role="ASYNC_MASTER")
+        await trio.sleep(40)
+        assert caplog.text.count("another master has led a") == warns
+        (group,) = await survey(mq, "a")
+        assert ("another master has led a" in str(group.get("warnings"))) == warns

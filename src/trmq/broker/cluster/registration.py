@@ -214,6 +214,8 @@ class Registration:
         """A name server has accepted a registration, of all topics or of changed ones."""
         self.has_unfinished: bool | None = None
         """Whether this master's last look has found unfinished messages. None before the first result."""
+        self.missed_master = ""
+        """A warning, if the roster has shown that another master has led the group without this store."""
         self.former_name = last_led_group(host)
         """The brokerName of this store before the start, if it was a master's."""
         self.replaced = False
@@ -234,6 +236,7 @@ class Registration:
         self.config, self.replaced, self._registering = config, False, trio.CancelScope()
         self.expiry_ms = None
         self.has_unfinished = None
+        self.missed_master = ""
         for link in self.links:
             link.lost()
 

@@ -95,6 +95,8 @@ async def _write(broker: BrokerState, address: str, is_empty: bool) -> None:
         if answer.code not in (ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND):
             return
         stored = answer.ext.get("value")
+        if stored is not None:
+            _warn_of_missed_master(broker, RosterEntry.decode(stored))
         for text in _entry(broker, stored, is_empty).texts():
             if text == stored or (await ask(RequestCode.PUT_KV_CONFIG, place | {"value": text})).code == ResponseCode.SUCCESS:
                 break
@@ -105,6 +107,17 @@ async def _write(broker: BrokerState, address: str, is_empty: bool) -> None:
         logger.debug("the list of broker groups at name server %s is not updated: %s", address, error)
 
 
+def _warn_of_missed_master(broker: BrokerState, stored: RosterEntry) -> None:
+    """This master died, its slave was promoted and died too, and this one has started in its old role. Its store shows none of that."""
+    registration = broker.registration
+    if broker.failover is None and stored.state_version > broker.topics.version.state_version and not registration.missed_master:
+        registration.missed_master = (
+            f"another master has led {broker.config.broker_name} meanwhile, and this one lacks the messages and changes of that time: "
+            "repeat such changes of users, rights, topics, groups and settings, and such purges"
+        )
+        logger.warning("%s", registration.missed_master)
+
+
 def _entry(broker: BrokerState, stored: str | None, is_empty: bool) -> RosterEntry:
     topics = None
     if len(broker.topics.table) <= TOPICS_MAX:
@@ -113,7 +126,8 @@ def _entry(broker: BrokerState, stored: str | None, is_empty: bool) -> RosterEnt
     unfinished = broker.registration.has_unfinished
     if unfinished is None and stored is not None:  # what the previous master has seen holds until this one knows better
         unfinished = RosterEntry.decode(stored).unfinished
-    return RosterEntry(broker.config.broker_cluster_name, topics, False if is_empty else unfinished or None)
+    state_version = broker.topics.version.state_version if broker.failover is None else 0
+    return RosterEntry(broker.config.broker_cluster_name, topics, False if is_empty else unfinished or None, state_version)
 
 
 async def _look(broker: BrokerState, *, opens_queues: bool) -> bool | None:

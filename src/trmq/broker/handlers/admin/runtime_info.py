@@ -43,6 +43,8 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
         table |= broker.failover.report() | late_log.report(broker)
     if broker.duplicates is not None:
         table |= broker.duplicates.report()
+    if broker.registration.missed_master:
+        table["haMissedMaster"] = broker.registration.missed_master
     if broker.zone:
         table["trmqZone"] = broker.zone
     if not broker.is_slave:
