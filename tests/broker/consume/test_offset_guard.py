@@ -243,6 +243,44 @@ async def test_a_broadcasting_member_without_a_trail_goes_back_once_after_a_loss
         assert bodies(await restarted.pull(offset=6, **WAITS)) == [b"new3"]
 
 
+@pytest.mark.parametrize("stored", [1, 4])
+async def test_a_filter_gives_no_bound_for_what_a_broadcasting_member_has_not_handled(autojump_clock, monkeypatch, stored):
+    monkeypatch.setattr("trmq.broker.handlers.consume.pull.FETCHED_MAX", 1)
+    async with promoted(common=3, lost=2, stored=stored) as (_, client):
+        await client.heartbeat(topics={"T": "rare"}, model="BROADCASTING")
+        answer = await client.pull(offset=5, subscription="rare", **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
+
+
+@pytest.mark.parametrize("last_joins", [True, False])
+async def test_a_broadcasting_member_stays_after_a_planned_switch_and_back(autojump_clock, last_joins):
+    async with pair() as two:
+        first, second = two.lab.brokers["a"], two.lab.brokers["a1"]
+        await put(await two.client())
+        await first.change_role("SLAVE", 2)
+        await second.change_role("SYNC_MASTER")
+        await trio.sleep(15)
+        await put(await two.client("a1"))
+        await second.change_role("SLAVE", 1)
+        if not last_joins:
+            two.lab.crash("a1")
+        await first.change_role("ASYNC_MASTER")
+        await trio.sleep(15)
+        client = await two.client()
+        await put(client, b"next")
+        await client.heartbeat(model="BROADCASTING")
+        assert bodies(await client.pull(offset=2, **WAITS)) == [b"next"]
+
+
+async def test_a_former_master_that_has_cut_its_tail_does_not_deny_the_loss(autojump_clock):
+    async with promoted(common=3, lost=2, stored=4) as (two, client):
+        former = await two.master(broker_role="SLAVE", broker_id=2)
+        await trio.sleep(15)
+        assert former.replication.link_is_up
+        await client.heartbeat(model="BROADCASTING")
+        assert (await client.pull(offset=5, **WAITS)).code == MOVED
+
+
 # --- an empty broker, and pulls that do not wait
 
 

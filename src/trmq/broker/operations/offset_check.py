@@ -146,6 +146,9 @@ def check_offset(
         took_over=guard.takeover_phy > 0,
         deleted_here=topic in broker.deleted.seen,
     )
+    if facts.broadcasting and facts.log_diverged and not facts.deleted_here:
+        # No commit shows how far this member has come since. It would go back to a planned change of roles that has lost nothing.
+        change = change._replace(phy=max(change.phy, min(broker.identity.whole_below, broker.store.max_phy)))
 
     index = NOTHING_READ
     while isinstance(verdict := judge_offset(facts, index), Lookup):

@@ -14,7 +14,7 @@ from __future__ import annotations
 import trio
 
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.identity import CLEAN, DOUBT_MS
+from trmq.broker.tables.identity import CLEAN, DOUBT_MS, NO_LOSS
 
 
 def doubt_as_master(broker: BrokerState) -> None:
@@ -35,6 +35,7 @@ def doubt_as_master(broker: BrokerState) -> None:
         may_lack_messages = identity.may_lack_records(broker.host, broker.last_stop)
         is_new_store = broker.last_stop == "new" and not identity.succeeds_another_master
     broker.holders.log_may_lack_acks = may_lack_messages
+    is_plain_promotion = failover is None and identity.role == "SLAVE" and not identity.has_loss_at(end)
 
     # Also true after a clean restart soon after a loss: the consumers of the lost log may not have returned yet.
     recent_loss = identity.record_divergence(
@@ -46,6 +47,7 @@ def doubt_as_master(broker: BrokerState) -> None:
         # The saved point is below `end` after a restart or a second loss. Consumers of the first lost log must go back that far.
         guard.diverges_at = identity.parted_at
         guard.takeover_phy = end
+        guard.promoted_at = end if is_plain_promotion and identity.whole_below == end else None
     elif guard.may_have_diverged:
         # No loss is known. But while this broker was down, its slave may have been the master, served consumers, and died too. Or this
         # empty store replaces a lost disk. The store shows neither, so the broker doubts the consumers that are older than its start.
@@ -71,6 +73,12 @@ def told_to_slaves(broker: BrokerState) -> int | None:
     """The point for the answer to a JOIN. None if this master only suspects a loss, or if the period is over."""
     guard = broker.offsets.guard
     return guard.diverges_at if guard.knows_of_loss and broker.now_ms() - broker.identity.parted_ms < DOUBT_MS else None
+
+
+def former_master_joined(broker: BrokerState, end: int) -> None:
+    """Call this when the former master follows with all that it has ever stored, up to `end`."""
+    if end == broker.offsets.guard.promoted_at:
+        broker.identity.whole_below = NO_LOSS
 
 
 def slave_has_another_log(broker: BrokerState) -> None:

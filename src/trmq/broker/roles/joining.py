@@ -49,6 +49,11 @@ class Joining:
         self.log_id = broker.identity.log_id
         self.parted_at: int | None = None
         """The offset at which the master's log diverges from the previous master's."""
+        self.whole_below: int | None = None
+        """The master's `Identity.whole_below`, if it is above `parted_at`."""
+        identity = broker.identity
+        self._may_lack_records = identity.may_lack_records(broker.host, broker.last_stop) or identity.has_loss_at(broker.store.max_phy)
+        """A truncation ends the round. So this is False only in a former master's first round as a slave."""
         self.master_end = EVERYTHING
         """The end of the master's log when it was found, if that is known."""
         self._compared: Connection | None = None
@@ -126,7 +131,7 @@ class Joining:
             self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
-        self.parted_at, self.master_end = told.parted_at, told.max_offset
+        self.parted_at, self.whole_below, self.master_end = told.parted_at, told.whole_below, told.max_offset
         await self._compare_start(told.min_offset, told.lacks_from)
         config = self._broker.config  # epochs say more; and a log that began with the last file lacks records that nobody has deleted
         self.log_id = "" if config.elects or config.sync_from_last_file else told.log_id
@@ -173,6 +178,8 @@ class Joining:
         broker = self._broker
         address = broker.registration.broker_addr or broker.public_address
         join = join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
+        if self.rules.was_master and not self._may_lack_records and not broker.config.elects:
+            join = replace(join, is_whole=True)
         may_have_a_tail = self.rules.was_master or broker.config.elects
         return join if may_have_a_tail else replace(join, log_id=self.log_id or None)
 

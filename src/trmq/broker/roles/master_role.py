@@ -21,6 +21,7 @@ from trmq.broker.state import BrokerState, Handler, RoleHandlers
 from trmq.broker.table_log.change_recorder import ChangeRecorder
 from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables import offsets
+from trmq.broker.tables.identity import NO_LOSS
 from trmq.config import BrokerConfig
 from trmq.errors import TrmqError
 from trmq.remoting.lookup import ips_of
@@ -200,6 +201,8 @@ class MasterRole:
             nursery.start_soon(self._log_copied, deadline)
             nursery.start_soon(self._replication.tables_copied, (offsets.PATH, delay.PATH), HAND_OVER_S)
         await self._log_copied(deadline)  # a send that was under way may have been stored and answered meanwhile
+        if broker.rounds.closes_store and broker.identity.whole_below == NO_LOSS:  # a JOIN has shown that after the role was saved
+            await broker.note_role(changed=True)
 
     async def _log_copied(self, deadline: float) -> None:
         """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""

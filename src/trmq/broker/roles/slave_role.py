@@ -229,7 +229,7 @@ class SlaveRole:
 
     async def _note_role(self) -> None:
         async with self._noting:
-            news = self._broker.identity.copy_divergence(self._joining.parted_at, self._broker.now_ms())
+            news = self._broker.identity.copy_divergence(self._joining.parted_at, self._broker.now_ms(), self._joining.whole_below)
             doubt_as_slave(self._broker)
             if self._broker.identity.log_id != self._joining.log_id:
                 self._broker.identity.log_id, news = self._joining.log_id, True

@@ -12,7 +12,7 @@ the log offset up to which both histories are equal. The master checks consumers
 that may have read the lost log. The *doubt period* says how long slaves check too, and how long a restart or a failover keeps the point.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
-     "bootId": …, "partedAt": 8192, "partedMs": …, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
+     "bootId": …, "partedAt": 8192, "partedMs": …, "wholeBelow": 8192, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
 
 The names of the fields are stored, so they stay: "parted" means diverged, and "stood back" means demoted.
 """
@@ -38,6 +38,8 @@ DOUBT_MS = 600_000
 """The doubt period. Clients look for a new master every 30 s, but some are offline for longer."""
 EMPTY_DOUBT_MS = 60_000
 """The doubt period of a new store. Most new stores replace no older one, so a restart should not affect their consumers for long."""
+NO_LOSS = 1 << 62
+"""Beyond all log offsets."""
 
 
 class Identity(Body):
@@ -60,6 +62,8 @@ class Identity(Body):
     """The divergence point. Within the doubt period, neither a restart nor another failover raises it."""
     parted_ms: int = 0
     """The wall time at which the doubt period began; 0 if there is no divergence point."""
+    whole_below: int = 0
+    """The divergence point without the promotions that are known to have lost nothing, or `NO_LOSS`. It counts for broadcasting members."""
     began_empty: bool = False
     """The divergence point was noted when the store was created. An earlier log may have been lost with its disk, but consumers that
     started later have read only this log."""
@@ -110,6 +114,7 @@ class Identity(Body):
             boot_id=boot_id,
             parted_at=self.parted_at,
             parted_ms=self.parted_ms,
+            whole_below=self.whole_below,
             began_empty=self.began_empty,
             catches_up=self.catches_up,
             log_id=self.log_id,
@@ -124,7 +129,11 @@ class Identity(Body):
         may_have_lost_power = last_stop not in CLEAN and may_have_rebooted
         return self.succeeds_another_master or is_new_store or may_have_lost_power
 
-    def copy_divergence(self, parted_at: int | None, now_ms: int) -> bool:
+    def has_loss_at(self, end: int) -> bool:
+        """Whether a log that ends at `end` may have lost records, and has stored none since."""
+        return bool(self.parted_ms) and not self.began_empty and max(self.parted_at, self.whole_below) == end
+
+    def copy_divergence(self, parted_at: int | None, now_ms: int, whole_below: int | None = None) -> bool:
         """For a slave: take the master's divergence point, or None if it has none. Returns whether the file must be written.
 
         The master may die before the consumers of the lost log have reconnected. This slave then succeeds it, and must still check them."""
@@ -132,6 +141,7 @@ class Identity(Body):
             return False
         # The period starts again even at the same offset: the master may have had a second loss, which keeps the point of the first.
         self.parted_at = parted_at or 0
+        self.whole_below = 0 if parted_at is None else whole_below or parted_at
         self.parted_ms = 0 if parted_at is None else now_ms
         self.began_empty = False
         return True
@@ -151,6 +161,7 @@ class Identity(Body):
         # A second loss soon after the first. With the later point, a consumer of the first lost log would skip the messages in between.
         keeps_earlier_point = in_doubt_period or ended_in_doubt_period
         self.parted_at = min(self.parted_at, end) if keeps_earlier_point else end
+        self.whole_below = min(self.whole_below, end) if keeps_earlier_point else end
         self.parted_ms = now
         self.began_empty = is_new
         return True

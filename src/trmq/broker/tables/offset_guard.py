@@ -136,6 +136,8 @@ class OffsetGuard:
         """The divergence point: both logs are equal below this log offset."""
         self.takeover_phy = 0
         """A master that may have lost messages wrote the records from this log offset on itself. 0 on other brokers."""
+        self.promoted_at: int | None = None
+        """The log's end at this slave's promotion, if no earlier loss is in doubt. The former master may show that its log ended there."""
         self.started_ms = 0
         """When this master started, if it only suspects a loss. Else 0: a known loss makes no exception for newer consumers."""
         self.store_created_ms = 0

@@ -24,6 +24,8 @@ class Join(Header):
     sync_from_last_file: bool = False
     log_id: str | None = None
     wants_copy: bool | None = None
+    is_whole: bool | None = None
+    """This was the master of a manual group, and its log has lost nothing since."""
 
 
 class JoinResponse(Header):
@@ -44,6 +46,8 @@ class JoinResponse(Header):
     log_id: str = ""
     lacks_from: Int64 | None = None
     may_copy: bool | None = None
+    whole_below: Int64 | None = None
+    """`parted_at` without the promotions that have lost nothing, if that is higher."""
 
 
 class MetadataChanged(Header):

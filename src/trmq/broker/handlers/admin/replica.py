@@ -12,7 +12,7 @@ from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.cluster.join_protocol import answer_join, identity_of
 from trmq.broker.operations.cold import waits_for_the_disk
-from trmq.broker.operations.parting import slave_has_another_log, told_to_slaves
+from trmq.broker.operations.parting import former_master_joined, slave_has_another_log, told_to_slaves
 from trmq.broker.operations.role_change import request_change
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError
@@ -38,9 +38,13 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     answer = answer_join(master.sessions, header, conn.peer[0], master.refuse, log_id, lacks_from)
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
+        if header.is_whole:
+            former_master_joined(broker, header.max_offset)
     elif answer.verdict in ("longer", "diverged"):
         slave_has_another_log(broker)
     parted_at = told_to_slaves(broker)
+    if parted_at is not None and broker.identity.whole_below > parted_at:
+        answer = replace(answer, whole_below=broker.identity.whole_below)
     return encode_response(command, ResponseCode.SUCCESS, replace(answer, parted_at=parted_at, ha_address=broker.registration.ha_address))
 
 

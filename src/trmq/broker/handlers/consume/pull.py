@@ -169,7 +169,7 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
         conn.states[ConnectionHistory].note_trail_group(header.consumer_group)
     if (trail or in_doubt(broker, header.topic)) and (verdict := changed_for_pull(broker, conn, command, header)) is not None:
         if not isinstance(verdict, AskMaster):
-            return _rewind(broker, conn, command, header, verdict.offset)
+            return _rewind(broker, conn, command, header, subscription, verdict.offset)
         if (redirect := _send_to_master(broker, command, header)) is not None:
             return redirect
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
@@ -193,9 +193,11 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     return answer(broker, conn, command, header, pull, code)
 
 
-def _rewind(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, diverges_at: int) -> bytes:
+def _rewind(
+    broker: BrokerState, conn: Connection, command: Command, header: PullMessage, subscription: Subscription, diverges_at: int
+) -> bytes:
     """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
-    offset = _resume_at(broker, header, header.queue_offset, diverges_at)
+    offset = _resume_at(broker, header, header.queue_offset, diverges_at, subscription)
     known, queue = broker.clients.consumers.get(header.consumer_group), broker.store.find_queue(header.topic, header.queue_id)
     if header.last_read and known is not None and known.broadcasting and queue is not None:
         # The member drops its trail with this move, and has no commit either. Its next pull would be moved back once more.
@@ -371,7 +373,8 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         return pull, EMPTY
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
         # The offset is beyond the queue's end. If the consumer has read a log that is lost, a move to the end would skip the new messages.
-        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed_beyond_the_end(broker, header, pull.max_offset)))
+        changed = changed_beyond_the_end(broker, header, pull.max_offset)
+        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed, subscription))
     return pull, code_of(pull, offset)
 
 
@@ -403,14 +406,17 @@ def _look_in_turn(
     return pull, code
 
 
-def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None) -> int:
+def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None, subscription: Subscription | None = None) -> int:
+    """A move after the deletion of a topic needs no `subscription`, because the fetched messages are deleted too."""
     queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None:
         return 0
     first = broker.compaction.min_offset(header.topic, header.queue_id)
     finished, known = finished_by(broker, header), broker.clients.consumers.get(header.consumer_group)
     if finished is None and header.last_read is None and known is not None and known.broadcasting:
-        finished = max(0, offset - FETCHED_MAX)
+        # A filter may have skipped any number of offsets since the oldest unhandled message.
+        has_filter = subscription is not None and subscription.filter is not None
+        finished = 0 if has_filter else max(0, offset - FETCHED_MAX)
     return resume_at(offset, first, queue.max_offset, changed, finished)
 
 
