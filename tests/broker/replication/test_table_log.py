@@ -14,6 +14,7 @@ from broker.secured import DENIED, ROOT, SECURED, grant, member, signing, user
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.service import Broker
 from trmq.broker.table_log.change_recorder import ChangeRecorder
+from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables.topics import queues
 from trmq.survey.cluster import survey
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -182,3 +183,17 @@ async def test_a_master_warns_if_another_has_led_while_it_was_down(autojump_cloc
         assert caplog.text.count("another master has led a") == warns
         (group,) = await survey(mq, "a")
         assert ("another master has led a" in str(group.get("warnings"))) == warns
+
+
+async def test_a_slave_shows_the_record_of_a_user_only_to_a_super_user(autojump_clock):
+    async with pair(slave=SECURED, **SECURED) as two:
+        master = two.lab.brokers["a"]
+        place = {"offset": str(master.store.max_phy), "topic": "T"}
+        await member(two.lab, "shop", "Topic:* All", "Group:* All")
+        await trio.sleep(1)
+        root, shop = await signing(two.lab, ROOT, "a1"), await signing(two.lab, user("shop"), "a1")
+        record = bytes((await root.ask(RequestCode.VIEW_MESSAGE_BY_ID, place)).body)
+        assert b"shop" in record
+        assert b"shop-secret" not in record
+        assert not (await shop.ask(RequestCode.VIEW_MESSAGE_BY_ID, place)).body
+        assert (await shop.pull(log_topic(master.config))).code == DENIED
