@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from trmq.route import capacity
 from trmq.route.registry import Registry
 from trmq.route.values import BrokerMember, Notice, Registered
 from trmq.route.views import keep_zone
+from trmq.route.watch import LivenessWatch
 from trmq.wire.bodies.route import DataVersion, QueueData, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.fastjson import run
 
@@ -406,3 +408,18 @@ def test_a_route_has_javas_order_whoever_registers_first(expected: list[str], ba
     route = registry.route("T")
     assert route is not None
     assert [queue.broker_name for queue in route.queue_datas] == expected
+
+
+async def test_a_paused_name_server_reads_the_waiting_heartbeats_before_it_drops_brokers(autojump_clock) -> None:
+    registry = Registry()
+    for member in MASTER, SLAVE:
+        registry.register(member, FULL, trio.current_time(), timeout=20)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(LivenessWatch(registry, lambda notices: None).run)
+        await trio.sleep(1)
+        autojump_clock.jump(25)
+        await trio.sleep(0.01)
+        registry.heartbeat(MASTER.cluster, MASTER.address, trio.current_time())
+        await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    assert addresses(registry) == {"b": {0: "m:1"}}

@@ -16,9 +16,12 @@ from trmq.broker.service import Broker
 from trmq.broker.table_log.change_recorder import ChangeRecorder
 from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables.topics import queues
+from trmq.replica.slave import Slave
+from trmq.route.registry import Registry
 from trmq.survey.cluster import survey
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
+from trmq.wire.headers.replica import MetadataChanged
 
 WAYS = pytest.mark.parametrize("way", ["command", "restart"])
 
@@ -197,3 +200,55 @@ async def test_a_slave_shows_the_record_of_a_user_only_to_a_super_user(autojump_
         assert b"shop-secret" not in record
         assert not (await shop.ask(RequestCode.VIEW_MESSAGE_BY_ID, place)).body
         assert (await shop.pull(log_topic(master.config))).code == DENIED
+
+
+async def test_a_master_that_sends_heartbeats_registers_no_table_without_its_topics(autojump_clock, monkeypatch):
+    """With deleteTopicWithBrokerRegistration, Apache's name server would remove their routes."""
+    register, has_topic = Registry.register, set()
+
+    def watched(self, broker, body, *args, **kwargs):
+        if (broker.broker_name, broker.broker_id) == ("a", 0):
+            has_topic.add("T" in body.topic_config_table)
+        return register(self, broker, body, *args, **kwargs)
+
+    async with pair(slaves=0) as two:
+        await define(await two.client())
+        await trio.sleep(1)
+        monkeypatch.setattr(Registry, "register", watched)
+        await two.slave()
+        await trio.sleep(40)
+        assert has_topic == {True}
+
+
+async def test_the_notice_of_a_replaced_master_says_nothing_of_the_present_log(autojump_clock):
+    async with pair(slaves=2) as two:
+        former, slave = two.lab.brokers["a"], two.lab.brokers["a2"]
+        await put(await two.client())
+        await trio.sleep(1)
+        (conn,) = (conn for conn in former.replication.joined if conn.peer[0] == two.lab.world.host("broker-a2").ip)
+        former.registration.on_replaced(two.lab.address("a1"))
+        await trio.sleep(1)
+        await two.lab.brokers["a1"].change_role("ASYNC_MASTER")
+        await trio.sleep(40)
+        assert slave.replication.report()["haMaster"] == two.lab.address("a1")
+        await conn.request(RequestCode.TRMQ_METADATA_CHANGED, MetadataChanged(former.topics.path, 1 << 30), timeout=5)
+        assert "bytes" not in slave.group_file.lost_by_promotion
+
+
+async def test_an_old_record_does_not_undo_a_whole_copy_after_a_reconnect(autojump_clock, monkeypatch):
+    async with pair(broker_role="ASYNC_MASTER") as two:
+        master, slave = two.lab.brokers["a"], two.lab.brokers["a1"]
+        await put(await two.client())
+        await trio.sleep(10)
+        with monkeypatch.context() as lagging:
+            lagging.setattr(Slave, "_append", lambda *_: trio.sleep_forever())
+            master.topics.update(queues("U", 5))
+            lagging.setattr(ChangeRecorder, "_append", lambda *_: None)  # the newer record never arrives
+            master.topics.update(queues("U", 6))
+            await trio.sleep(3)
+        assert slave.topics.table["U"].write_queue_nums == 6
+        stop_whole_copies(monkeypatch)
+        slave.replication.slave.reconnect()
+        await trio.sleep(10)
+        assert slave.store.max_phy == master.store.max_phy
+        assert slave.topics.table["U"].write_queue_nums == 6
