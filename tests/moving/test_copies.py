@@ -7,9 +7,13 @@ from client.lab import take
 from moving.steps import DAY_S, OLD, drain, timer_keys, two_groups
 from trmq.broker.tables import attributes
 from trmq.cli.tools.ha_cluster import forget_group
+from trmq.client.send.sender import Sender
+from trmq.client.values.messages import Message
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
+from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELIVER_MS, UNIQ_KEY, encode_properties
 from trmq.moving import Session, add_group, timers, undo_drain
-from trmq.wire.recall import MOVED_TIMERS
+from trmq.wire.codes import RequestCode
+from trmq.wire.recall import MOVED_TIMERS, RecallHandle
 from trmq_lab.moving_shop import Lines
 
 pytestmark = pytest.mark.slow
@@ -34,6 +38,27 @@ async def test_the_recall_of_a_copied_timer_is_refused(autojump_clock, monkeypat
         await die_before_the_recall(mq, monkeypatch)
         with pytest.raises(RemoteRefused, match="recall failed"):
             await producer.recall(sent)
+
+
+@pytest.mark.parametrize("prefix", ["", "orders+"])
+async def test_a_recall_that_is_sent_as_a_message_is_refused_only_for_a_moved_timer(autojump_clock, prefix):
+    async with two_groups() as (lab, mq, producer):
+
+        async def cancel(sent):
+            handle, instance = RecallHandle.decode(sent.recall_handle), mq.admin._instance
+            properties = {
+                UNIQ_KEY: instance.new_key(),
+                TIMER_DEL_UNIQKEY: prefix + handle.unique_key,
+                TIMER_DELIVER_MS: str(handle.out_ms + 1),
+            }
+            message = Message("orders", b"0", properties[UNIQ_KEY], encode_properties(properties).decode())
+            await instance.ask(lab.address("a"), RequestCode.SEND_MESSAGE_V2, Sender(instance, "shop").fields(message, OLD, 0), b"0")
+
+        near, moved = [await producer.send("orders", b"x", queue=OLD, delay=delay) for delay in (50, DAY_S)]
+        await drain(mq, seconds=5)
+        await cancel(near)
+        with pytest.raises(RemoteRefused, match="has moved the message"):
+            await cancel(moved)
 
 
 async def test_a_timer_that_is_recalled_just_before_its_move_is_not_copied(autojump_clock, monkeypatch):

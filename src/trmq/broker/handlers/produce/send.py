@@ -38,6 +38,7 @@ import msgspec
 from trmq.broker.compaction.writer import check_fits_a_snapshot
 from trmq.broker.dedup.recent_keys import has_window, key_hash
 from trmq.broker.handlers.produce.fast_paths import FastPath, fast_path_for
+from trmq.broker.handlers.produce.moved_timers import check_sent_recall
 from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.produce.static_send import send_logical
 from trmq.broker.state import BrokerState
@@ -72,6 +73,7 @@ from trmq.message import (
     RETRY_PREFIX,
     SHARDING_KEY,
     TAGS,
+    TIMER_DEL_UNIQKEY,
     TIMERS,
     TRANSACTION_MASK,
     UNIQ_KEY,
@@ -92,6 +94,7 @@ from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.names import INNER_PRODUCER_GROUP, check_topic
+from trmq.wire.recall import MOVED_TIMERS
 
 NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
 """Like the rare ones, these properties of a batch are not copied to its messages. Java gives the batch a UNIQ_KEY too."""
@@ -349,6 +352,8 @@ def _send_general(
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born = header.born_timestamp, conn.born_host
     request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    if TIMER_DEL_UNIQKEY in properties and MOVED_TIMERS in config.attributes:
+        check_sent_recall(broker, command, request)
     return _store_request(broker, command, request, RetryCopyAnswer if is_retry_copy else SendAnswer)
 
 

@@ -8,30 +8,25 @@ from __future__ import annotations
 import msgspec
 
 from trmq.broker.dedup.recent_keys import key_hash
+from trmq.broker.handlers.produce.moved_timers import check_recall
 from trmq.broker.handlers.produce.send import check_replicas
-from trmq.broker.operations.detours import FOR_EVER
 from trmq.broker.state import BrokerState
 from trmq.broker.timers.admission import QUEUE
 from trmq.broker.write.pending_acks import Stored
 from trmq.broker.write.put_hooks import PutRequest
-from trmq.common.record import decode_record
 from trmq.errors import RemoteProtocolError
-from trmq.log.base.cold_reads import read_nowait
 from trmq.message import MSG_REGION, TAGS, TIMER_DEL_UNIQKEY, TIMER_DELIVER_MS, TIMER_OUT_MS, TIMER_TOPIC, UNIQ_KEY
 from trmq.remoting import Answer, Connection
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import RecallMessage
-from trmq.wire.limits import MOVED
 from trmq.wire.names import check_topic
-from trmq.wire.recall import CLOCK_STEPS, MovedTimers, RecallHandle, first_offset
+from trmq.wire.recall import CLOCK_STEPS, RecallHandle
 
 RECALL_TAG = "_RECALL_TAG_"
 ENGINE_FIELD, WHEEL_ENGINE = "E_T", "F"
 HANDLE_CHARS_MAX = 4096
-RECORDS_MAX, SEARCH_STEPS_MAX = 16, 4
-"""The limits of the search for a timer that may have moved."""
 RECALL_SHARE = 2
 """A broker that takes no more timers still takes a recall for each."""
 
@@ -49,8 +44,7 @@ class RecallAnswer(Stored, gc=False, eq=False):
 def recall(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """Store a record that cancels the timer when it is due. SUCCESS does not say that there is such a timer."""
     handle = _checked_handle(broker, command.header(RecallMessage))
-    if MOVED not in command.ext and _may_have_moved(broker, handle):
-        raise _failed(f"a drain of {handle.broker_name} has moved the message to another broker group: let its consumers ignore it")
+    check_recall(broker, command, handle)
     check_replicas(broker)
     key = f"{handle.topic}+{handle.unique_key}" if broker.config.append_topic_for_timer_delete_key else handle.unique_key
     properties = {TAGS: RECALL_TAG, TIMER_DEL_UNIQKEY: key, UNIQ_KEY: handle.unique_key}
@@ -84,19 +78,6 @@ def _checked_handle(broker: BrokerState, header: RecallMessage) -> RecallHandle:
     if not 0 < broker.timers.time_left_ms(handle) < config.timer_max_delay_sec * 1000 + 1:
         raise _failed("timestamp invalid: the message is due within a second, was delivered, or is beyond timerMaxDelaySec")
     return handle
-
-
-def _may_have_moved(broker: BrokerState, handle: RecallHandle) -> bool:
-    """Within the times of moved timers, the key index must show that this one is newer than the move. Raises `WouldBlock`."""
-    config = broker.topics.get(handle.topic)
-    moved = None if config is None else MovedTimers.of(config.attributes)
-    if moved is None or not moved.spans(handle.out_ms):
-        return False
-    search = broker.store.search(TIMER_TOPIC, handle.unique_key, RECORDS_MAX, 0, FOR_EVER)
-    read_nowait(broker.host.disk, lambda: any(search.step() for _ in range(SEARCH_STEPS_MAX)))
-    records = (decode_record(view, check_crc=False) for view in search.found)
-    timers = (one for one in records if one.properties.get(TIMER_OUT_MS) == str(handle.out_ms) and TIMER_DEL_UNIQKEY not in one.properties)
-    return min((first_offset(one) or 0 for one in timers), default=0) < moved.below
 
 
 def _failed(why: str, code: int = ResponseCode.ILLEGAL_OPERATION) -> RemoteProtocolError:
