@@ -7,7 +7,7 @@ import trmq
 from client.lab import running, take
 from trmq.client.admin.access import by_broker_group
 from trmq.errors import ConfigError, ConnectionLost, SendFailed
-from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups
+from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
 from trmq.wire.codes import RequestCode
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
@@ -191,3 +191,20 @@ async def test_a_group_that_would_allow_more_than_the_others_is_not_added(autoju
         await access["a"].delete_user("shop")
         with pytest.raises(ConfigError, match="only b has the users shop"):
             await add_group(Session(mq, Lines()), "b", like="a")
+
+
+async def test_no_drain_is_undone_for_a_group_that_has_missed_the_deletion_of_a_user(autojump_clock):
+    root = {"inner_client_authentication_credentials": '{"accessKey":"root","secretKey":"secret-1"}'}
+    async with running("open") as lab, lab.connect(credentials=trmq.Credentials("root", "secret-1")) as mq:
+        for name in "ab":
+            await lab.start_broker(name, authentication_enabled=True, authorization_enabled=True, **root)
+        await mq.admin.create_topic("orders")
+        await mq.admin.update_broker_config(lab.address("a"), {"announceWritable": "false"})
+        access = (await by_broker_group(mq.admin.access, None, "a"))["a"]
+        await access.create_user("shop", "secret-2")
+        with pytest.raises(ConfigError, match="only a has the users shop"):
+            await undo_drain(Session(mq, Lines()), ["a"])
+        assert "a" not in await homes(mq, "orders")
+        await access.delete_user("shop")
+        await undo_drain(Session(mq, Lines()), ["a"])
+        assert "a" in await homes(mq, "orders")

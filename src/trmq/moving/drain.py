@@ -29,6 +29,7 @@ from .readers import readers_of
 from .remains import BROADCASTS, DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
 from .routes import RouteChange, change_routes, check_order
 from .session import LOOK_S, Groups, Session, listed
+from .settings import check_access
 from .timers import PendingTimers
 
 MOVE_AFTER_S, MOVE_AFTER_MIN_S = 60.0, 10.0
@@ -76,7 +77,14 @@ async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | 
     async def plan(groups: Groups) -> RouteChange:
         return RouteChange(opened=names)
 
+    async def compare_access() -> None:
+        groups = await session.groups(names)
+        for closed in (groups[name] for name in names if not groups[name].is_open):
+            models = [one for one in _others(groups, names) if one.users_topics.keys() & closed.users_topics.keys()]
+            await check_access(closed, models, was_in_use=True)
+
     await session.check_names(names)
+    await session.patiently(compare_access)
     # The queues may be needed just because another group is down. Only a pause must reach that one too.
     everyone = list(await session.patiently(partial(session.groups, None if ordered is Ordered.pause else names)))
     await change_routes(session, everyone, plan, await check_order(session, everyone, plan, ordered), ordered)

@@ -47,10 +47,10 @@ def differences(new: BrokerGroup, models: Sequence[BrokerGroup]) -> Iterator[str
             yield f"warning: {key} is {new.config[key]} in {new.name}, but {other.config[key]} in {other.name}"
 
 
-async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_in_use: bool = False) -> None:
     """Raises `ConfigError` if the new group would refuse the applications, or allow them more than the others do.
 
-    No broker tells a password, so users cannot be copied."""
+    No broker tells a password, so users cannot be copied. A group that `was_in_use` may lack those that the others' files make."""
     for key in AUTHENTICATION, AUTHORIZATION:
         stricter = [model.name for model in models if "true" in (model.config.get(key), model.config.get("aclEnable"))]
         if stricter and new.config.get(key) == "false" and new.config.get("aclEnable") != "true":
@@ -65,6 +65,9 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
     if new.separates_routes and (extra := set(present).difference(await (await _access(new))._configured_users(), *wanted)):
         raise ConfigError(f"nothing was changed: only {new.name} has the users {listed(extra)}; delete them, or create them in all groups")
     for model, accounts in zip(guarded, wanted, strict=True):
+        if was_in_use and model.separates_routes:
+            for name in set(await (await _access(model))._configured_users()) - present.keys():
+                accounts.pop(name, None)
         if missing := accounts.keys() - present.keys():
             problem = f"lacks the users {listed(missing)}"
         elif unlike := [name for name in accounts if all(present[name] != theirs.get(name) for theirs in wanted)]:
