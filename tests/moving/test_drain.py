@@ -121,6 +121,28 @@ async def test_a_timer_from_before_a_correction_of_the_clock_keeps_its_delay_whe
         assert lab.brokers["b"].timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
 
 
+@pytest.mark.parametrize("skew_ms", [200_000, -200_000])
+async def test_no_timer_moves_while_the_clock_of_the_target_differs(autojump_clock, skew_ms):
+    async with two_groups() as (lab, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
+        lab.world.host("broker-b").clock.skew_ms = skew_ms
+        await trio.sleep(11)
+        assert "b, whose clock differs" in (await drain(mq, seconds=5))[0].last_status
+        assert await timer_keys(mq) == [("a", "far")]
+        lab.world.host("broker-b").clock.skew_ms = 0
+        assert (await drain(mq))[1]
+
+
+async def test_a_timer_is_not_early_at_a_target_whose_clock_is_a_little_ahead(autojump_clock):
+    async with two_groups() as (lab, mq, producer):
+        lab.world.host("broker-b").clock.skew_ms = 1800
+        await trio.sleep(11)
+        due_ms = lab.brokers["b"].now_ms() + DAY_S * 1000
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S)
+        assert (await drain(mq))[1]
+        assert lab.brokers["b"].timers.pending.earliest_ms > due_ms - 100
+
+
 async def test_a_timer_can_move_back_and_forth(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")

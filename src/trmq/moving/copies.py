@@ -9,6 +9,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Mapping, Sequence
 from functools import partial
+from types import MappingProxyType
 from typing import NamedTuple
 
 import trio
@@ -46,6 +47,8 @@ class Move(NamedTuple):
     peers: Sequence[BrokerGroup]
     lease: Lease
     absent: Sequence[str] = ()
+    leads_ms: Mapping[str, int] = MappingProxyType({})
+    """How far the clocks of the timers' targets are ahead of the source's."""
 
 
 def way_mark(origin: str) -> str:

@@ -19,6 +19,7 @@ from trmq.errors import ConfigError, TrmqError
 from trmq.message import CHECK_MAX_TOPIC, DLQ_PREFIX, RETRY_PREFIX, TIMER_TOPIC
 
 from .broker_group import BrokerGroup, Spans
+from .clocks import LEAD_MAX_MS, leads_ms
 from .copies import Move
 from .dead_letters import move_dead_letters, unmoved
 from .lease import lease_of
@@ -277,9 +278,15 @@ class Drain:
         homes = {topic: [one for one in others if one.takes(topic)] for topic in move.source.users_topics}
         far_ms = partial(self._far_ms, timers)
         far, on_moved = timers.far(homes, far_ms()), partial(self._count_moved, TIMERS)
+        leads = await leads_ms(move.source, others) if far else {}
+        if skewed := [name for name, ms in leads.items() if abs(ms) > LEAD_MAX_MS]:
+            homes = {topic: [one for one in takers if one.name not in skewed] for topic, takers in homes.items()}
+            far = timers.far(homes, far_ms())
         await timers.finish_moves(move, far, on_moved)
         await timers.end_recalls(move.source, far, self._session.report.say)
-        await timers.move(move, homes, far_ms, on_moved)
+        await timers.move(move._replace(leads_ms=leads), homes, far_ms, on_moved)
+        if skewed:
+            timers.obstacle = f"no timer moves to {listed(skewed)}, whose clock differs from that of {move.source.name}: synchronise them"
 
     def _far_ms(self, timers: PendingTimers) -> float:
         """The deliveries may be behind, or this machine's clock."""

@@ -215,7 +215,7 @@ async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGrou
     record = await _record_of(move.source, timer)
     asked = record.properties.get(names.TIMER_DELIVER_MS, "")
     due_ms = int(asked) if asked.isdecimal() and 0 < int(asked) - slot.out_ms <= SLOT_MS else slot.out_ms + SLOT_MS
-    due_ms += timer.later_ms
+    due_ms += timer.later_ms + max(0, move.leads_ms.get(target.name, 0))
     if not target.separates_routes:
         due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
     queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from math import ceil
 from typing import NamedTuple
@@ -19,10 +18,9 @@ from trmq.log.base.clock import JUMP_MS, Corrections, GroupClock, Step
 from trmq.remoting import RemotingClient, parse_address
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.bodies.route import KVTable
+from trmq.wire.clock import CLOCK_FIELD, wall_ms_of
 from trmq.wire.codes import RequestCode, ResponseCode
 
-CLOCK_FIELD = "trmqClock"
-"""With this field, GET_BROKER_RUNTIME_INFO answers only this key: a `Reading`."""
 NEAR_MS = 2000
 """A master prefers its own wall clock if it is this near to those that decide."""
 
@@ -100,7 +98,7 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
                 table = (await finished(decode_in_steps(answer.body, KVTable))).table
                 zero = Skew(-now_ms, ceil(took_s * 1000) - now_ms)  # of a clock that has answered 0
                 if CLOCK_FIELD not in table:
-                    wall = zero.plus(_wall_ms(table))
+                    wall = zero.plus(wall_ms_of(table))
                     peers[address] = Peer(Skew(wall.low_ms, wall.high_ms + 1000), None, None)
                 elif (told := msgspec.json.decode(table[CLOCK_FIELD], type=Reading)).broker_name == own.broker_name:
                     group = None if told.group_ms is None else zero.plus(told.group_ms)
@@ -110,9 +108,3 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
         for address in addresses:
             nursery.start_soon(ask, address)
     return [peer for address, peer in peers.items() if address != own.address]
-
-
-def _wall_ms(table: Mapping[str, str]) -> int:
-    """Apache's brokers and earlier releases tell their wall clock only as their start and the whole seconds since."""
-    days, hours, minutes, seconds = map(int, re.findall(r"-?\d+", table["runtime"].replace(",", "")))
-    return int(table["bootTimestamp"]) + (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000

@@ -1,0 +1,39 @@
+"""Compares the clocks of broker groups. The copy of a timer names a date, which the target reads by its own clock."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+import trio
+
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import KVTable
+from trmq.wire.clock import CLOCK_FIELD, wall_ms_of
+from trmq.wire.codes import RequestCode
+
+from .broker_group import BrokerGroup
+
+LEAD_MAX_MS = 2000
+"""If two clocks differ by more, one is wrong, and nobody can tell which."""
+
+
+async def leads_ms(source: BrokerGroup, targets: Iterable[BrokerGroup]) -> dict[str, int]:
+    """By name: how far a target's clock is surely ahead of the source's. Negative if it is surely behind."""
+    (own_low, own_high), found = await _bounds_ms(source), {}
+    for target in targets:
+        low, high = await _bounds_ms(target)
+        found[target.name] = round(max(0, low - own_high) + min(0, high - own_low))
+    return found
+
+
+async def _bounds_ms(broker: BrokerGroup) -> tuple[float, float]:
+    """Of the group's time minus Trio's."""
+    asked_at = trio.current_time()
+    table = decode_body((await broker.ask(RequestCode.GET_BROKER_RUNTIME_INFO, {CLOCK_FIELD: "true"})).body, KVTable).table
+    if CLOCK_FIELD in table:
+        reading = msgspec.json.decode(table[CLOCK_FIELD])
+        told_ms, precision_ms = reading["group_ms"] or reading["wall_ms"], 1
+    else:
+        told_ms, precision_ms = wall_ms_of(table), 1000
+    return told_ms - trio.current_time() * 1000, told_ms + precision_ms - asked_at * 1000

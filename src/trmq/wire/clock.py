@@ -1,0 +1,15 @@
+"""How a broker tells its time in the answer to GET_BROKER_RUNTIME_INFO."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+CLOCK_FIELD = "trmqClock"
+"""With this field, trmq's broker answers only this key: a `Reading` of `broker.clock.peers`, as JSON."""
+
+
+def wall_ms_of(table: Mapping[str, str]) -> int:
+    """Apache's brokers and earlier releases tell their wall clock only as their start and the whole seconds since."""
+    days, hours, minutes, seconds = map(int, re.findall(r"-?\d+", table["runtime"].replace(",", "")))
+    return int(table["bootTimestamp"]) + (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000
