@@ -212,4 +212,20 @@ async def test_a_moved_message_that_dies_again_is_a_new_dead_letter_and_moves_to
         await give_up(consumer)
         await undo_drain(Session(mq, Lines()), ["a"])
         await drain(mq, "b")
-        assert await resend_all(mq, "a") == ["already resent", "resent"]
+        assert sorted(await resend_all(mq, "a")) == ["already resent", "already resent", "resent"]
+
+
+async def test_an_original_is_not_resent_after_the_group_that_resent_its_copy_is_retired(autojump_clock):
+    async with two_groups() as (lab, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
+        await producer.send("orders", b"x", queue=OLD)
+        await give_up(consumer)
+        await drain(mq)
+        assert await resend_all(mq, "b") == ["resent"]
+        await take(consumer, 1)
+        await undo_drain(Session(mq, Lines()), ["a"])
+        assert (await drain(mq, "b"))[1]
+        lab.crash("b")
+        await trio.sleep(1)
+        await forget_group(mq, "b")
+        async with lab.connect("operator") as operator:
+            assert await resend_all(operator) == ["already resent"] * 2

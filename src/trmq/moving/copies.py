@@ -7,7 +7,7 @@ tell whether an interrupted drain has sent it already. All groups are asked, bec
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import NamedTuple
@@ -64,12 +64,16 @@ def _key_of(message: StoredMessage) -> str:
     return message.properties.get(names.UNIQ_KEY) or names.message_id(names.encode_host(message.store_host), message.phy_offset)
 
 
-async def has_copy(move: Move, original: StoredMessage, origin: str) -> bool:
-    """`origin` tells this message from all others with its id. A copy that is found is as safe as an acknowledged message."""
+async def has_copy(move: Move, original: StoredMessage, origin: str, counts: Callable[[StoredMessage], bool] | None = None) -> bool:
+    """`origin` tells this message from all others with its id. A copy that is found is as safe as an acknowledged message.
+
+    `counts` can rule out a copy that is outdated."""
     is_timer = original.topic == names.TIMER_TOPIC
 
     def is_copy(broker_name: str, message: StoredMessage) -> bool:
         """Or the copy's copy. Or the very original: a dead letter may return to the group that it came from."""
+        if counts is not None and not counts(message):
+            return False
         moved_from = message.properties.get(names.MOVED_FROM, "")
         return origin in (moved_from, place_of(broker_name, message)) or (is_timer and moved_from.endswith(way_mark(origin)))
 
@@ -88,10 +92,16 @@ async def has_copy(move: Move, original: StoredMessage, origin: str) -> bool:
 
 
 async def copy_once(
-    move: Move, target: BrokerGroup, queue: MessageQueue, original: StoredMessage, origin: str, added: Mapping[str, str]
+    move: Move,
+    target: BrokerGroup,
+    queue: MessageQueue,
+    original: StoredMessage,
+    origin: str,
+    added: Mapping[str, str],
+    counts: Callable[[StoredMessage], bool] | None = None,
 ) -> None:
     """The copy also gets the properties `added`."""
-    if await has_copy(move, original, origin):
+    if await has_copy(move, original, origin, counts):
         return
     await move.lease.hold()
     properties = {name: value for name, value in original.properties.items() if name not in NOT_COPIED}

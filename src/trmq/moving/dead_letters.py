@@ -60,6 +60,10 @@ async def _with_resend(source: BrokerGroup, letter: StoredMessage, original: Ori
     return original
 
 
+def _knows_of_resend(letter: StoredMessage) -> bool:
+    return bool(Original.of(letter.properties, letter.born_ms, "").resent_to)
+
+
 async def move_dead_letters(move: Move, target: BrokerGroup, letters: Spans, on_moved: Callable[[int], None]) -> None:
     source = move.source
     if letters and PROGRESS_GROUP not in (await source.tables.groups()).subscription_group_table:
@@ -72,8 +76,10 @@ async def move_dead_letters(move: Move, target: BrokerGroup, letters: Spans, on_
         # A dead letter that has never moved may have inherited the property from a moved timer, and shares it with others then.
         origin = (original.id != own_id and letter.properties.get(MOVED_FROM)) or place_of(source.name, letter)
         added = {DEAD_LETTER_ORIGINAL: original.encode(letter.born_ms)}
+        # A letter that was resent here may return to a group that has it from before. That one would be resent again.
+        counts = _knows_of_resend if original.resent_to else None
         with target.naming(f"a dead letter of {letter.topic}"):
-            await copy_once(move, target, MessageQueue(letter.topic, target.name, 0), letter, origin, added)
+            await copy_once(move, target, MessageQueue(letter.topic, target.name, 0), letter, origin, added, counts)
 
     for (topic, queue_id), span in letters.items():
         if topic not in target.topics:

@@ -33,7 +33,7 @@ from trmq.wire.fate import FOR_POPS
 from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.pop import RETRY_V2, real_topic
 
-from .key_query import KeyQuery
+from .key_query import UNCUT, KeyQuery
 from .results import QueueStats
 
 PAGE = 32
@@ -260,6 +260,15 @@ class DeadLetters:
                 query = KeyQuery(letter.message_id, unique=True, topic=topic)
                 if await query.any_is(original.is_resent_as, self._admin._groups, await self._admin.route(route_of)):
                     return topic
+        return await self._resent_in_drained_group(letter)
+
+    async def _resent_in_drained_group(self, letter: DeadLetter) -> str | None:
+        """The copy is gone with that broker group. But its drain has left a second dead letter, which names the copy's topic."""
+        with suppress(RouteNotFound):
+            route = await self._admin.route(letter.queue.topic)
+            for other in map(_original, await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)):
+                if other.id == _original(letter).id and other.resent_to:
+                    return other.resent_to
         return None
 
     async def _is_drained(self, letter: DeadLetter) -> bool:
