@@ -9,7 +9,7 @@ from moving.steps import OLD, drain, two_groups
 from trmq.client.consume import consumer_info
 from trmq.client.values.process_queue import ProcessQueue
 from trmq.errors import ConfigError
-from trmq.moving import readers
+from trmq.moving import Ordered, readers
 from trmq.wire.command import encode_response
 from trmq.wire.retention import UNTIL_READ
 
@@ -138,3 +138,34 @@ async def test_a_member_that_reports_nothing_at_first_is_asked_again(autojump_cl
         await trio.sleep(10)
         with pytest.raises(ConfigError, match="ordered topics orders"):
             await drain(mq)
+
+
+async def test_what_the_cleaner_keeps_for_a_filtered_group_is_lag_but_holds_no_pause(autojump_clock, monkeypatch):
+    monkeypatch.setattr(ProcessQueue, "commit_offset", 0)
+    async with two_groups() as (lab, mq, producer):
+        await mq.admin.create_topic("orders", queues=1, order=True, attributes={UNTIL_READ: "audit"})
+        await producer.send("orders", b"x", queue=OLD, tag="shipped")
+        async with mq.consumer("orders", group="audit", from_where="first", filter="paid"):
+            await trio.sleep(30)
+            assert await lab.brokers["a"].retention.held_from() < lab.brokers["a"].store.max_phy
+            assert await lag_of(mq, "audit") == 1
+            lines, _ = await drain(mq, ordered=Ordered.pause)
+        assert "sends to orders go on" in lines.said
+        assert lines.last_status.startswith("lag 1")
+
+
+@pytest.mark.parametrize("rule", [{}, {UNTIL_READ: "audit"}])
+async def test_a_drain_waits_for_a_group_that_is_reset_backwards_meanwhile(autojump_clock, rule):
+    async with two_groups() as (lab, mq, producer), trio.open_nursery() as nursery:
+
+        async def reset():
+            await trio.sleep(20)
+            await mq.admin.reset_offset("audit", "orders", to_ms=0)
+            lab.brokers["a"].offsets.commit("audit", "orders", 0, 1)  # of a consumer that does not know of the reset yet
+
+        await mq.admin.create_group("audit")
+        await mq.admin.create_topic("orders", queues=1, attributes=rule)
+        await producer.send("orders", b"x", queue=OLD)
+        lab.brokers["a"].offsets.commit("audit", "orders", 0, 1)
+        nursery.start_soon(reset)
+        assert (await drain(mq))[0].last_status.startswith("lag 1")

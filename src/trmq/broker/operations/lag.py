@@ -2,8 +2,8 @@
 
     lag = in flight (given to a consumer, not finished) + ready (waits for a consumer)
 
-Metrics, the diagnosis, a drain, trmq's commands and those of Apache all count here. A group that a topic's rule names has a lag there from
-the start, as it holds the cleaner back from the start.
+Metrics, the diagnosis, a drain, trmq's commands and those of Apache all count here. The lag of a group that a topic's rule names is
+exactly what the cleaner keeps for it (`kept_offset`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trmq.broker.clients.offset_watch import Unwanted
 from trmq.broker.clients.subscription import Subscription
 from trmq.broker.pop.progress import Place, Progress
 from trmq.broker.pop.search import YOUNG_BYTES
-from trmq.broker.retention.holding import reads_since_ms
+from trmq.broker.retention.holding import is_kept_for, kept_offset, reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import Queue
@@ -88,7 +88,8 @@ def _has_left(broker: BrokerState, group: str, topic: str) -> bool:
 def owed(broker: BrokerState, group: str, topic: str, queue: Queue) -> Owed:
     """It may read the disk for a group with a filter, or without an offset in the queue."""
     queue_id, end = queue.queue_id, queue.index.max_offset
-    committed = broker.offsets.query(group, topic, queue_id)
+    is_kept = is_kept_for(broker.topics, group, topic)
+    committed = kept_offset(broker.offsets, group, topic, queue_id) if is_kept else broker.offsets.query(group, topic, queue_id)
     first = broker.compaction.min_offset(topic, queue_id)
     oldest = min(end, max(first, _start(broker, group, topic, queue) if committed is None else committed))
     popped = broker.pops.table.get(Place(group, topic, queue_id))
@@ -97,7 +98,7 @@ def owed(broker: BrokerState, group: str, topic: str, queue: Queue) -> Owed:
         return Owed(oldest, unfetched, end, len(popped.leases) - due, due + end - unfetched, popped)
     unfetched = min(end, max(oldest, broker.offsets.query_pull(group, topic, queue_id) or 0))
     may_shrink = False
-    if oldest < unfetched and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
+    if oldest < unfetched and not is_kept and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
         oldest = min(unwanted.offsets.stop, unfetched)
         may_shrink = oldest < unfetched and not unwanted.is_whole and group in broker.clients.consumers
     return Owed(oldest, unfetched, end, unfetched - oldest, end - unfetched, None, may_shrink)

@@ -31,9 +31,20 @@ class Holder(NamedTuple):
 
 def reads_since_ms(topics: TopicTable, offsets: OffsetTable, group: str, topic: str) -> int | None:
     """Where a group without an offset starts, as `OffsetTable.since_ms`. A group that the rule names must not skip what was kept for it."""
+    return BEFORE_ALL_MS if is_kept_for(topics, group, topic) else offsets.since_ms(group, topic)
+
+
+def is_kept_for(topics: TopicTable, group: str, topic: str) -> bool:
     config = topics.get(topic)
-    is_named = config is not None and UNTIL_READ in config.attributes and group in RetentionRule.of(config.attributes).groups
-    return BEFORE_ALL_MS if is_named else offsets.since_ms(group, topic)
+    return config is not None and UNTIL_READ in config.attributes and group in RetentionRule.of(config.attributes).groups
+
+
+def kept_offset(offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
+    """From where a group needs a queue that is kept for it. The cleaner and the lag both ask here, and so the diagnosis and a drain.
+
+    A pending reset counts at once. A group without an offset has read nothing, and one that pops needs its lowest message without an ack.
+    A filter frees nothing before the commit: slaves do not know it, and the group may start again at its offset with another one."""
+    return offsets.query(group, topic, queue_id) or 0
 
 
 def first_needed(store: Store, topic: str, queue_id: int, offset: int = 0) -> int:
@@ -44,8 +55,8 @@ def first_needed(store: Store, topic: str, queue_id: int, offset: int = 0) -> in
 
 
 def first_unread(store: Store, offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
-    """A group without an offset has read nothing. The offset of a group that pops is its lowest message without an ack."""
-    return first_needed(store, topic, queue_id, offsets.query(group, topic, queue_id) or 0)
+    """The log offset for `kept_offset`."""
+    return first_needed(store, topic, queue_id, kept_offset(offsets, group, topic, queue_id))
 
 
 def queues_to_read(topics: TopicTable, offsets: OffsetTable, group: str, topic: str) -> Iterator[tuple[str, int]]:
