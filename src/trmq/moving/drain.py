@@ -50,7 +50,7 @@ class DrainOptions:
 
 
 async def drain_groups(session: Session, drained: Sequence[str], options: DrainOptions) -> None:
-    """Returns when the groups can be stopped. Raises `ConfigError` before any change. After another error, repeat the call."""
+    """Returns when the groups can be stopped. Raises `ConfigError` before any change, or from `end_pause`. The call can be repeated."""
     if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
         raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
     await session.check_names(drained)

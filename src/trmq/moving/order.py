@@ -7,12 +7,13 @@ route when the pause ends, and it does not matter that the broker groups end it 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from enum import StrEnum
 
 import msgspec
 import trio
 
+from trmq.client.admin.tables import Connections
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
 from trmq.errors import ConfigError, RemoteRefused
@@ -91,13 +92,39 @@ async def check_send_backs(broker: BrokerGroup) -> None:
 
     It pauses only by becoming read-only, and then refuses the messages that consumers fail. Go's client drops such a message."""
     consumers, readers = await broker.consumers(), set[str]().union(*(await readers_of([broker])).values())
-    if of_go := [group for group, online in consumers.items() if "GO" in online.languages and not online.broadcasts]:
+    if of_go := _go_groups(consumers):
         cause, remedy = f"the Go consumers of {listed(of_go)} would drop them", "give --ordered ignore"
     elif stopped := [group for group, online in consumers.items() if group in readers and not online.client_ids]:
         cause, remedy = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them", "start or delete them first"
     else:
         return
     raise ConfigError(f"nothing was changed: during a pause, Apache's {broker.name} refuses failed messages, and {cause}; {remedy}")
+
+
+def _go_groups(consumers: Mapping[str, Connections]) -> list[str]:
+    return [group for group, online in consumers.items() if "GO" in online.languages and not online.broadcasts]
+
+
+class GoWatch:
+    """Makes Apache's brokers writable again when a Go consumer starts during a pause: see `check_send_backs`.
+
+    The groups that take the sends afterwards stay paused until the older messages are finished, or new ones would overtake these."""
+
+    def __init__(self, session: Session, names: Collection[str]) -> None:
+        self._session, self._names = session, names
+        self.seen: set[str] = set()
+
+    async def look(self) -> None:
+        if self._names:
+            await self._session.patiently(self._reopen)
+
+    async def _reopen(self) -> None:
+        groups = await self._session.groups(self._names)
+        read_only = [groups[name] for name in self._names if not groups[name].is_writable]
+        for broker in read_only:
+            self.seen.update(_go_groups(await broker.consumers()))
+        if self.seen:
+            await ask_together(read_only, BrokerGroup.accept_sends)
 
 
 async def check_order_flags(instance: Instance, topics: Collection[str]) -> None:
@@ -141,16 +168,18 @@ def paused_topics(groups: Groups) -> set[str]:
     return {topic for broker in groups.values() for topic in broker.topics if broker.pauses(topic)}
 
 
-async def end_pause(session: Session, names: Collection[str], *, at_once: bool) -> None:
+async def end_pause(session: Session, names: Collection[str], *, at_once: bool, of_apache: Collection[str] = ()) -> None:
     """End the pause when the producers have the new routes, and the consumers have finished what was sent by the old ones.
 
-    `names` are the broker groups that have such topics. Also ends the pause of an interrupted command."""
+    `names` are the broker groups that have such topics. Also ends the pause of an interrupted command. `of_apache` are those that are
+    read-only for the pause. Raises `ConfigError` after the pause if a Go consumer has started there."""
     if not (topics := paused_topics(await session.patiently(lambda: session.groups(names)))):
         return
+    watch = GoWatch(session, of_apache)
     if not at_once:
         session.report.say(f"sends to {listed(topics)} are paused; if you interrupt this command, they stay so until you repeat it")
-        await session.wait(session.routes_s, "producers fetch the new routes")
-        await _wait_for_readers(session, names, topics)
+        await session.wait(session.routes_s, "producers fetch the new routes", watch.look)
+        await _wait_for_readers(session, names, topics, watch)
 
     async def resume() -> None:
         for broker in (await session.groups(names)).values():
@@ -159,9 +188,14 @@ async def end_pause(session: Session, names: Collection[str], *, at_once: bool) 
 
     await session.patiently(resume)
     session.report.say(f"sends to {listed(topics)} go on")
+    if watch.seen:
+        raise ConfigError(
+            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause, and have dropped what they failed in "
+            f"their first seconds at {listed(of_apache)}; if their logs show such messages, reset their offsets, then repeat this command"
+        )
 
 
-async def _wait_for_readers(session: Session, names: Collection[str], topics: Collection[str]) -> None:
+async def _wait_for_readers(session: Session, names: Collection[str], topics: Collection[str], watch: GoWatch) -> None:
     """Only what is stored by now counts: timers go on to deliver into these topics, and have no order."""
     ends: dict[str, Spans] = {}
 
@@ -177,6 +211,8 @@ async def _wait_for_readers(session: Session, names: Collection[str], topics: Co
                     found.add(lag.group)
         return found
 
+    await watch.look()
     while late := await session.patiently(behind):
         session.report.status(f"sends are paused until {listed(late)} finished the older messages; --ordered ignore would end that")
         await trio.sleep(LOOK_S)
+        await watch.look()

@@ -78,7 +78,8 @@ async def _check_order(session: Session, names: Collection[str], plan: Plan, cho
 async def change_routes(session: Session, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None) -> None:
     """`names` are all broker groups of the cluster, and `ordered` is the result of `check_order`."""
 
-    async def step() -> None:
+    async def step() -> list[str]:
+        """Returns the leaving groups of Apache."""
         groups = await session.groups(names)
         change = await plan(groups)
         # A topic that was created a moment ago is in the plan, but not in the new group yet.
@@ -89,9 +90,10 @@ async def change_routes(session: Session, names: Collection[str], plan: Plan, or
         for name in {*change.new_homes, *change.opened}:
             await give_offsets(groups[name], groups[name].users_topics, readers)
         await _apply(session, groups, change, change.topics(groups).intersection(ordered), pauses=choice is Ordered.pause)
+        return [name for name in change.closed if not groups[name].separates_routes]
 
-    await session.patiently(step)
-    await order.end_pause(session, names, at_once=choice is Ordered.ignore)
+    of_apache = await session.patiently(step)
+    await order.end_pause(session, names, at_once=choice is Ordered.ignore, of_apache=of_apache)
 
 
 async def _apply(session: Session, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:

@@ -93,10 +93,13 @@ class Session:
         """A long step that gets further between its failures is not given up."""
         self._give_up_at = inf
 
-    async def wait(self, seconds: float, why: str) -> None:
+    async def wait(self, seconds: float, why: str, look: Callable[[], Awaitable[None]] | None = None) -> None:
+        """`look` is called again and again meanwhile."""
         end = trio.current_time() + seconds
         while (left := end - trio.current_time()) > 0:
             self.report.status(f"{why}: {left:.0f} s", 1 - left / seconds)
+            if look is not None:
+                await look()
             await trio.sleep(min(LOOK_S, left))
 
 
