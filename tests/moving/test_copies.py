@@ -7,6 +7,7 @@ from client.lab import take
 from moving.steps import DAY_S, OLD, drain, timer_keys, two_groups
 from trmq.broker.tables import attributes
 from trmq.cli.tools.ha_cluster import forget_group
+from trmq.client.admin.dead_letters import DeadLetters, Outcome, Resent
 from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
@@ -229,3 +230,42 @@ async def test_an_original_is_not_resent_after_the_group_that_resent_its_copy_is
         await forget_group(mq, "b")
         async with lab.connect("operator") as operator:
             assert await resend_all(operator) == ["already resent"] * 2
+
+
+async def test_a_copy_is_not_resent_while_the_resend_of_its_original_is_in_doubt(autojump_clock, monkeypatch):
+    sent = []
+
+    async def not_indexed_yet(letters, copy, topic, queue):
+        sent.append(copy)
+        return Resent(Outcome.UNKNOWN, topic)
+
+    monkeypatch.setattr(DeadLetters, "_send", not_indexed_yet)
+    async with two_groups() as (_, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
+        await producer.send("orders", b"x", queue=OLD)
+        await give_up(consumer)
+        await drain(mq)
+        assert await resend_all(mq) == ["unknown", "unknown"]
+        assert len(sent) == 1
+
+
+async def test_no_letter_of_a_popping_group_is_resent_in_a_draining_broker_group(autojump_clock, monkeypatch):
+    async def only_pops(*arguments):
+        return True
+
+    monkeypatch.setattr(DeadLetters, "_is_for_pops", only_pops)
+    async with two_groups() as (_, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
+        await producer.send("orders", b"x", queue=OLD)
+        await give_up(consumer)
+        await drain(mq, seconds=10)
+        assert await resend_all(mq, "a", dry_run=True) == ["failed"]
+        assert await resend_all(mq, "b", dry_run=True) == ["would resend"]
+
+
+async def test_a_stopped_consumer_of_dead_letters_begins_before_their_copies(autojump_clock):
+    async with two_groups() as (lab, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
+        await producer.send("orders", b"x", queue=OLD)
+        await give_up(consumer)
+        await mq.admin.create_group("archive")
+        lab.brokers["a"].offsets.commit("archive", "%DLQ%billing", 0, 0)
+        await drain(mq)
+        assert lab.brokers["b"].offsets.query("archive", "%DLQ%billing", 0) == 0

@@ -8,7 +8,7 @@ from client.lab import take
 from moving.steps import OLD, drain, two_groups
 from trmq.client.consume import consumer_info
 from trmq.client.values.process_queue import ProcessQueue
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, CorruptRecord
 from trmq.moving import Ordered, readers
 from trmq.wire.command import encode_response
 from trmq.wire.retention import UNTIL_READ
@@ -169,3 +169,19 @@ async def test_a_drain_waits_for_a_group_that_is_reset_backwards_meanwhile(autoj
         lab.brokers["a"].offsets.commit("audit", "orders", 0, 1)
         nursery.start_soon(reset)
         assert (await drain(mq))[0].last_status.startswith("lag 1")
+
+
+async def test_a_message_that_cannot_be_read_for_the_filter_is_lag(autojump_clock, monkeypatch):
+    monkeypatch.setattr(ProcessQueue, "commit_offset", 0)
+    async with two_groups() as (lab, mq, producer):
+        pull = lab.brokers["a"].compaction.pull
+
+        def damaged_for_the_lag(topic, queue_id, offset, *limits, **options):
+            if limits[:2] == (1, 1):
+                raise CorruptRecord("damaged")
+            return pull(topic, queue_id, offset, *limits, **options)
+
+        monkeypatch.setattr(lab.brokers["a"].compaction, "pull", damaged_for_the_lag)
+        await producer.send("orders", b"x", queue=OLD, tag="shipped")
+        async with mq.consumer("orders", group="billing", from_where="first", filter="paid"):
+            assert (await drain(mq))[0].last_status.startswith("lag 1")
