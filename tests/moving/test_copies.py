@@ -120,6 +120,16 @@ async def test_a_timer_stays_single_after_a_drain_that_died_between_copy_and_rec
                 await take(consumer, 1, within=10)
 
 
+async def test_a_drain_says_before_its_first_copy_that_it_must_be_repeated_after_a_kill(autojump_clock, monkeypatch):
+    async def lost(*arguments):
+        raise ConnectionLost("the target has died")
+
+    monkeypatch.setattr(timers, "_copy", lost)
+    async with two_groups() as (_, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S)
+        assert any("may come twice" in line for line in (await drain(mq, seconds=1))[0].said)
+
+
 async def test_a_cancelled_drain_finishes_the_timer_that_it_has_copied(autojump_clock, monkeypatch):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")

@@ -64,6 +64,7 @@ class PendingTimers:
         self._recalled_below: dict[Slot, float] = {}
         self._unrecallable: set[Slot] = set()
         self._without_copy: set[Slot] = set()
+        self._has_told_of_kills = False
         self._clock_ms = 0.0
         """The broker's time minus Trio's, by its last checkpoint."""
         self.obstacle = ""
@@ -147,6 +148,9 @@ class PendingTimers:
                 raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the timer queue of {source.name} is behind its log")
             await trio.sleep(CATCH_UP_STEP_S)
             await self.scan(source, await source.span(TIMER_TOPIC, 0), lambda left: None)
+        if not self._has_told_of_kills:
+            self._has_told_of_kills = True
+            warn(f"timers leave {source.name}; if this command fails or is killed, repeat it at once, or some may come twice")
         self._unrecallable.update(slots)
 
     async def move(
