@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trmq.broker.clock.peers import CLOCK_FIELD
 from trmq.broker.operations import late_log
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
@@ -20,6 +19,7 @@ from trmq.message import TIMER_TOPIC
 from trmq.remoting import Answer, Connection, loop_delay
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import KVTable
+from trmq.wire.clock import CLOCK_FIELD
 from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import Command, encode_response
 
