@@ -180,8 +180,9 @@ async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_return
         set_clocks(made, HOURS_MS, "0")
         await made.start("0")
         await later(client := await made.client("0"), due - trio.current_time())
-        dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + 60_000)}, born_timestamp=true_ms(made))
-        assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
+        for ahead_ms in 60_000, HOURS_MS + 60_000:
+            dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + ahead_ms)}, born_timestamp=true_ms(made))
+            assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
         await restart(made, "0", HOURS_MS)
         await trio.sleep(400)
         await made.start("1")

@@ -140,7 +140,7 @@ async def test_a_member_that_reports_nothing_at_first_is_asked_again(autojump_cl
             await drain(mq)
 
 
-async def test_what_the_cleaner_keeps_for_a_filtered_group_is_lag_but_holds_no_pause(autojump_clock, monkeypatch):
+async def test_what_a_filter_rejects_is_kept_until_the_commit_but_is_no_lag(autojump_clock, monkeypatch):
     monkeypatch.setattr(ProcessQueue, "commit_offset", 0)
     async with two_groups() as (lab, mq, producer):
         await mq.admin.create_topic("orders", queues=1, order=True, attributes={UNTIL_READ: "audit"})
@@ -148,10 +148,9 @@ async def test_what_the_cleaner_keeps_for_a_filtered_group_is_lag_but_holds_no_p
         async with mq.consumer("orders", group="audit", from_where="first", filter="paid"):
             await trio.sleep(30)
             assert await lab.brokers["a"].retention.held_from() < lab.brokers["a"].store.max_phy
-            assert await lag_of(mq, "audit") == 1
+            assert await lag_of(mq, "audit") == 0
             lines, _ = await drain(mq, ordered=Ordered.pause)
         assert "sends to orders go on" in lines.said
-        assert lines.last_status.startswith("lag 1")
 
 
 @pytest.mark.parametrize("rule", [{}, {UNTIL_READ: "audit"}])

@@ -26,7 +26,7 @@ from trmq.wire.limits import GroupLimit
 
 from .broker_group import BrokerGroup, Spans
 from .members import running_info
-from .readers import lags_of, may_get_any, readers_of
+from .readers import lags_of, readers_of
 from .session import LOOK_S, Groups, Session, listed
 
 
@@ -206,9 +206,7 @@ async def _wait_for_readers(session: Session, names: Collection[str], topics: Co
             if broker.name not in ends:
                 ends[broker.name] = await broker.spans(topics)
             spans = ends[broker.name]
-            for lag in await lags_of(broker, spans):
-                if lag.group not in found and await may_get_any(broker, lag, spans.get((lag.topic, lag.queue_id), range(0)).stop):
-                    found.add(lag.group)
+            found |= {lag.group for lag in await lags_of(broker, spans) if lag.offset < spans.get((lag.topic, lag.queue_id), range(0)).stop}
         return found
 
     await watch.look()

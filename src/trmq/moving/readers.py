@@ -94,14 +94,6 @@ async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
     return found
 
 
-async def may_get_any(broker: BrokerGroup, lag: Lag, end: int) -> bool:
-    """Whether the group may still get a message below `end`. The lag of a group of `--until-read` includes what its filter rejects."""
-    if lag.offset >= end or lag.group not in RetentionRule.of(broker.topics[lag.topic].attributes).groups:
-        return lag.offset < end
-    filters = {one.get("topic"): one for one in (await broker.tables.connections(lag.group)).subscriptions}
-    return await broker.selects_any(filters.get(lag.topic, {}), lag.queue_id, range(lag.offset, end))
-
-
 def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offsets, spans: Spans) -> list[Lag]:
     found = []
     for queue_id in range(broker.topics[topic].read_queue_nums):

@@ -166,3 +166,5 @@ async def test_an_expired_message_does_not_hold_up_go(autojump_clock, caplog):
         assert (await give_up(JAVA_5, client, expired)).code == ResponseCode.SYSTEM_ERROR
         assert (await give_up(GO, client, expired)).code == 0
         assert "retention has deleted" in caplog.text
+        lab.broker.topics.create("compacted", 1).attributes["cleanup.policy"] = "COMPACTION"
+        assert await give_up(GO, client, expired, originTopic="compacted") is None

@@ -3,7 +3,7 @@
     lag = in flight (given to a consumer, not finished) + ready (waits for a consumer)
 
 Metrics, the diagnosis, a drain, trmq's commands and those of Apache all count here. The lag of a group that a topic's rule names is
-exactly what the cleaner keeps for it (`kept_offset`).
+what the cleaner keeps for it (`kept_offset`), without the fetched messages that its filter rejects.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def owed(broker: BrokerState, group: str, topic: str, queue: Queue) -> Owed:
         return Owed(oldest, unfetched, end, len(popped.leases) - due, due + end - unfetched, popped)
     unfetched = min(end, max(oldest, broker.offsets.query_pull(group, topic, queue_id) or 0))
     may_shrink = False
-    if oldest < unfetched and not is_kept and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
+    if oldest < unfetched and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
         oldest = min(unwanted.offsets.stop, unfetched)
         may_shrink = oldest < unfetched and not unwanted.is_whole and group in broker.clients.consumers
     return Owed(oldest, unfetched, end, unfetched - oldest, end - unfetched, None, may_shrink)

@@ -63,6 +63,9 @@ RECORDS_OF_A_KEY = 16
 ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
 
+BORN_AGO_MS_MAX = 60_000
+"""A producer whose clock agrees sends a message within this time of its birth."""
+
 
 class TimerService(Feature):
     topic, properties, waiting = TIMER_TOPIC, frozenset(TIMERS), "timers"
@@ -118,12 +121,15 @@ class TimerService(Feature):
         return moved
 
     def check_date(self, properties: Mapping[str, str], born_ms: int) -> None:
-        """Raises `RemoteProtocolError` for a date that has passed only by a clock in doubt, and not by its producer's."""
+        """Raises `RemoteProtocolError` for a date that a clock in doubt would bring earlier than its producer's clock."""
         if (doubt := self._clock.doubt) is None or TIMER_OUT_MS in properties or TIMER_DELIVER_MS not in properties:
             return
         now_ms = self.broker.now_ms()
-        if max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX < checked_ms(properties, self.broker.config, now_ms) < now_ms:
-            complaint = "the timer's date has passed by this broker's clock, which is unconfirmed since a reboot: check it, and send again"
+        date_ms = checked_ms(properties, self.broker.config, now_ms)
+        may_lie_ahead = date_ms > max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX
+        producer_denies_outage = BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
+        if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
+            complaint = "this broker's clock is ahead of the producer's, and unconfirmed since a reboot: check it, and send the timer again"
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def admit(self, request: PutRequest, topic_size: int, share: int) -> None:

@@ -29,6 +29,7 @@ from msgspec.structs import replace
 
 from trmq.broker.operations.records import permitted_record
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.write.pending_acks import Stored
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.inner_batch import InnerBatch
@@ -111,7 +112,7 @@ def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_on
     group = _allowed_group(broker, header, needs_write=can_go_elsewhere)
     if group.retry_queue_nums <= 0:
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    if not can_go_elsewhere and 0 <= header.offset < broker.store.min_phy:
+    if not can_go_elsewhere and _has_expired(broker, header):
         # The message has expired while the consumer had it. Without an answer, one that always fails would hold up its queue for ever.
         _warn(conn, "gives up a failed message that retention has deleted", f"{header.origin_msg_id} of group {header.group}")
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
@@ -125,6 +126,11 @@ def _take_back(broker: BrokerState, conn: Connection, command: Command, *, at_on
         if len(view) > AT_ONCE_BYTES_MAX:
             return False
     return _store_copy(broker, command, header, group, _named(message, header))
+
+
+def _has_expired(broker: BrokerState, header: ConsumerSendMsgBack) -> bool:
+    """A compaction topic's message lives on in a snapshot, and consumers get it with its first log offset."""
+    return 0 <= header.offset < broker.store.min_phy and not is_compacted(broker.topics.get(header.origin_topic or ""))
 
 
 def pass_on(broker: BrokerState, conn: Connection, command: Command, master: str) -> HandlerSteps:

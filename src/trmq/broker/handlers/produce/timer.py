@@ -89,7 +89,7 @@ def checkpoint(broker: BrokerState, conn: Connection, command: Command) -> Answe
     found = broker.timers.checkpoint()
     if found is None:
         raise RemoteProtocolError("only a master that has read its timers has a checkpoint: ask it again", ResponseCode.SYSTEM_ERROR)
-    steps = broker.store_service.clock.steps
+    steps = broker.store_service.clock.corrections.steps  # not an outage in doubt: the target's clock judges a moved timer's date
     fields = {CLOCK_STEPS: msgspec.json.encode(steps).decode()} if steps else None
     return encode_response(command, ResponseCode.SUCCESS, fields, body=found.encode())
 
