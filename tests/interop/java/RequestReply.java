@@ -18,6 +18,7 @@ public class RequestReply {
         producer.start();
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("java_replies");
         consumer.setNamesrvAddr(arguments[0]);
+        consumer.setMqClientApiTimeout(30_000);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe("ToJava", "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (requests, context) -> answer(producer, requests));

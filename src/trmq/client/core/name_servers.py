@@ -22,7 +22,7 @@ from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, KVTable, 
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.route import TELL_NEW_MASTERS
-from trmq.wire.roster import RETIRED, ROSTER, RosterEntry, retirement
+from trmq.wire.roster import DRAINED, RETIRED, ROSTER, RosterEntry, retirement
 
 from .calls import API_TIMEOUT, call
 from .parallel import NO_ANSWER, ask_each, ask_first
@@ -148,7 +148,20 @@ class NameServers:
         entries = await self._entries(address) if with_entries else {}
         answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
         enrolled = {name: BrokerData(name, {}, entry.cluster) for name, entry in entries.items()}
-        return Listing(address, enrolled | decode_body(answer.body, ClusterInfo).broker_addr_table, entries)
+        groups = enrolled | decode_body(answer.body, ClusterInfo).broker_addr_table
+        for name, entry in entries.items():
+            # A move from Apache ends by stopping its drained brokers. Only a command has entered them, so nobody has to retire them.
+            is_only_enrolled = entry == RosterEntry(entry.cluster)
+            if is_only_enrolled and not groups[name].broker_addrs and await self._is_drained(address, name):
+                del groups[name]
+        return Listing(address, groups, entries)
+
+    async def _is_drained(self, address: Address, name: str) -> bool:
+        try:
+            await self._ask_one(address, RequestCode.GET_KV_CONFIG, {"namespace": DRAINED, "key": name}, b"", API_TIMEOUT)
+        except RemoteRefused:
+            return False
+        return True
 
     async def roster(self, *, with_entries: bool = True) -> Roster:
         """All broker groups. Every name server is asked, because one may have lost its disk. After the first answer, the others have
