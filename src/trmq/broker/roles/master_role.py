@@ -56,6 +56,8 @@ class MasterRole:
         self._replication = broker.replication
         self._look, self._unsaved, self._slave_came = Signal(), Signal(), Signal()
         self._slave_ips: dict[str, list[str]] = {}
+        self._identified: set[str] = set()
+        """The addresses of the registered slaves that have connected with a JOIN."""
         self._began = trio.current_time()
         self._refusal: Callable[[Request], Handler] | None = None
         """Set when this master has been replaced, or is leaving. It refuses the requests that need a master until the round ends."""
@@ -80,6 +82,7 @@ class MasterRole:
 
     def _members_changed(self) -> None:
         self._look.set()
+        self._identified |= {slave.address for slave in self.master.sessions.admitted()}
         self._broker.clock_keeper.compare_soon()
         self._slave_came.set()
         self._broker.group_file.note_slaves(self._replication.replicas.present)
@@ -252,11 +255,14 @@ class MasterRole:
         """The number of registered slaves at each IP address that did not JOIN. A host name keeps its addresses if a lookup fails."""
         counts: dict[str, int] = {}
         known: dict[str, list[str]] = {}
+        self._identified &= {*registered.values(), *(slave.address for slave in self.master.sessions.admitted())}
         for broker_id, address in registered.items():
             if self.master.sessions.connected(broker_id) is None:
                 name = address.rpartition(":")[0]
                 known[name] = known.get(name) or await ips_of(self._broker.host, name) or self._slave_ips.get(name, [])
                 for ip in known[name]:
-                    counts[ip] = counts.get(ip, 0) + 1
+                    # A name server still lists a trmq slave that has just died. A stranger at another IP must not ack in its place.
+                    if address not in self._identified or ip in self._replication.replicas.unidentified:
+                        counts[ip] = counts.get(ip, 0) + 1
         self._slave_ips = known
         return counts
