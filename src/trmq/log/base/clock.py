@@ -100,7 +100,8 @@ class GroupClock:
 
     def skew_ms(self) -> int:
         """How far the wall clock is ahead of the group's. 0 if they agree."""
-        skew_ms = self._wall_ms() - self.now_ms()
+        # Two readings, because a process that is paused between the two clocks would see its pause as a skew.
+        skew_ms = min((self._wall_ms() - self.now_ms() for _ in range(2)), key=abs)
         return skew_ms if abs(skew_ms) > JUMP_MS else 0
 
     @property
