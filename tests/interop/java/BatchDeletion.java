@@ -9,6 +9,7 @@ public class BatchDeletion {
     public static void main(String[] arguments) throws Exception {
         DefaultMQProducer producer = new DefaultMQProducer("java_producer");
         producer.setNamesrvAddr(arguments[0]);
+        producer.setMqClientApiTimeout(30_000);
         producer.start();
         MQClientAPIImpl api = producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl();
         for (String list : List.of(arguments).subList(2, arguments.length)) {

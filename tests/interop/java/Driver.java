@@ -37,6 +37,10 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageClientIDSetter;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.remoting.netty.NettyClientConfig;
+import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
+import org.apache.rocketmq.remoting.protocol.RemotingCommand;
+import org.apache.rocketmq.remoting.protocol.RequestCode;
 import org.apache.rocketmq.remoting.protocol.heartbeat.MessageModel;
 
 /**
@@ -68,10 +72,24 @@ public class Driver {
         }
     }
 
+    /** A JVM's first request loads the network classes. On a busy machine that takes longer than the 3 s which a client's start allows. */
+    static void warmUp() {
+        NettyRemotingClient client = new NettyRemotingClient(new NettyClientConfig());
+        client.start();
+        try {
+            client.invokeSync(nameServer.split(";")[0], RemotingCommand.createRequestCommand(RequestCode.GET_BROKER_CLUSTER_INFO, null), 15_000);
+        } catch (Exception error) {
+            System.err.println("no warm-up: " + error);  // a test may start its name server later
+        } finally {
+            client.shutdown();
+        }
+    }
+
     public static void main(String[] args) throws Exception {
         out = new PrintStream(System.out, false, StandardCharsets.UTF_8);
         System.setOut(System.err);                     // libraries that print must not disturb the protocol
         nameServer = args[0];
+        warmUp();
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         out.println("{\"ready\":true}");
         out.flush();

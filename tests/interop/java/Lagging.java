@@ -14,6 +14,7 @@ public class Lagging {
         CountDownLatch go = new CountDownLatch(1);
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("billing");
         consumer.setNamesrvAddr(args[0]);
+        consumer.setMqClientApiTimeout(30_000);
         for (int i = 1; i < args.length; i++) {
             consumer.subscribe(args[i], "*");
         }

@@ -21,6 +21,7 @@ public class Limited {
             String name = arguments[number] + " " + number;
             DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(arguments[number]);
             consumer.setNamesrvAddr(arguments[0]);
+            consumer.setMqClientApiTimeout(30_000);
             consumer.setInstanceName(ProcessHandle.current().pid() + "-" + number);
             consumer.subscribe(arguments[1], "*");
             consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> print(name, messages.get(0)));
@@ -28,6 +29,7 @@ public class Limited {
         }
         DefaultMQProducer producer = new DefaultMQProducer("limited");
         producer.setNamesrvAddr(arguments[0]);
+        producer.setMqClientApiTimeout(30_000);
         producer.setSendMsgTimeout(20_000);
         producer.start();
         System.out.println("ready");

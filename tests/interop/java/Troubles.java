@@ -19,6 +19,7 @@ public class Troubles {
             String group = words[0];
             DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
             consumer.setNamesrvAddr(arguments[0]);
+            consumer.setMqClientApiTimeout(30_000);
             consumer.setInstanceName(group + "-" + ProcessHandle.current().pid() + "-" + number);
             consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
             consumer.subscribe(group, words.length > 1 ? words[1] : "*");
