@@ -173,6 +173,17 @@ async def test_a_single_broker_counts_a_long_outage_in_the_end(autojump_clock, b
         assert await after(made["0"], DOUBT_ALONE_S) == [b"x"]
 
 
+@pytest.mark.parametrize(("marks", "code"), [({}, ResponseCode.SERVICE_NOT_AVAILABLE), ({"TRMQ_MOVED_FROM": "old:1:x"}, 0)])
+async def test_a_master_in_doubt_takes_a_far_date_with_an_old_born_time_only_from_a_drain(autojump_clock, marks, code):
+    async with brokers("manual") as made:
+        await send_timers(made, "0", trio.current_time() + 500)
+        await power_cut(made, 20)
+        set_clocks(made, HOURS_MS, "0")
+        await made.start("0")
+        properties = {"UNIQ_KEY": "A1", "WAIT": "false", "TIMER_DELIVER_MS": str(true_ms(made) + 2 * HOURS_MS), **marks}
+        assert (await (await made.client("0")).send("T", b"x", properties, born_timestamp=true_ms(made))).code == code
+
+
 async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_returns(autojump_clock):
     async with brokers("manual") as made:
         await send_timers(made, "0", due := trio.current_time() + 500)

@@ -27,6 +27,7 @@ from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import (
     HOST_V6_SIZE,
+    MOVED_FROM,
     PROPERTIES_BYTES_MAX,
     TIMER_DEL_UNIQKEY,
     TIMER_DELIVER_MS,
@@ -127,7 +128,8 @@ class TimerService(Feature):
         now_ms = self.broker.now_ms()
         date_ms = checked_ms(properties, self.broker.config, now_ms)
         may_lie_ahead = date_ms > max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX
-        producer_denies_outage = BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
+        # A drain's copy keeps its born time, and the drain has compared the clocks.
+        producer_denies_outage = MOVED_FROM not in properties and BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
         if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
             complaint = "this broker's clock is ahead of the producer's, and unconfirmed since a reboot: check it, and send the timer again"
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)

@@ -19,6 +19,7 @@ from trmq.broker.transactions.half import OF_A_COPY
 from trmq.broker.write.put_hooks import Encoded
 from trmq.log import Put
 from trmq.message import (
+    MOVED_FROM,
     PRODUCER_GROUP,
     REAL_QID,
     REAL_TOPIC,
@@ -44,6 +45,8 @@ def fast_path_for(properties: Mapping[str, str], rare: Set[str]) -> FastPath | N
         return None
     if rare == {TRAN_MSG} and properties[TRAN_MSG] == "true" and PRODUCER_GROUP in properties:
         return partial(_half, properties[PRODUCER_GROUP])
+    if MOVED_FROM in properties:  # `check_date` must see it
+        return None
     return partial(_timer, {name: properties[name] for name in rare}) if rare and rare <= set(TIMERS) else None
 
 
@@ -53,8 +56,8 @@ def _half(group: str, broker: BrokerState, message: Encoded) -> tuple[Put, None]
 
 def _timer(asked: Mapping[str, str], broker: BrokerState, message: Encoded) -> tuple[Put, dict[str, str] | None]:
     config, now_ms = broker.config, broker.now_ms()
+    broker.timers.check_date(asked, message.born_ms)
     if (due_ms := checked_ms(asked, config, now_ms)) <= now_ms:
-        broker.timers.check_date(asked, message.born_ms)
         return broker.put_encoded(message), None
     out_ms = slot_ms(due_ms, config.timer_slot_ms)
     properties = message.properties + f"{TIMER_OUT_MS}\x01{out_ms}\x02{message.real_queue}".encode()
