@@ -1,5 +1,7 @@
 """`add_group` in a simulated cluster: what the new group gets, and what the command refuses."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -8,6 +10,7 @@ from client.lab import running, take
 from trmq.client.admin.access import by_broker_group
 from trmq.errors import ConfigError, ConnectionLost, SendFailed
 from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
+from trmq.moving.settings import check_access
 from trmq.wire.codes import RequestCode
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
@@ -191,6 +194,13 @@ async def test_a_group_that_would_allow_more_than_the_others_is_not_added(autoju
         await access["a"].delete_user("shop")
         with pytest.raises(ConfigError, match="only b has the users shop"):
             await add_group(Session(mq, Lines()), "b", like="a")
+
+
+async def test_an_unguarded_broker_of_apache_4_is_not_opened_beside_guarded_ones():
+    guarded = SimpleNamespace(name="a", config={"authenticationEnabled": "true"})
+    await check_access(SimpleNamespace(name="b", config={"aclEnable": "true"}), [guarded])
+    with pytest.raises(ConfigError, match="start it with aclEnable=true"):
+        await check_access(SimpleNamespace(name="b", config={"aclEnable": "false"}), [guarded])
 
 
 async def test_no_drain_is_undone_for_a_group_that_has_missed_the_deletion_of_a_user(autojump_clock):

@@ -53,8 +53,9 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_i
     No broker tells a password, so users cannot be copied. A group that `was_in_use` may lack those that the others' files make."""
     for key in AUTHENTICATION, AUTHORIZATION:
         stricter = [model.name for model in models if "true" in (model.config.get(key), model.config.get("aclEnable"))]
-        if stricter and new.config.get(key) == "false" and new.config.get("aclEnable") != "true":
-            raise ConfigError(f"nothing was changed: {new.name} would allow what {stricter[0]} forbids; start it with {key}=true")
+        if stricter and "true" not in (new.config.get(key), new.config.get("aclEnable")):
+            switch = key if key in new.config else "aclEnable"  # Apache's releases before ACL 2.0
+            raise ConfigError(f"nothing was changed: {new.name} would allow what {stricter[0]} forbids; start it with {switch}=true")
     guarded = [model for model in models if model.config.get(AUTHENTICATION) == "true"]
     if new.config.get(AUTHENTICATION) != "true" or not guarded:
         return
