@@ -118,7 +118,24 @@ async def test_one_broadcasting_member_does_not_hide_the_backlog_of_stopped_memb
         lab.brokers["a"].offsets.commit("billing", "orders", 0, 0)
         await producer.send("orders", b"x", queue=OLD)
         async with mq.consumer("orders", group="billing", broadcasting=True):
-            assert (await drain(mq, seconds=5))[0].last_status.startswith("lag 1")
+            with pytest.raises(ConfigError, match="nothing was changed: the groups billing broadcast"):
+                await drain(mq)
+
+
+@pytest.mark.parametrize("rule", [{}, {UNTIL_READ: "billing"}])
+async def test_force_skips_and_names_the_old_offsets_of_a_broadcasting_group_unless_a_rule_keeps_them(autojump_clock, rule):
+    async with two_groups() as (lab, mq, producer):
+        await mq.admin.create_group("billing")
+        await mq.admin.create_topic("orders", queues=1, order=True, attributes=rule)
+        lab.brokers["a"].offsets.commit("billing", "orders", 0, 0)
+        await producer.send("orders", b"x", queue=OLD)
+        async with mq.consumer("orders", group="billing", broadcasting=True):
+            if not rule:
+                with pytest.raises(ConfigError, match="billing broadcast"):  # a pause waits at the groups that stay too
+                    await drain(mq, "b", ordered=Ordered.pause)
+            lines, has_ended = await drain(mq, seconds=120, ordered=Ordered.pause, force=True)
+        assert has_ended == (not rule)
+        assert any("group billing has a lag of 1 in a" in line for line in lines.said) == has_ended
 
 
 async def test_the_default_group_of_go_holds_a_drain_up(autojump_clock):

@@ -26,7 +26,7 @@ from .lease import lease_of
 from .marks import set_mark
 from .members import Broadcasters
 from .order import Ordered
-from .readers import readers_of
+from .readers import check_stale_offsets, lags_of, readers_of
 from .remains import BROADCASTS, DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
 from .routes import RouteChange, change_routes, check_order
 from .session import LOOK_S, Groups, Session, listed
@@ -42,7 +42,7 @@ WRITTEN_S = 5.0
 @attrs.frozen
 class DrainOptions:
     """Timers that are due within `move_timers_after_s` are waited for. `force` goes on although the drain cannot vouch for some topics,
-    and does not wait for broadcasting consumers."""
+    and does not wait for broadcasting consumers, nor for the offsets that their groups have at the broker."""
 
     ordered: Ordered | None = None
     move_timers_after_s: float = MOVE_AFTER_S
@@ -62,12 +62,13 @@ async def drain_groups(session: Session, drained: Sequence[str], options: DrainO
             )
         if not options.force:
             await _check_countable(broker)
+            await session.patiently(partial(_check_offsets, session, broker.name))
             await _check_key_indexes(broker, _others(groups, drained))
     if options.force:
         session.report.say("warning: with --force, the drain waits for no broadcasting consumer, and copies also without a key index")
     plan = partial(_plan, drained)
-    in_order = await check_order(session, list(groups), plan, options.ordered)
-    await change_routes(session, list(groups), plan, in_order, options.ordered)
+    in_order = await check_order(session, list(groups), plan, options.ordered, force=options.force)
+    await change_routes(session, list(groups), plan, in_order, options.ordered, force=options.force)
     session.report.say(f"the routes send no producer to {listed(drained)} any more")
     await Drain(session, drained, options).run()
 
@@ -156,6 +157,11 @@ async def _check_countable(broker: BrokerGroup) -> None:
     ):
         if found:
             raise ConfigError(f"nothing was changed: {broker.name} {problem.format(listed(found))}, and give --force")
+
+
+async def _check_offsets(session: Session, name: str) -> None:
+    broker = (await session.groups([name]))[name]
+    await check_stale_offsets(broker, broker.users_topics)
 
 
 async def _check_key_indexes(source: BrokerGroup, others: Sequence[BrokerGroup]) -> None:
@@ -267,7 +273,7 @@ class Drain:
                 raise
             if others:
                 await move_dead_letters(move, others[0], await unmoved(source, spans), partial(self._count_moved, DEAD_LETTERS))
-        remains = await remains_of(source, spans, watch.timers.by_topic())
+        remains = await remains_of(source, spans, watch.timers.by_topic(), force=self._options.force)
         remains.counts[DEAD_LETTERS] = sum(map(len, (await unmoved(source, spans)).values()))
         await self._broadcasters[source.name].look(source, spans)
         if not self._options.force:
@@ -320,6 +326,11 @@ async def _left_behind(broker: BrokerGroup, spans: Spans, broadcasters: Broadcas
     found, own, readers = [], broker.users_topics, await readers_of([broker])
     if unread := {topic for (topic, _), span in spans.items() if span and topic in own and topic not in readers}:
         found.append(f"warning: no consumer group has an offset in {listed(unread)}; their messages stay in {broker.name}")
+    skipped = Counter[str]()
+    for lag in await lags_of(broker, spans):
+        skipped[lag.group] += lag.size
+    for group, count in sorted(skipped.items()):
+        found.append(f"warning: group {group} has a lag of {count:,} in {broker.name}; if it has clustering members, let them catch up")
     if behind := broadcasters.behind():
         found.append(f"warning: the broadcasting members {listed(behind)} have not finished the messages of {broker.name}")
     if broadcasters.lags:

@@ -168,7 +168,9 @@ def paused_topics(groups: Groups) -> set[str]:
     return {topic for broker in groups.values() for topic in broker.topics if broker.pauses(topic)}
 
 
-async def end_pause(session: Session, names: Collection[str], *, at_once: bool, of_apache: Collection[str] = ()) -> None:
+async def end_pause(
+    session: Session, names: Collection[str], *, at_once: bool, of_apache: Collection[str] = (), force: bool = False
+) -> None:
     """End the pause when the producers have the new routes, and the consumers have finished what was sent by the old ones.
 
     `names` are the broker groups that have such topics. Also ends the pause of an interrupted command. `of_apache` are those that are
@@ -179,7 +181,7 @@ async def end_pause(session: Session, names: Collection[str], *, at_once: bool, 
     if not at_once:
         session.report.say(f"sends to {listed(topics)} are paused; if you interrupt this command, they stay so until you repeat it")
         await session.wait(session.routes_s, "producers fetch the new routes", watch.look)
-        await _wait_for_readers(session, names, topics, watch)
+        await _wait_for_readers(session, names, topics, watch, force=force)
 
     async def resume() -> None:
         for broker in (await session.groups(names)).values():
@@ -195,7 +197,7 @@ async def end_pause(session: Session, names: Collection[str], *, at_once: bool, 
         )
 
 
-async def _wait_for_readers(session: Session, names: Collection[str], topics: Collection[str], watch: GoWatch) -> None:
+async def _wait_for_readers(session: Session, names: Collection[str], topics: Collection[str], watch: GoWatch, *, force: bool) -> None:
     """Only what is stored by now counts: timers go on to deliver into these topics, and have no order."""
     ends: dict[str, Spans] = {}
 
@@ -206,7 +208,8 @@ async def _wait_for_readers(session: Session, names: Collection[str], topics: Co
             if broker.name not in ends:
                 ends[broker.name] = await broker.spans(topics)
             spans = ends[broker.name]
-            found |= {lag.group for lag in await lags_of(broker, spans) if lag.offset < spans.get((lag.topic, lag.queue_id), range(0)).stop}
+            lags = [lag for lag in await lags_of(broker, spans) if not (force and lag.may_be_stale)]
+            found |= {lag.group for lag in lags if lag.offset < spans.get((lag.topic, lag.queue_id), range(0)).stop}
         return found
 
     await watch.look()

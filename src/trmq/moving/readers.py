@@ -8,12 +8,14 @@ from typing import NamedTuple
 from trmq.client.admin.group_states import GroupStates
 from trmq.client.admin.tables import Offsets
 from trmq.client.core.parallel import ask_together
+from trmq.errors import ConfigError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire.group_state import GroupState
 from trmq.wire.names import is_system_group, retry_topic
 from trmq.wire.retention import RetentionRule
 
 from .broker_group import BrokerGroup, Spans
+from .session import listed
 
 Readers = dict[str, set[str]]
 """Topic -> consumer groups."""
@@ -28,6 +30,8 @@ class Lag(NamedTuple):
     offset: int
     size: int
     popped: int = 0
+    may_be_stale: bool = False
+    """The group broadcasts. Its offset is from an earlier time, or belongs to clustering members that are down."""
 
 
 async def readers_of(brokers: Iterable[BrokerGroup]) -> Readers:
@@ -84,22 +88,32 @@ async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
         if queue.lag and topic.topic in topics
     ]
     # A broker lists only the groups that exist. And one broadcasting member hides the offsets of a group whose other members are down.
-    listed = {(topic.topic, state.group) for state in states for topic in state.topics}
-    unlisted, broadcasting = _kept_for(broker) - listed, {state.group for state in states if state.broadcasts}
+    shown = {(topic.topic, state.group) for state in states for topic in state.topics}
+    unlisted, broadcasting = _kept_for(broker) - shown, {state.group for state in states if state.broadcasts}
     if unlisted or broadcasting:
         offsets = await broker.tables.offsets()
-        for topic, group in sorted(unlisted | {key for key in offsets.keys() - listed if key[1] in broadcasting}):
+        for topic, group in sorted(unlisted | {key for key in offsets.keys() - shown if key[1] in broadcasting}):
             if topic in topics:
-                found += _behind_offsets(broker, group, topic, offsets, spans)
+                found += _behind_offsets(broker, group, topic, offsets, spans, broadcasts=group in broadcasting)
     return found
 
 
-def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offsets, spans: Spans) -> list[Lag]:
+async def check_stale_offsets(broker: BrokerGroup, topics: Collection[str]) -> None:
+    """Raises `ConfigError` for a lag that no running consumer would lessen. Only the operator knows whether it is a backlog."""
+    if groups := {lag.group for lag in await lags_of(broker, await broker.spans(topics)) if lag.may_be_stale}:
+        raise ConfigError(
+            f"nothing was changed: the groups {listed(groups)} broadcast, but have a backlog of clustering members in {broker.name}; "
+            "start these members, or if there are none any more, drain with --force or broadcast under new names and delete these groups"
+        )
+
+
+def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offsets, spans: Spans, *, broadcasts: bool) -> list[Lag]:
     found = []
+    may_be_stale = broadcasts and group not in RetentionRule.of(broker.topics[topic].attributes).groups
     for queue_id in range(broker.topics[topic].read_queue_nums):
         span = spans.get((topic, queue_id), range(0))
         if (offset := max(offsets.get((topic, group), {}).get(queue_id, 0), span.start)) < span.stop:
-            found.append(Lag(group, topic, queue_id, offset, span.stop - offset))
+            found.append(Lag(group, topic, queue_id, offset, span.stop - offset, may_be_stale=may_be_stale))
     return found
 
 
@@ -115,7 +129,7 @@ async def _lags_by_offsets(broker: BrokerGroup, topics: Collection[str], spans: 
         consumed = {*online.topics, *(topic for topic in known if topic.startswith(RETRY_PREFIX))} if online.topics else known
         filters = {one.get("topic"): one for one in online.subscriptions}
         for topic in sorted(consumed.intersection(topics)):
-            for lag in _behind_offsets(broker, group, topic, offsets, spans):
+            for lag in _behind_offsets(broker, group, topic, offsets, spans, broadcasts=online.broadcasts):
                 if await broker.selects_any(filters.get(topic, {}), lag.queue_id, range(lag.offset, lag.offset + lag.size)):
                     found.append(lag)
     return found

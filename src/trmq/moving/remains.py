@@ -55,10 +55,12 @@ async def watched_queues(broker: BrokerGroup) -> Spans:
     return spans
 
 
-async def remains_of(broker: BrokerGroup, spans: Spans, timers: Mapping[str, int]) -> Remains:
+async def remains_of(broker: BrokerGroup, spans: Spans, timers: Mapping[str, int], *, force: bool = False) -> Remains:
     """All but the dead letters. `spans` is the result of `watched_queues`, and `timers` has the pending timers by topic."""
     found = Remains()
     for lag in await lags_of(broker, spans):
+        if force and lag.may_be_stale:
+            continue
         found.counts[RETRIES if lag.topic.startswith(RETRY_PREFIX) else LAG] += lag.size - lag.popped
         found.counts[POPPED] += lag.popped
         found.by_reader[lag.group, lag.topic] += lag.size

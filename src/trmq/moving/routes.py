@@ -16,7 +16,7 @@ from .broker_group import BrokerGroup
 from .dead_letters import forget_progress
 from .marks import remove_mark
 from .order import Ordered
-from .readers import give_offsets, readers_of
+from .readers import check_stale_offsets, give_offsets, readers_of
 from .session import Groups, Session, listed
 
 
@@ -48,12 +48,12 @@ Plan = Callable[[Groups], Awaitable[RouteChange]]
 """What is still to change. It may raise `ConfigError`."""
 
 
-async def check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None) -> set[str]:
+async def check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool = False) -> set[str]:
     """The ordered topics that the change touches. Raises `ConfigError` unless `choice` says what to do with them, and can be done."""
-    return await session.patiently(partial(_check_order, session, names, plan, choice))
+    return await session.patiently(partial(_check_order, session, names, plan, choice, force=force))
 
 
-async def _check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None) -> set[str]:
+async def _check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool) -> set[str]:
     groups = await session.groups(names)
     change = await plan(groups)
     ordered = await order.ordered_topics(groups, change.topics(groups))
@@ -67,6 +67,9 @@ async def _check_order(session: Session, names: Collection[str], plan: Plan, cho
         )
     if ordered and choice is Ordered.pause:
         await order.check_pause(groups, ordered, [taker for topic in ordered for taker in change.takers(groups, topic)])
+        if not force:
+            for broker in groups.values():
+                await check_stale_offsets(broker, ordered)
         for name in change.closed:
             if not groups[name].separates_routes:
                 await order.check_send_backs(groups[name])
@@ -75,7 +78,9 @@ async def _check_order(session: Session, names: Collection[str], plan: Plan, cho
     return ordered
 
 
-async def change_routes(session: Session, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None) -> None:
+async def change_routes(
+    session: Session, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None, *, force: bool = False
+) -> None:
     """`names` are all broker groups of the cluster, and `ordered` is the result of `check_order`."""
 
     async def step() -> list[str]:
@@ -93,7 +98,7 @@ async def change_routes(session: Session, names: Collection[str], plan: Plan, or
         return [name for name in change.closed if not groups[name].separates_routes]
 
     of_apache = await session.patiently(step)
-    await order.end_pause(session, names, at_once=choice is Ordered.ignore, of_apache=of_apache)
+    await order.end_pause(session, names, at_once=choice is Ordered.ignore, of_apache=of_apache, force=force)
 
 
 async def _apply(session: Session, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:
