@@ -252,6 +252,20 @@ async def test_a_filter_gives_no_bound_for_what_a_broadcasting_member_has_not_ha
         assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
 
 
+@pytest.mark.parametrize(("subscribed_s", "resumes_at"), [(30, 0), (650, 3)])
+async def test_a_filtered_broadcasting_member_that_starts_much_later_does_not_replay_its_queue(
+    autojump_clock, monkeypatch, subscribed_s, resumes_at
+):
+    monkeypatch.setattr("trmq.broker.handlers.consume.pull.FETCHED_MAX", 1)
+    async with promoted(common=3, lost=2, stored=4) as (two, _):
+        promoted_ms = two.lab.brokers["a1"].now_ms()
+        await trio.sleep(700)
+        client = await two.client("a1")
+        await client.heartbeat(topics={"T": "rare"}, model="BROADCASTING", version=promoted_ms + 1000 * subscribed_s)
+        answer = await client.pull(offset=5, subscription="rare", **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, resumes_at)
+
+
 @pytest.mark.parametrize("last_joins", [True, False])
 async def test_a_broadcasting_member_stays_after_a_planned_switch_and_back(autojump_clock, last_joins):
     async with pair() as two:

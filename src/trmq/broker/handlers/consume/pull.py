@@ -31,6 +31,7 @@ from trmq.broker.clients.subscription import Subscription, parse
 from trmq.broker.clients.throttles import Throttle
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.operations.offset_check import (
+    change_of,
     changed_at,
     changed_beyond_the_end,
     changed_for_pull,
@@ -91,6 +92,8 @@ CODES = {
 NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
 NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
 """The results for which only a master may correct the offset. A slave may simply lack the messages."""
+RETURN_MS = 600_000
+"""A running consumer finds a new master within this time. Until then, a rebalance in Java's client may renew its time of subscription."""
 FETCHED_MAX = 2_100
 """How far Apache's consumers fetch beyond their oldest unhandled message: consumeConcurrentlyMaxSpan and one pull. A move drops these
 messages, and a broadcasting member does not say which it has handled."""
@@ -193,11 +196,19 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     return answer(broker, conn, command, header, pull, code)
 
 
+def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
+    """Whether this member subscribed well after the change, so that it holds no fetched messages of the other history."""
+    known = broker.clients.consumers.get(header.consumer_group)
+    member = None if known is None else known.members.get(conn)
+    changed_ms = max(broker.identity.parted_ms, change_of(broker, header.topic).ms)
+    return member is not None and changed_ms > 0 and min(member.since_ms, broker.now_ms()) > changed_ms + RETURN_MS
+
+
 def _rewind(
     broker: BrokerState, conn: Connection, command: Command, header: PullMessage, subscription: Subscription, diverges_at: int
 ) -> bytes:
     """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
-    offset = _resume_at(broker, header, header.queue_offset, diverges_at, subscription)
+    offset = _resume_at(broker, header, header.queue_offset, diverges_at, None if _started_later(broker, conn, header) else subscription)
     known, queue = broker.clients.consumers.get(header.consumer_group), broker.store.find_queue(header.topic, header.queue_id)
     if header.last_read and known is not None and known.broadcasting and queue is not None:
         # The member drops its trail with this move, and has no commit either. Its next pull would be moved back once more.
@@ -407,7 +418,7 @@ def _look_in_turn(
 
 
 def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None, subscription: Subscription | None = None) -> int:
-    """A move after the deletion of a topic needs no `subscription`, because the fetched messages are deleted too."""
+    """A move needs no `subscription` if the consumer has no fetched messages, or if they were deleted with their topic."""
     queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None:
         return 0
