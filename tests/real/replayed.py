@@ -130,6 +130,11 @@ class Host:
     def __init__(self, disk: SimDisk, now_ms: int) -> None:
         self.disk, self.now_ms = disk, now_ms
 
+    boot_id = ""
+
+    def uptime_ms(self) -> int:
+        return self.wall_ms()
+
     def wall_ms(self) -> int:
         return self.now_ms
 

@@ -88,6 +88,11 @@ class StoreRig:
 
     # --- the host
 
+    boot_id = "the only boot"
+
+    def uptime_ms(self) -> int:
+        return self.now_ms
+
     def wall_ms(self) -> int:
         return self.now_ms
 
