@@ -39,9 +39,9 @@ class RetentionRig(StoreRig):
 
         one_by_one = trio.Lock()  # rounds must not overlap, so that each is recorded alone
 
-        async def noted(now_ms: int, *, at_once: bool = False, due: bool | None = None) -> int:
+        async def noted(now_ms: int | None, *, at_once: bool = False, due: bool | None = None) -> int:
             async with one_by_one:
-                return await note(now_ms, at_once, due)
+                return await note(self.now_ms if now_ms is None else now_ms, at_once, due)
 
         async def note(now_ms: int, at_once: bool, due: bool | None) -> int:
             before, used = self._segments(), self.disk.usage("commitlog")
@@ -73,7 +73,8 @@ class RetentionRig(StoreRig):
 
     async def _age(self, hours: float) -> None:
         self.now_ms += int(hours * HOUR_MS)
-        await trio.lowlevel.checkpoint()
+        assert self.service is not None
+        await self.service.cleaner.note_clock()  # as its task would in these hours; after a kill they would else count as a stop
 
     async def _fill(self, ratio: float) -> None:
         """Set the used fraction of the disk."""
