@@ -296,6 +296,7 @@ async def test_a_registration_with_one_huge_topic_is_refused(autojump_clock: Moc
 
 async def test_topics_are_gathered_for_a_registration_in_steps(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trmq.broker.cluster.registration.TOPICS_A_PART", 100)
+    monkeypatch.setattr("trmq.broker.operations.roster.TOPICS_MAX", 100)
     world = World(1)
     async with name_server(world) as (server, _), running(world, namesrv_addr=f"{world.host('ns').ip}:9876") as lab:
         await lab.broker.registration.answered.wait()
