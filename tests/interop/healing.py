@@ -246,11 +246,20 @@ class ManualRounds(Rounds):
         wait_for(lambda: in_sync in call(master.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=master.ip)[2], "the slave follows", HEAL_S)
         return master
 
+    def kill_all(self, victim: Broker) -> None:
+        self.judge.locks_lost_ms = now_ms()
+        super().kill_all(victim)
+
+    def servers(self, victim: Broker) -> None:
+        if not victim.settings["brokerId"]:
+            self.judge.locks_lost_ms = now_ms()
+        super().servers(victim)
+
     def _last(self) -> None:
         """An operator replaces a dead master. No send gets SEND_OK until both brokers are back."""
         master, slave = sorted(self.group.brokers, key=lambda broker: broker.settings["brokerId"])
         if not master.running:
-            self.judge.has_lost_locks = True
+            self.judge.locks_lost_ms = now_ms()
             promote = "ha", "promote", f"{slave.ip}:{slave.port}", "-n", self.group.name_server
             subprocess.run([sys.executable, "-m", "trmq", *promote], check=True, stdin=subprocess.DEVNULL)
             master.settings, slave.settings = slave.settings, master.settings

@@ -11,13 +11,15 @@ KEYS = 8
 """Ordered messages whose numbers are equal modulo this have one sharding key."""
 PRECISION_MS = 1000
 """Of timers."""
+LEASE_MS = 30_000
+"""How long a member trusts a queue lock."""
 
 
 class Judge:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
-        self.has_lost_locks = False
-        """A slave was promoted by hand. It does not know its master's queue locks, so two members may share a queue for a while."""
+        self.locks_lost_ms = -LEASE_MS
+        """When a manual master last died. The next does not know its queue locks, so two members may share a queue for one lease."""
         self.violations: list[str] = []
         self.failures: list[str] = []
         """The sends that did not get SEND_OK."""
@@ -42,7 +44,7 @@ class Judge:
             self._on_handled(key, detail)
         elif event == "due":
             self._due[key] = int(detail)
-        elif event == "shared" and not self.has_lost_locks:
+        elif event == "shared" and ms > self.locks_lost_ms + LEASE_MS:
             self.violations.append(f"two members worked on the queue of {key} at once")
         else:
             self.counts[f"{detail if event == 'sent' and detail != 'SEND_OK' else event} {kind}"] += 1
