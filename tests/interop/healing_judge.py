@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from math import inf
 
 JAVA_GROUPS = ("push", "orderly", "pop")
 GROUPS = (*JAVA_GROUPS, "go")
@@ -18,7 +19,7 @@ LEASE_MS = 30_000
 class Judge:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
-        self.locks_lost_ms = -LEASE_MS
+        self.locks_lost_ms = -inf
         """When a manual master last died. The next does not know its queue locks, so two members may share a queue for one lease."""
         self.violations: list[str] = []
         self.failures: list[str] = []

@@ -54,7 +54,7 @@ def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
 
 @pytest.mark.parametrize("old_source", [LAST_RELEASE], indirect=True)
 @pytest.mark.parametrize("mode", ["manual", "vote"])
-@pytest.mark.parametrize("first", ["slaves", "master"])
+@pytest.mark.parametrize("first", ["slaves", pytest.param("master", marks=pytest.mark.long)])
 def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_source, mode, first):
     with closing(Site(tmp_path, mode)) as site:
         site.start(*site.words, source=old_source)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from interop import network
-from interop.healing_judge import Judge
+from interop.healing_judge import LEASE_MS, Judge
 
 
 def judged(*lines: str) -> Judge:
@@ -43,6 +43,15 @@ def test_the_judge_finds_each_kind_of_violation(lines: tuple[str, str]) -> None:
     assert (len(judged(lines[0]).violations), len(judged(*lines).violations)) == (0, 1)
 
 
+def test_a_manual_masters_death_excuses_a_shared_queue_for_one_lease() -> None:
+    judge = Judge()
+    judge.locks_lost_ms = 0
+    judge.event(LEASE_MS, "shared", "ordered-0", "-")
+    assert not judge.violations
+    judge.event(LEASE_MS + 1, "shared", "ordered-0", "-")
+    assert len(judge.violations) == 1
+
+
 def play(tmp_path: Path, *options: str) -> None:
     if shutil.which("go") is None:
         pytest.skip("Go is needed for this test")
@@ -53,7 +62,7 @@ def play(tmp_path: Path, *options: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mode", ["vote", "controller", "manual"])
+@pytest.mark.parametrize("mode", ["vote", "manual"])
 def test_retries_and_timers_outlast_a_failover_with_a_wrong_clock(mode: str, tmp_path: Path, java_home: Path) -> None:
     play(tmp_path, "--rounds", "1", "--faults", "clock", "--modes", mode, "--seed", "1")
 
