@@ -9,6 +9,9 @@ import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.remoting.netty.NettyClientConfig;
+import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
+import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /**
  * An application with the client's default settings, for Java 4.9 and 5. `interop/applications.py` describes it, and judges its lines.
@@ -22,7 +25,17 @@ public class Application {
         SendResult run(long number) throws Exception;
     }
 
+    /** A JVM's first request may take longer than the default timeout of a client's start. So a patient client makes it. */
+    static void warmUp(String nameServer) throws Exception {
+        int getClusterInfo = 106;  // the package of RequestCode differs between the releases
+        NettyRemotingClient client = new NettyRemotingClient(new NettyClientConfig());
+        client.start();
+        client.invokeSync(nameServer.split(";")[0], RemotingCommand.createRequestCommand(getClusterInfo, null), 30_000);
+        client.shutdown();
+    }
+
     public static void main(String[] arguments) throws Exception {
+        warmUp(arguments[0]);
         String nameServer = arguments[0], plain = arguments[1] + "-plain", ordered = arguments[1] + "-ordered";
         DefaultMQPushConsumer push = consumer(nameServer, plain), orderly = consumer(nameServer, ordered);
         push.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {

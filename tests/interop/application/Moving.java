@@ -22,6 +22,7 @@ public class Moving {
 
     public static void main(String[] arguments) throws Exception {
         String nameServer = arguments[0], plain = arguments[1] + "-plain", ordered = arguments[1] + "-ordered";
+        Application.warmUp(nameServer);
         consume(nameServer, plain, ordered);
         DefaultMQProducer producer = new DefaultMQProducer(arguments[1]);
         producer.setNamesrvAddr(nameServer);
