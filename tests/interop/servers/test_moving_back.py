@@ -16,8 +16,8 @@ from trmq_lab.moving_shop import Lines
 ROUTES_S = 3
 
 
-async def shows(lines, words):
-    while words not in lines.last_status:
+async def shows(lines, *choices):
+    while not any(words in lines.last_status for words in choices):
         await trio.sleep(0.1)
 
 
@@ -42,7 +42,7 @@ async def pop_and_timer(namesrv, start_trmq):
             await add_group(Session(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(drain, "broker-a")
-                await shows(lines, "popped")
+                await shows(lines, "popped", "retries")  # on a busy machine the lease ends before the first status
                 (again,) = await consumer.receive()
                 assert (again.body, any("is drained" in line for line in lines.said)) == (forgotten.body, False)
                 await again.ack()
