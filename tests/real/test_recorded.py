@@ -19,7 +19,7 @@ from interop.cluster import Group, slaves_at
 from process.server import wait_until
 from real.recorded import Call, read
 from real.replayed import Crash, TimedAck, crashes, history_of, lost, recover
-from store_faults.image import Sent
+from store_faults.image import Sent, id_of
 from trmq.broker.base.settings import store_config
 from trmq.common.record import MAGIC_BLANK, decode_record
 from trmq.config import load_broker
@@ -102,7 +102,7 @@ def stored(store: Path) -> tuple[list[PutAccepted], dict[str, Sent]]:
         data, at = path.read_bytes(), 0
         while at + 8 <= SEGMENT and int.from_bytes(data[at + 4 : at + 8], "big") not in (0, MAGIC_BLANK):
             m = decode_record(data[at:])
-            id, queue = m.properties["UNIQ_KEY"], (m.topic, m.queue_id)
+            id, queue = id_of(m), (m.topic, m.queue_id)
             puts.append(PutAccepted(id, queue, m.queue_offset, m.phy_offset, m.size))
             sent[id] = Sent(id, *queue, m.body, dict(m.properties), m.flag, m.born_ms, m.reconsume_times)
             at += m.size

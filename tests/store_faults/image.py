@@ -38,6 +38,11 @@ class Sent:
         return self.topic, self.queue_id
 
 
+def id_of(message) -> str:
+    """A master's own records, such as the changes of its tables, have no key."""
+    return message.properties.get("UNIQ_KEY", f"?{message.phy_offset}")
+
+
 def look(disk: SimDisk, service: StoreService, sent: dict[str, Sent], abort_marker_before: bool, *, final: bool = True) -> StoreSnapshot:
     """The image of a store that has just started. Ends and key queries are the store's answers, all else is read from the files."""
     store = service.store
@@ -94,7 +99,7 @@ def as_record(raw: bytes, position: int, sent: dict[str, Sent]) -> DiskRecord:
     """Raises `CorruptRecord` if no record begins here. A wrong body CRC or offset is reported, not refused."""
     message = decode_record(raw, check_crc=False)
     whole = raw[: message.size]
-    id = message.properties.get("UNIQ_KEY", "?")
+    id = id_of(message)
     body = int.from_bytes(whole[BODY_LENGTH_AT : BODY_LENGTH_AT + 4], "big")
     topic = whole[BODY_LENGTH_AT + 4 + body]
     properties = int.from_bytes(whole[BODY_LENGTH_AT + 5 + body + topic :][:2], "big")
@@ -128,7 +133,7 @@ def is_intact(message: StoredMessage, sent: Sent | None) -> bool:
 
 
 def record_id(view: memoryview) -> str:
-    return decode_record(view, check_crc=False).properties.get("UNIQ_KEY", "?")
+    return id_of(decode_record(view, check_crc=False))
 
 
 def decode_delivered(view: memoryview, sent: dict[str, Sent]) -> list[DiskRecord]:
@@ -149,7 +154,7 @@ def stale_records(disk: SimDisk, size: int, end: int) -> list[str]:
             at = data.find(magic, max(0, end - base))
             while at >= 0:
                 try:
-                    found.append(decode_record(data[at - 4 :]).properties.get("UNIQ_KEY", "?"))
+                    found.append(id_of(decode_record(data[at - 4 :])))
                 except CorruptRecord:
                     pass
                 at = data.find(magic, at + 1)
@@ -174,7 +179,7 @@ def read_units(
             if size <= 0 or (phy, size) == (0, 0x7FFFFFFF) or phy < min_phy:
                 continue
             r = at.get(phy)
-            wanted = tags_code(sent[r.id].properties["TAGS"]) if r is not None and r.id in sent else None
+            wanted = tags_code(sent[r.id].properties.get("TAGS", "")) if r is not None and r.id in sent else None
             units.append(QueueEntry((first + start) // 20, phy, size, tags == wanted))
     return tuple(units)
 
