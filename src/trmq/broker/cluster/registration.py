@@ -323,11 +323,15 @@ class Registration:
                 finally:
                     self._tasks = None
 
+    def stop(self) -> None:
+        """End `run`, with the tasks beside it. The name servers still list this broker."""
+        self._registering.cancel()
+
     async def unregister(self) -> None:
         """Stop registering, and unregister from each name server within 3 s. The client of `run` must still be open."""
         if not self.broker_addr:
             return
-        self._registering.cancel()
+        self.stop()
         async with trio.open_nursery() as nursery:
             for link in self.links:
                 nursery.start_soon(link.unregister)

@@ -47,6 +47,7 @@ async def beside_registration(broker: BrokerState) -> None:
 async def write_last_entry(broker: BrokerState) -> None:
     """Call this before the broker unregisters. Only this entry can say that the group is empty: after any other, a send may follow."""
     if not broker.is_slave and _name_servers(broker):
+        broker.registration.stop()  # a periodic entry must not follow the last one
         is_empty = False
         with trio.move_on_after(STOP_S):
             is_empty = await _look(broker, opens_queues=True) is False
