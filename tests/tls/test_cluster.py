@@ -111,7 +111,8 @@ async def test_a_slave_with_tls_follows_a_master_without_tokens_only_if_it_is_li
         master = await lab.start_master()
 
         async def find_apache(_: Joining) -> MasterAddress:
-            return MasterAddress((ip(lab, "a"), master.registration.ha_port), "apache")
+            ha_address = ip(lab, "a"), master.registration.ha_port
+            return MasterAddress(ha_address, f"{ha_address[0]}:{ha_address[1]}")
 
         monkeypatch.setattr(Joining, "find", find_apache)
         keys = {"tls_enable": True, "tls_client_trust_path": ca.path, "ha_master_address": f"{ip(lab, 'a')}:10912"}
