@@ -259,7 +259,10 @@ class Admin:
 
         `queues` counts per broker. `perm`: 2 write, 4 read, 6 both. Without `shrink`, queues beyond that count stay readable if they hold
         messages, but get no new ones; too few `read_queues` then raise `ConfigError`. Each broker keeps its `queues`, `perm` and `order`
-        unless you give them. A new topic has 8, 6 and False."""
+        unless you give them. A new topic has 8, 6 and False.
+
+        Raises `ConnectionLost`, and changes nothing, while a broker group has no master. A call that changes nothing at the other
+        groups, or that gives only the `queues` of a new topic, goes to those groups and logs a warning."""
 
     def hidden(self, topic: str, queues: int | None, *, cluster: str | None = None, broker: str | None = None) -> tuple[int, int]:
         """Returns the topic's largest queue count on one broker, and the number of messages beyond the first `queues` queues."""
@@ -286,7 +289,8 @@ class Admin:
         """Create or change a group on every master. `settings` use the protocol's names (`retryMaxTimes=3`); other settings stay.
 
         `retry_delays`: the seconds before the first retry, the second, and so on. The last one repeats. Empty: the delay levels.
-        Raises `ConfigError` for an unknown setting."""
+        Raises `ConfigError` for an unknown setting. While a broker group has no master, a call with new settings raises `ConnectionLost`
+        and changes nothing. Any other goes to the other broker groups, and logs a warning."""
 
     def delete_group(self, group: str, *, clean_offsets: bool = True, cluster: str | None = None) -> None:
         """Delete a group on every master, with its offsets, retry and dead-letter topics. Raises `ConnectionLost` if a master is down.
@@ -391,7 +395,8 @@ class Admin:
 
 class Access:
     """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
-    It raises `ConfigError` and changes nothing if a broker group has no master."""
+    It raises `ConfigError` and changes nothing if a broker group has no master. Only `revoke`, `deny`, `delete_user` and disabling a user
+    take effect at the other groups first: repeat them when the group is back."""
 
     def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
         """A new user may do nothing until `allow` says so, unless it is a Super user."""
