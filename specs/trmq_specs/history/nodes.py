@@ -63,7 +63,16 @@ class NodeResumed:
 
 @event
 class FaultBegan:
-    """A lasting fault of a node began: a link is cut or slow, or its disk is full, failing or slow."""
+    """A lasting fault of a node began: a link is cut or slow, its disk is full, failing or slow, or its wall clock is wrong (jump)."""
+
+    node: str
+    why: str
+    at: float = 0.0
+
+
+@event
+class FaultEnded:
+    """One fault ended that `FaultBegan` announced with the same `node` and `why`."""
 
     node: str
     why: str
@@ -159,6 +168,7 @@ NodeEvent = (
     | NodePaused
     | NodeResumed
     | FaultBegan
+    | FaultEnded
     | FaultsHealed
     | LogCorrupted
     | RoleChangeRequested
