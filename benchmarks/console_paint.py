@@ -22,7 +22,7 @@ from statistics import median
 from pairs import OK, Connection, create_topic, send
 from sides import Kind, prepared
 
-from console.rig import chromium, console_of
+from host.console.rig import chromium, console_of
 
 QUEUES, CREATE_GROUP, COMMIT = 4, 200, 15
 SAMPLES_S = 8.0

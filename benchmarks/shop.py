@@ -23,7 +23,7 @@ from turns import Line, Turns, add_options, kinds_of, report
 import trmq.sync
 from interop.access import ROOT, SETTINGS
 from interop.cluster import LOOPBACK, Cluster, call
-from tls.certificates import Authority
+from simulated.tls.certificates import Authority
 
 QUEUES = 8
 TOPICS, GROUPS = 20, 2

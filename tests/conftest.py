@@ -21,8 +21,7 @@ from hypothesis.internal.conjecture import providers  # private: see `pytest_con
 from hypothesis.internal.constants_ast import Constants
 from xdist.remote import Producer
 
-import tiers
-import workers
+from support import tiers, workers
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of processes, and each would compile all its imports
 sys.dont_write_bytecode = False
@@ -64,7 +63,7 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-SLOW = ("interop", "process", "property", "real")
+SLOW = ("tests/interop/", "tests/process/servers/", "tests/process/rounds/", "tests/property/")
 """Folders whose tests all get the marker `slow`."""
 
 
@@ -82,7 +81,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.nodeid.split("/")[1] in SLOW:
+    if item.nodeid.startswith(SLOW):
         item.add_marker("slow")
 
 
@@ -106,7 +105,8 @@ def seed_of(item: pytest.Item) -> int:
         return int(given)
     if item.config.getoption("--fresh-seeds") or item.config.getoption("--profile") == "long":
         return random.SystemRandom().randrange(1 << 31)
-    return zlib.crc32(item.nodeid.encode()) >> 1
+    top_folder = item.nodeid.split("/")[1]  # a subject keeps its seeds when it moves to another top folder
+    return zlib.crc32(item.nodeid.replace(f"/{top_folder}/", "/", 1).encode()) >> 1
 
 
 @pytest.fixture(autouse=True)

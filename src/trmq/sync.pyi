@@ -1,4 +1,4 @@
-# Generated from the Trio client by `python tests/sync_stub.py`. Do not edit.
+# Generated from the Trio client by `python tests/support/sync_stub.py`. Do not edit.
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from types import TracebackType

@@ -24,15 +24,15 @@ import pytest
 
 from chaos import every
 from chaos.bugs import event_sim_mutants
-from controller import random_requests
-from failover import healing_bugs, healing_stories, stories
-from failover import mutants as election_mutants
-from features import every as features
-from raft import seeded_bugs
-from relay import bugs as proxy_bugs
-from relay import stories as proxy_stories
-from store_faults import upkeep, upkeep_mutants
-from store_faults.mutants import Mutant
+from chaos.features import every as features
+from chaos.store_faults import upkeep, upkeep_mutants
+from chaos.store_faults.mutants import Mutant
+from simulated.controller import random_requests
+from simulated.failover import healing_bugs, healing_stories, stories
+from simulated.failover import mutants as election_mutants
+from simulated.raft import seeded_bugs
+from simulated.relay import bugs as proxy_bugs
+from simulated.relay import stories as proxy_stories
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim

@@ -15,14 +15,14 @@ import multiprocessing
 import pytest
 
 from chaos import every
-from failover import healing_bugs
-from failover import mutants as election_bugs
-from features import every as feature_bugs
+from chaos.features import every as feature_bugs
+from chaos.store_faults.mutants import Mutant
 from property.machine import SimulatedMachine, Violation, search
 from property.test_consumer_groups import POP, ConsumerGroups
 from property.test_elections import ElectingGroup
 from property.test_sync_master import SyncMaster
-from store_faults.mutants import Mutant
+from simulated.failover import healing_bugs
+from simulated.failover import mutants as election_bugs
 from trmq_lab.cluster import root
 from trmq_specs.clause import REGISTRY
 

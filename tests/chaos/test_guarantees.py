@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from failover.mutants import MUTANTS
+from simulated.failover.mutants import MUTANTS
 from trmq.errors import ConfigError
 from trmq_lab.atlas import FAULTS
 from trmq_lab.coverage_goals import ENOUGH, never

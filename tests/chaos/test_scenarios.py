@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from chaos.every import MUTANTS, SCENARIOS
-from store_faults.judging import holds_and_speaks
+from chaos.store_faults.judging import holds_and_speaks
 from trmq_specs import CLUSTER
 from trmq_specs.clause import REGISTRY, Verdict, checks
 

@@ -16,8 +16,8 @@ from contextlib import closing, contextmanager
 from itertools import pairwise, product
 from pathlib import Path
 
-from manual_pages import section
 from process.server import CLEAN_ENV, SEND, send_fields, trmq
+from support.manual_pages import section
 from trmq.wire.codes import RequestCode
 
 from . import jvm

@@ -17,7 +17,7 @@ import trio
 
 import trmq
 from interop.cluster import is_free
-from manual_pages import DOCS
+from support.manual_pages import DOCS
 
 from .server import SMALL_STORE_ENV, wait_until
 from .server import trmq as command

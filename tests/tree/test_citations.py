@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from source_tree import ROOT
+from support.source_tree import ROOT
 from trmq.cli import run
 from trmq.cli.tools.spec import NAMES
 from trmq.verify.judge import AS_SEEN, RULES, new_finding

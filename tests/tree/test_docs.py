@@ -22,7 +22,7 @@ import trmq
 import trmq.sync
 import trmq.testing
 from process.server import Server, wait_until
-from source_tree import ROOT
+from support.source_tree import ROOT
 from trmq.client.admin.access import Access
 from trmq.client.admin.admin import Admin
 from trmq.client.admin.elections import Elections
@@ -197,4 +197,4 @@ def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> N
 @pytest.mark.parametrize(("name", "tested"), [("NoteTable", "tables/notes.py"), ("Slow", "features/test_new_feature.py")])
 def test_the_page_for_new_features_shows_the_tested_examples(name: str, tested: str) -> None:
     (shown,) = [code for _, code in BLOCK.findall((DOCS / "adding-a-feature.md").read_text()) if f"class {name}(" in code]
-    assert shown in (ROOT / "tests" / "broker" / tested).read_text()
+    assert shown in (ROOT / "tests" / "simulated" / "broker" / tested).read_text()

@@ -20,9 +20,9 @@ from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 
 import trmq.testing
-from crate import CRATE, need_cargo
 from process.server import SMALL_STORE_ENV, Finished
-from source_tree import ROOT
+from support.crate import CRATE, need_cargo
+from support.source_tree import ROOT
 from trmq.cli.base.commands import NOUNS, VERBS
 from trmq.cli.servers.server_options import SERVERS
 from trmq.common.installation import VERSION

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from source_tree import ROOT
+from support.source_tree import ROOT
 from trmq_specs.clause import REGISTRY
 
 GENERATED = ("spec.md", "fault-counts.md")

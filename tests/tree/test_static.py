@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from crate import CRATE, need_cargo
-from integrations import examples
-from source_tree import ROOT
+from process.integrations import examples
+from support.crate import CRATE, need_cargo
+from support.source_tree import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from source_tree import ROOT, Source, circle, import_edges, import_graph, read
+from support.source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
 VALUES |= {"inner_batch", "kernel", "option_names", "pacing"}

@@ -8,11 +8,10 @@ import sys
 
 import pytest
 
-import tiers
-import workers
-from source_tree import ROOT
+from support import tiers, workers
+from support.source_tree import ROOT
 
-SOME = ("tests/client/send/test_sending.py", "tests/client/consume/test_consumer_runs.py", "tests/tree/test_static.py")
+SOME = ("tests/simulated/client/send/test_sending.py", "tests/simulated/client/consume/test_consumer_runs.py", "tests/tree/test_static.py")
 """They have quick, slow and long tests, repeats through the faces, and a part of `FIRST`."""
 
 

@@ -15,14 +15,14 @@ from types import ModuleType
 import pytest
 
 from chaos.every import MUTANTS as CLUSTER_MUTANTS
-from controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
-from failover.healing_bugs import MUTANTS as HEALING_MUTANTS
-from failover.mutants import MUTANTS as ELECTION_MUTANTS
-from features.every import MUTANTS as FEATURE_MUTANTS
-from raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
-from relay.bugs import MUTANTS as PROXY_MUTANTS
-from source_tree import ROOT
-from store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
+from chaos.features.every import MUTANTS as FEATURE_MUTANTS
+from chaos.store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
+from simulated.controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
+from simulated.failover.healing_bugs import MUTANTS as HEALING_MUTANTS
+from simulated.failover.mutants import MUTANTS as ELECTION_MUTANTS
+from simulated.raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
+from simulated.relay.bugs import MUTANTS as PROXY_MUTANTS
+from support.source_tree import ROOT
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
 from trmq_specs import FEATURE_PAGES, PAGES

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from translations import ROOT, digest, originals, recorded_digest
+from support.translations import ROOT, digest, originals, recorded_digest
 
 BLOCK = re.compile(r"(?ms)^ *```(.*?)\n(.*?)^ *```")
 INDENTED = re.compile(r"(?m)(?<=\n\n)(?:    \S.*\n)+")
@@ -36,5 +36,5 @@ def test_a_translation_has_the_code_the_sections_and_the_figures_of_its_original
 @each_page
 def test_the_original_has_not_changed_since_its_translation(chinese):
     english, name = originals()[chinese], chinese.relative_to(ROOT)
-    remedy = f"translate the change (`git log -p {english.relative_to(ROOT)}`), then run `python tests/translations.py {name}`"
+    remedy = f"translate the change (`git log -p {english.relative_to(ROOT)}`), then run `python tests/support/translations.py {name}`"
     assert recorded_digest(chinese) == digest(english), remedy

@@ -1,4 +1,4 @@
-//! Any steps, limits, units and records. `select_seeds` in `tests/kernel/test_fuzz.py` writes this input.
+//! Any steps, limits, units and records. `select_seeds` in `tests/simulated/kernel/test_fuzz.py` writes this input.
 #![no_main]
 
 use trmq_kernel::bytes::Reader;

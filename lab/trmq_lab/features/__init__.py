@@ -16,7 +16,7 @@ A feature is the module `NAME.py` of this package, with one `play.Feature` in it
     FEATURE = Feature(story, page=trmq_specs.NAME)
 
 The clauses of the page judge every run. Its events are subclasses of `FeatureEvent`, and `trmq_specs.FEATURE_PAGES` lists it. Its seeded
-bugs are in `tests/features/NAME_bugs.py`. `tests/features/test_clauses.py` finds the feature and the bugs by itself.
+bugs are in `tests/chaos/features/NAME_bugs.py`. `tests/chaos/features/test_clauses.py` finds the feature and the bugs by itself.
 
 `--seeds 1 --first N --show` prints the events and the servers' log of one run. Exit code 1: a clause was violated or had no witness, or a
 server failed.

@@ -9,8 +9,8 @@ import attrs
 from msgspec.structs import replace
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from patching import replace_handler
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
+from support.patching import replace_handler
 from trmq.broker.clients.locks import QueueLocks as BrokerLocks
 from trmq.broker.clients.registry import Clients
 from trmq.broker.delay.delay_level import Level

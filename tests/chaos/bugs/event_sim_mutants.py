@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from chaos.bugs import mutants
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
 from trmq import kernel
 from trmq.client.send import failover
 from trmq.client.values.retry import Verdict

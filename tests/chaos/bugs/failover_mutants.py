@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
 from trmq.broker.handlers.consume import pull as pull_handler
 from trmq.broker.operations import offset_check
 from trmq.broker.roles import slave_role

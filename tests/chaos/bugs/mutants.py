@@ -10,7 +10,7 @@ import attrs
 import pytest
 import trio
 
-from store_faults.mutants import Mutant, Seed, wrap
+from chaos.store_faults.mutants import Mutant, Seed, wrap
 from trmq import kernel
 from trmq.broker.cluster import join_protocol
 from trmq.broker.cluster.replication import Replication

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
 from trmq import kernel
 from trmq.broker.dedup import duplicates
 from trmq.broker.handlers.produce import repeats, send

@@ -7,11 +7,11 @@ from collections.abc import Callable
 import attrs
 import pytest
 
-from broker.disk.test_disk_trouble import segments_are_renamed_in
-from broker.replication.test_cutting import tables_speak_of_what_is_cut_off
-from broker.tables.test_former_incarnations import deletions_reach_behind_the_log
 from chaos.bugs.failover_mutants import nobody_compares_what_was_read, other_histories_are_served, slaves_vouch_for_everybody
-from log.seeded_bugs import a_copy_may_reach_as_far_as_an_empty_log, store_time_never_goes_back, time_of_a_refused_record_stays
+from simulated.broker.disk.test_disk_trouble import segments_are_renamed_in
+from simulated.broker.replication.test_cutting import tables_speak_of_what_is_cut_off
+from simulated.broker.tables.test_former_incarnations import deletions_reach_behind_the_log
+from simulated.log.seeded_bugs import a_copy_may_reach_as_far_as_an_empty_log, store_time_never_goes_back, time_of_a_refused_record_stays
 from trmq.broker.tables import offsets
 from trmq.broker.tables.metadata import Metadata
 from trmq.client.consume.assignment import Assignment

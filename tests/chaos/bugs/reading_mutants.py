@@ -8,7 +8,7 @@ import attrs
 import trio
 
 from chaos.bugs.mutants import Patch, mutant
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
 from trmq import kernel
 from trmq.broker.cluster.replication import Replication
 from trmq.broker.handlers.consume import pull as pull_handler

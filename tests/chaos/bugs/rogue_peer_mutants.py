@@ -8,8 +8,8 @@ import attrs
 import trio
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from remoting.helpers import hub_of
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
+from simulated.remoting.helpers import hub_of
 from trmq.broker.server.ports import MainPort
 from trmq.errors import RemoteProtocolError
 from trmq.remoting.connection import Connection

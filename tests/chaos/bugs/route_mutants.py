@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from store_faults.mutants import wrap
+from chaos.store_faults.mutants import wrap
 from trmq.broker.cluster.registration import Link, Registration
 from trmq.client.core.instance import Instance
 from trmq.route.registry import Registry

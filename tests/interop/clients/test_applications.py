@@ -11,10 +11,10 @@ import pytest
 
 import trmq
 import trmq.aio
-from integrations.examples import EXAMPLES, Example
 from interop import jvm
 from interop.client_helpers import PATIENCE
 from interop.cluster import Cluster
+from process.integrations.examples import EXAMPLES, Example
 
 
 async def through_java(mq: trmq.Client, consumer: trmq.Consumer, java: asyncio.subprocess.Process) -> None:

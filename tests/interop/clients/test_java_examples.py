@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from interop import jvm
-from manual_pages import DOCS, section
 from process.server import trmq as command
+from support.manual_pages import DOCS, section
 
 PROJECTS = DOCS.parent / "examples" / "java"
 

@@ -15,7 +15,7 @@ import pytest
 
 from interop import jvm
 from interop.cluster import Cluster, call, puts
-from kernel.paths import needs_kernel
+from simulated.kernel.paths import needs_kernel
 
 Seen = dict[str, list[str]]
 """A push consumer's entry is "body, queue id, retry count, ms from birth to storage"."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 import trmq
 from interop.cluster import Cluster, free_port
 from interop.conftest import WITH_TIMERS
-from metrics.scraping import Scrape, get
+from process.metrics.scraping import Scrape, get
 
 ABSENT = r"target_info|otel_scope_info|rocketmq_(pop_.*|timer_(message_snapshot|dequeue_lag|enqueue_latency_milliseconds))"
 WITHOUT_TOPIC = {"rocketmq_half_messages", "rocketmq_timing_messages"}

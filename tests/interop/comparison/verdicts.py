@@ -62,7 +62,7 @@ ANSWER_ONLY = {
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
     "triggerLiteDispatch": (
         "both brokers have dispatched the client's messages already. On trmq it ends the pause after a read error of a lite topic; "
-        "`tests/broker/features/test_lite_faults.py` shows that"
+        "`tests/simulated/broker/features/test_lite_faults.py` shows that"
     ),
 }
 """Commands whose output is equal, but would also be equal if the server did nothing and answered with success."""

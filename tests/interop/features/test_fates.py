@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 import trmq.sync
-from console.rig import chromium, console_of
+from host.console.rig import chromium, console_of
 from interop.cluster import Cluster
 from interop.fates import LASTING, Case, by_remoting, provoked, remoting_client
 from interop.pair import wait_for
-from programs import need
+from support.programs import need
 from trmq.cli import run
 
 

@@ -7,13 +7,13 @@ from contextlib import ExitStack
 import pytest
 
 import trmq.sync
-from console.rig import chromium, console_of
+from host.console.rig import chromium, console_of
 from interop import jvm
 from interop.cluster import Cluster
 from interop.grpc_clients.servers import serving
 from process.server import trmq as command
 from process.server import wait_until
-from programs import need
+from support.programs import need
 
 pytestmark = pytest.mark.slow
 

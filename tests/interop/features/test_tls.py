@@ -12,7 +12,7 @@ import trmq
 from interop.cluster import JVM_SMALL, LOOPBACK, Group
 from interop.jvm import Driver, DriverError
 from process.server import Server
-from tls.certificates import Authority
+from simulated.tls.certificates import Authority
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from interop.cluster import LOOPBACK, ServerProcess, free_ports
-from source_tree import ROOT
+from support.source_tree import ROOT
 
 from .servers import listens
 

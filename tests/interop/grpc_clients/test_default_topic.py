@@ -19,7 +19,7 @@ import trmq.sync
 from interop import jvm
 from interop.cluster import Cluster, call
 from interop.pair import now_ms, wait_for
-from source_tree import ROOT
+from support.source_tree import ROOT
 
 from . import more_drivers, stories
 from .drivers import Client

@@ -11,7 +11,7 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.cluster import Cluster
-from source_tree import ROOT
+from support.source_tree import ROOT
 
 from .drivers import HERE, LANGUAGES, NODE_HOME, program
 from .servers import serving

@@ -13,10 +13,10 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
-from crate import missing
 from interop import jvm, network
 from process.server import SMALL_STORE_ENV
-from source_tree import ROOT
+from support.crate import missing
+from support.source_tree import ROOT
 
 COUNT = 100
 PRIVATE = (*network.UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc")

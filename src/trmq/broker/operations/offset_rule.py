@@ -17,7 +17,7 @@ A needless rewind repeats messages, and a missed one skips them. So in doubt the
 Some facts cost a read of the queue's index on disk, and most cases need none of them. The rule reads nothing itself: it returns a `Lookup`
 for the one that it lacks, and the caller (`offset_check`) reads it and asks again.
 
-CrossHair proves the contracts in tests/levels/offset_contracts.py. Upholds P-ALO-1, P-OFF-4.
+CrossHair proves the contracts in tests/models/offset_contracts.py. Upholds P-ALO-1, P-OFF-4.
 """
 
 from __future__ import annotations

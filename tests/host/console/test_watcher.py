@@ -1,0 +1,134 @@
+"""What the console remembers, in simulated time."""
+
+from contextlib import asynccontextmanager, nullcontext
+from unittest.mock import AsyncMock, patch
+
+import pytest
+import trio
+
+import trmq.testing
+from host.console.rig import ROOT
+from trmq.cli.tools.ha_cluster import forget_group
+from trmq.client.admin import Admin
+from trmq.client.core.instance import Instance
+from trmq.console.logins import LOGIN_S, LOGINS_MAX, Logins
+from trmq.console.picture import LOST_MS
+from trmq.console.series import POINTS_MAX, Series
+from trmq.console.watcher import REST, Watcher
+from trmq.errors import RequestTimeout
+from trmq.survey.groups import group_rows
+
+SETTLED_S = 15
+
+
+@asynccontextmanager
+async def watched(**shape):
+    async with trmq.testing.cluster(seed=1, topics=["orders"], **shape) as cluster, trmq.connect(cluster.namesrv) as mq:
+        await mq.admin.create_group("billing")
+        watcher = Watcher(mq, lambda: int(trio.current_time() * 1000))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watcher.run)
+            await trio.sleep(SETTLED_S)
+            yield cluster, watcher
+            nursery.cancel_scope.cancel()
+
+
+def events(watcher):
+    return [(event["kind"], event.get("address")) for event in reversed(watcher.timeline.events)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["raft", "controller"])
+async def test_an_election_is_seen_while_the_name_server_is_down(mode, autojump_clock):
+    async with watched(mode=mode) as (cluster, watcher):
+        master = await cluster.master()
+        old = cluster.address(master)
+        assert events(watcher) == [("started", None), ("master", old)]
+        await cluster.kill("namesrv")
+        await cluster.kill(master)
+        await trio.sleep(2 * SETTLED_S)
+        (group,) = watcher.picture.groups
+        assert {("namesrv_down", cluster.namesrv), ("down", old), ("new_master", group["master"])} <= set(events(watcher))
+        assert [member["lag_bytes"] for member in group["members"] if member["role"] == "SLAVE"] == [0]
+        assert ("orders" in watcher.topics, list(watcher.lags)) == (True, ["billing"])
+        assert "no name server answers" in watcher.sampled["groups"].error
+        await cluster.restart("namesrv")
+        await trio.sleep(3 * SETTLED_S)
+        assert [address for kind, address in events(watcher) if kind == "down"] == [old], "an empty name server is no outage of brokers"
+        assert not watcher.sampled["groups"].error
+
+
+@pytest.mark.slow
+async def test_a_lost_broker_stays_for_a_while_and_a_deleted_group_goes(autojump_clock):
+    async with watched() as (cluster, watcher):
+        await watcher.mq.admin.delete_group("billing")
+        await cluster.kill("a-1")
+        await trio.sleep(SETTLED_S)
+        assert sorted(member["alive"] for member in watcher.picture.groups[0]["members"]) == [False, True]
+        assert watcher.lags == {}
+        watcher.picture.take(watcher.sampled["brokers"].ms + LOST_MS, [], [])
+        assert watcher.picture.groups == []
+
+
+@pytest.mark.slow
+async def test_the_lag_is_partial_until_a_lost_broker_group_is_retired(autojump_clock, caplog, monkeypatch):
+    async with watched(groups=2, slaves=0, role="async_master") as (cluster, watcher):
+        admin = watcher.mq.admin
+        await admin.create_topic("%DLQ%billing", queues=1)
+        await admin.topic_stats("orders")
+        await trio.sleep(SETTLED_S)
+        await cluster.kill("b-0")
+        points = watcher.totals["lag"].points()
+        await trio.sleep(SETTLED_S)
+        await admin.topic_stats("orders")
+        await admin.topic_stats("orders")
+        assert caplog.text.count("lacks some queues") == 1
+        monkeypatch.setattr("trmq.console.watcher.group_rows", AsyncMock(return_value=[]))
+        await trio.sleep(SETTLED_S)
+        assert "partial" in watcher.sampled["groups"].error
+        assert (watcher.totals["lag"].points(), list(watcher.lags)) == (points, ["billing"])
+        await forget_group(watcher.mq, "b")
+        await trio.sleep(SETTLED_S)
+        assert [group["broker"] for group in watcher.picture.groups] == ["a"]
+        assert (watcher.sampled["groups"].error, watcher.lags) == ("", {})
+        assert watcher.totals["lag"].points() != points
+
+
+async def test_all_groups_cost_one_request(autojump_clock):
+    async with trmq.testing.cluster(seed=1, slaves=0, role="async_master") as cluster, trmq.connect(cluster.namesrv) as mq:
+        for number in range(10):
+            await mq.admin.create_group(f"group-{number}")
+        with (
+            patch.object(Instance, "ask", autospec=True, side_effect=Instance.ask) as asks,
+            patch.object(Admin, "cluster", autospec=True, side_effect=Admin.cluster) as lists,
+        ):
+            await group_rows(mq, nullcontext)
+        assert (asks.call_count, lists.call_count) == (1, 1)
+
+
+async def test_a_slow_sample_is_followed_by_a_rest_also_if_it_fails(autojump_clock):
+    starts = []
+
+    async def sample():
+        starts.append(trio.current_time())
+        await trio.sleep(3)
+        raise RequestTimeout("no answer")
+
+    with trio.move_on_after(3 * REST):
+        await Watcher(None, int)._repeat("groups", sample, 1, REST)
+    assert len(starts) == 1
+
+
+def test_a_series_keeps_only_its_newest_points():
+    series = Series()
+    for ms in range(POINTS_MAX + 5):
+        series.add(ms, 2 * ms)
+    assert series.points(2 * POINTS_MAX) == [(ms, 2 * ms) for ms in range(5, POINTS_MAX + 5)]
+
+
+async def test_logins_are_limited_in_number_and_in_time(mock_clock):
+    logins = Logins()
+    tokens = [logins.begin(ROOT) for _ in range(LOGINS_MAX + 1)]
+    assert [logins.user(token) for token in tokens[:2]] == [None, ROOT]
+    mock_clock.jump(LOGIN_S)
+    assert logins.user(tokens[-1]) is None

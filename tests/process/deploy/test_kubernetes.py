@@ -1,0 +1,284 @@
+"""Helm installs and upgrades the chart at Kubernetes' real API server, and the real scheduler places its pods. No pod runs."""
+
+from __future__ import annotations
+
+import io
+import json
+import shutil
+import ssl
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPSConnection
+from pathlib import Path
+
+import pytest
+
+from interop.cluster import ServerProcess, free_ports
+from process.deploy.rig import CHART, PATIENCE_S, output
+from process.server import wait_until
+from support.programs import need
+from support.source_tree import ROOT
+
+pytestmark = pytest.mark.slow
+
+RELEASE = "8965d7f2"
+"""The commit of the first chart."""
+TOKEN = "only-for-this-test"
+ZONE = "topology.kubernetes.io/zone"
+
+
+class Kubernetes:
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        self.stack, self.folder, self.servers = stack, folder, []
+        client, peer, self.port = free_ports(3)
+        etcd, peers, key = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}", folder / "key.pem"
+        self.start(
+            "etcd",
+            f"--data-dir={folder}/data",
+            *(f"--{option}-client-urls={etcd}" for option in ("listen", "advertise")),
+            *(f"--{option}-peer-urls={peers}" for option in ("listen", "initial-advertise")),
+            f"--initial-cluster=default={peers}",
+        )
+        output(need("openssl"), "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", key)
+        (folder / "tokens").write_text(f"{TOKEN},admin,admin,system:masters\n")
+        self.start(
+            "kube-apiserver",
+            f"--etcd-servers={etcd}",
+            f"--secure-port={self.port}",
+            "--bind-address=127.0.0.1",
+            "--advertise-address=127.0.0.1",
+            "--endpoint-reconciler-type=none",
+            "--service-cluster-ip-range=10.0.0.0/24",
+            f"--cert-dir={folder}",
+            f"--token-auth-file={folder}/tokens",
+            "--authorization-mode=RBAC",
+            "--service-account-issuer=test",
+            f"--service-account-key-file={key}",
+            f"--service-account-signing-key-file={key}",
+            "--disable-admission-plugins=TaintNodesByCondition",  # no kubelet would lift the taint
+        )
+        wait_until(self.ready, "the API server is ready", PATIENCE_S)
+        cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": str(folder / "apiserver.crt")}
+        parts = {"cluster": cluster, "user": {"token": TOKEN}, "context": {"cluster": "test", "user": "test"}}
+        config = {f"{kind}s": [{"name": "test", kind: part}] for kind, part in parts.items()} | {"current-context": "test"}
+        (folder / "config").touch(0o600)
+        (folder / "config").write_text(json.dumps(config))
+        scheduler = {
+            "apiVersion": "kubescheduler.config.k8s.io/v1",
+            "kind": "KubeSchedulerConfiguration",
+            "clientConnection": {"kubeconfig": str(folder / "config")},
+            "leaderElection": {"leaderElect": False},
+            "profiles": [{"pluginConfig": [{"name": "PodTopologySpread", "args": {"defaultingType": "List"}}]}],  # no spread of its own
+        }
+        (folder / "scheduler.json").write_text(json.dumps(scheduler))
+        self.start("kube-scheduler", f"--config={folder}/scheduler.json", "--secure-port=0")
+
+    def start(self, program: str, *options: str) -> None:
+        self.servers.append(server := ServerProcess([need(program), *options], self.folder / program, {}))
+        server.start()
+        self.stack.callback(server.kill)
+
+    def ready(self) -> bool:
+        for server in self.servers:
+            assert server.running, server.output()
+        with suppress(OSError):
+            return self.request("/readyz")[0] == 200
+        return False
+
+    def request(self, path: str, body: dict | None = None) -> tuple[int, bytes]:
+        trust = ssl.create_default_context(cafile=self.folder / "apiserver.crt")
+        with closing(HTTPSConnection("127.0.0.1", self.port, context=trust, timeout=PATIENCE_S)) as connection:
+            headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
+            connection.request("POST" if body else "GET", path, body and json.dumps(body), headers)
+            answer = connection.getresponse()
+            return answer.status, answer.read()
+
+    def create(self, path: str, name: str, labels: dict | None = None, **parts: object) -> None:
+        status, text = self.request(f"{path}?fieldValidation=Strict", {"metadata": {"name": name, "labels": labels}, **parts})
+        assert status == 201, text
+
+    def all(self, namespace: str, kind: str, api: str = "api/v1") -> dict[str, dict]:
+        status, text = self.request(f"/{api}/namespaces/{namespace}/{kind}")
+        assert status == 200, text
+        return {each["metadata"]["name"]: each for each in json.loads(text)["items"]}
+
+    def namespace(self, name: str) -> None:
+        self.create("/api/v1/namespaces", name, {"pod-security.kubernetes.io/enforce": "restricted"})
+        self.create(f"/api/v1/namespaces/{name}/serviceaccounts", "default")
+
+    def helm(self, namespace: str, *words: object, values: dict | None = None) -> None:
+        (file := self.folder / "values.json").write_text(json.dumps(values or {}))
+        command = [need("helm"), f"--kubeconfig={self.folder}/config", "-n", namespace, *words, *(["-f", file] if values else [])]
+        output("env", "-i", f"HOME={self.folder}", *command)  # a variable such as HELM_KUBEAPISERVER would name another cluster
+
+    def sets(self, namespace: str) -> dict[str, dict]:
+        return {name: each["spec"] for name, each in self.all(namespace, "statefulsets", "apis/apps/v1").items()}
+
+    def place(self, namespace: str, name: str) -> list[str]:
+        """Makes the pods of a StatefulSet, as its controller would, and returns their nodes."""
+        servers = self.sets(namespace)[name]
+        labels, pod = servers["template"]["metadata"]["labels"], servers["template"]["spec"]
+        pod["volumes"] = [{"name": "data"}, *({"name": one["name"]} if "persistentVolumeClaim" in one else one for one in pod["volumes"])]
+        for index in range(servers["replicas"]):
+            self.create(f"/api/v1/namespaces/{namespace}/pods", f"{name}-{index}", labels, spec=pod)
+
+        def nodes() -> list[str]:
+            found = [each["spec"].get("nodeName") for each in self.all(namespace, "pods").values()]
+            return found if all(found) else []
+
+        return wait_until(nodes, "each pod has a node", PATIENCE_S)
+
+    def node(self, name: str, labels: dict, cores: int = 4) -> None:
+        room = {"cpu": str(cores), "memory": f"{cores}Gi", "pods": "110"}
+        self.create("/api/v1/nodes", name, labels | {"kubernetes.io/hostname": name}, status={"capacity": room, "allocatable": room})
+
+
+@pytest.fixture(scope="module")
+def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
+    with ExitStack() as stack:
+        cluster = Kubernetes(stack, tmp_path_factory.mktemp("kubernetes"))
+        for kind in "PodMonitor", "PrometheusRule":  # stand-ins for the Prometheus Operator's definitions, which take any content
+            schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+            spec = {"group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"}}
+            spec["versions"] = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+            cluster.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"{kind.lower()}s.monitoring.coreos.com", spec=spec)
+        wait_until(lambda: cluster.request("/apis/monitoring.coreos.com/v1/prometheusrules")[0] == 200, "the kinds exist", PATIENCE_S)
+        yield cluster
+
+
+@pytest.fixture
+def old_chart(tmp_path: Path) -> Path:
+    done = shutil.which("git") and subprocess.run(["git", "archive", f"{RELEASE}:deploy/helm/trmq"], cwd=ROOT, capture_output=True)
+    if not done or done.returncode:
+        pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {RELEASE} in git's history")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(tmp_path, filter="data")
+    return tmp_path
+
+
+OLD_SERVER = {
+    "config": {"connectionsMax": 99},
+    "envSecret": "users",
+    "filesSecret": "tls",
+    "storage": {"size": "7Gi", "className": "fast"},
+    "resources": {"limits": {"memory": "2Gi"}},
+    "terminationGracePeriodSeconds": 90,
+    "podAnnotations": {"team": "shop"},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "mq", "operator": "Exists"}],
+}
+OLD_VALUES = {
+    "image": {"repository": "example.com/trmq", "tag": 7, "pullPolicy": "Always", "pullSecrets": [{"name": "registry"}]},
+    "clusterDomain": "example.local",
+    "antiAffinity": "preferred",
+    "broker": OLD_SERVER | {"groups": ["a", "b"], "voters": 5},
+    "namesrv": OLD_SERVER | {"replicas": 3},
+    "grpc": {"enabled": True, "serviceType": "LoadBalancer"},
+    "podMonitor": {"enabled": True, "interval": "30s", "labels": {"release": "prometheus"}},
+}
+FEATURES = {
+    "console": {"enabled": True},
+    "proxy": {"enabled": True},
+    "backup": {"enabled": True, "className": "shared"},
+    "serviceAccount": {"create": True},
+    "prometheusRule": {"enabled": True},
+}
+
+
+def test_an_upgrade_keeps_the_stores_names_and_addresses_of_a_release(kubernetes: Kubernetes, old_chart: Path) -> None:
+    def lasting() -> tuple[dict, dict]:
+        sets = kubernetes.sets("old")
+        for servers in sets.values():
+            pod = servers["template"]["spec"]
+            (container,) = pod["containers"]
+            container["args"] = [word for word in container["args"] if "metricsLabel" not in word]
+            container["volumeMounts"] = [each for each in container["volumeMounts"] if each["name"] != "backups"]
+            pod["volumes"] = [each for each in pod["volumes"] if each["name"] != "backups"]
+            container.pop("lifecycle", None)
+            for key in "terminationGracePeriodSeconds", "topologySpreadConstraints", "serviceAccountName", "serviceAccount":
+                pod.pop(key, None)
+        services = {name: each["spec"] for name, each in kubernetes.all("old", "services").items() if name[3:] not in FEATURES}
+        return sets, {name: (spec["clusterIP"], spec["ports"], spec["selector"]) for name, spec in services.items()}
+
+    def everything() -> tuple[dict, dict]:
+        return kubernetes.sets("old"), {name: each["spec"] for name, each in kubernetes.all("old", "services").items()}
+
+    kubernetes.namespace("old")
+    kubernetes.helm("old", "install", "mq", old_chart, values=OLD_VALUES)
+    before = lasting()
+    kubernetes.helm("old", "upgrade", "mq", CHART, "--reuse-values", values=FEATURES)  # this ignores the defaults of the new chart
+    assert lasting() == before
+    reused = everything()
+    assert reused[1]["mq-grpc"]["sessionAffinity"] == "None", "AWS makes no balancer for another"
+    kubernetes.helm("old", "upgrade", "mq", CHART, values=OLD_VALUES | FEATURES)
+    assert everything() == reused
+    kubernetes.helm("old", "rollback", "mq", 1)
+    assert lasting() == before
+    kubernetes.helm("old", "upgrade", "mq", CHART, "--reuse-values")
+    assert lasting() == before
+    assert "mq-backups" in kubernetes.all("old", "persistentvolumeclaims")
+    assert "deletionTimestamp" not in kubernetes.all("old", "persistentvolumeclaims")["mq-backups"]["metadata"]
+
+
+def test_the_values_add_to_the_pods_and_to_the_balancer(kubernetes: Kubernetes) -> None:
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    apart = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "database"}}}
+    pool = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "pool", "operator": "In", "values": ["plain"]}]}]}
+    own = {
+        "affinity": {"nodeAffinity": {required: pool}, "podAntiAffinity": {required: [apart]}},
+        "env": [{"name": "TZ", "value": "UTC"}],
+        "volumes": [{"name": "more", "emptyDir": {}}],
+        "volumeMounts": [{"name": "more", "mountPath": "/more"}],
+        "podLabels": {"billed": True, "app.kubernetes.io/name": "ignored"},
+    }
+    balancer = {"loadBalancerClass": "example.com/nlb", "loadBalancerSourceRanges": ["10.0.0.0/8"], "externalTrafficPolicy": "Local"}
+    values = {
+        "broker": own | {"groups": ["a", "b"]},
+        "namesrv": own,
+        "console": own | {"enabled": True},
+        "grpc": balancer | {"serviceType": "LoadBalancer", "annotations": {"example.com/internal": True}},
+        "proxy": own | balancer | {"enabled": True, "serviceType": "LoadBalancer", "advertise": "mq.example.com"},
+        "haproxy": {"enabled": True},
+        "backup": {"enabled": True, "existingClaim": "mine"},
+        "serviceAccount": {"create": True, "name": "queue", "annotations": {"example.com/role": "backups"}},
+    }
+    kubernetes.namespace("new")
+    kubernetes.helm("new", "install", "mq", CHART, values=values)
+
+    console = kubernetes.all("new", "deployments", "apis/apps/v1")["mq-console"]["spec"]
+    for name, spec in (kubernetes.sets("new") | {"console": console}).items():
+        pod, (container,) = spec["template"]["spec"], spec["template"]["spec"]["containers"]
+        own_term = [] if name == "console" else [apart | {"labelSelector": spec["selector"]}]
+        assert pod["affinity"] == {"nodeAffinity": {required: pool}, "podAntiAffinity": {required: [apart, *own_term]}}
+        assert (container["env"][-1:], container["volumeMounts"][-1:]) == (own["env"], own["volumeMounts"])
+        assert (pod["serviceAccountName"], spec["template"]["metadata"]["labels"]["billed"]) == ("queue", "true")
+        claims = [each["persistentVolumeClaim"]["claimName"] for each in pod["volumes"] if "persistentVolumeClaim" in each]
+        mounted = any(each["mountPath"] == "/var/backups/trmq" for each in container["volumeMounts"])
+        assert (claims, mounted) == ((["mine"], True) if "broker" in name else ([], False))
+    assert not kubernetes.all("new", "persistentvolumeclaims")
+    assert kubernetes.all("new", "serviceaccounts")["queue"]["metadata"]["annotations"]["example.com/role"] == "backups"
+    service = kubernetes.all("new", "services")["mq-grpc"]
+    assert balancer.items() <= service["spec"].items()
+    assert service["metadata"]["annotations"]["example.com/internal"] == "true"
+    assert balancer.items() <= kubernetes.all("new", "services")["mq-proxy"]["spec"].items()
+    kubernetes.namespace("entrances")  # it refuses a pod that has more than the restricted rights
+    for name in "mq-proxy", "mq-haproxy":
+        pod = kubernetes.all("new", "deployments", "apis/apps/v1")[name]["spec"]["template"]["spec"]
+        kubernetes.create("/api/v1/namespaces/entrances/pods", name, spec=pod | {"serviceAccountName": "default", "nodeName": "none"})
+
+    for number in range(3):
+        kubernetes.node(f"plain{number}", {"pool": "plain"})
+    assert len(set(kubernetes.place("new", "mq-broker-a"))) == 3, "nodes without a zone serve too"
+
+
+@pytest.mark.parametrize("spread", ["preferred", "required"])
+def test_the_voters_get_a_zone_each_although_one_zone_has_more_room(kubernetes: Kubernetes, spread: str) -> None:
+    for number, zone in enumerate("aaabc"):
+        kubernetes.node(f"{zone}{number}-{spread}", {ZONE: zone, "pool": spread}, cores=64 if zone == "a" else 8)
+    kubernetes.namespace(spread)
+    kubernetes.helm(spread, "install", "mq", CHART, values={"zoneSpread": spread, "broker": {"nodeSelector": {"pool": spread}}})
+    assert sorted(node[0] for node in kubernetes.place(spread, "mq-broker-a")) == ["a", "b", "c"]
+    (rule,) = kubernetes.sets(spread)["mq-broker-a"]["template"]["spec"]["topologySpreadConstraints"]
+    assert (rule["whenUnsatisfiable"] == "DoNotSchedule") == (spread == "required")

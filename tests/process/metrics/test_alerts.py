@@ -1,0 +1,270 @@
+"""Prometheus watches real servers. Each fault makes its alert fire, and its remedy clears it.
+
+A minute of the rules lasts a second, and two for elections.
+"""
+
+import json
+import re
+import signal
+import subprocess
+import time
+from contextlib import ExitStack
+from urllib.parse import urlencode
+
+import pytest
+import yaml
+
+from interop.cluster import ServerProcess, free_ports
+from interop.elections import elected_master, three_brokers
+from process.metrics.scraping import get
+from process.server import PULL, SEND, Peer, Server, pull_fields, send_fields, trmq
+from process.servers.test_disk_full import DISK, KEEP, MIB, disk  # noqa: F401
+from support.programs import need
+from support.source_tree import ROOT
+from trmq.wire.codes import RequestCode
+
+FOLDER = ROOT / "deploy" / "monitoring"
+RULES = (FOLDER / "alerts.yml").read_text()
+ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
+DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
+OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
+BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed"}
+"""These are tested with given series. Their metrics have tests of their own."""
+
+
+class Prometheus(ServerProcess):
+    def __init__(self, stack, folder, ports):
+        config = yaml.safe_load((FOLDER / "prometheus.yml").read_text())
+        config["global"] = {"scrape_interval": "1s", "evaluation_interval": "250ms"}
+        config["scrape_configs"][0]["static_configs"] = [{"targets": [f"127.0.0.1:{port}" for port in ports]}]
+        (folder / "prometheus.yml").write_text(yaml.dump(config))
+        (folder / "alerts.yml").write_text(re.sub(r"(\d)m\b", r"\1s", RULES).replace(" * 60", "").replace("[15s]", "[30s]"))
+        (self.port,), self.fired = free_ports(1), set()
+        options = (
+            f"--config.file={folder}/prometheus.yml",
+            f"--storage.tsdb.path={folder}/tsdb",
+            f"--web.listen-address=127.0.0.1:{self.port}",
+        )
+        super().__init__([need("prometheus"), *options], folder / "prometheus", {})
+        self.start()
+        stack.callback(self.kill)
+        self.wait_until(
+            lambda: get(self.port, "/-/ready")[0] == 200 and len(self.query("trmq_ready == 1")) == len(ports), "scrapes", pause=0.2
+        )
+
+    def query(self, expression):
+        status, text = get(self.port, f"/api/v1/query?{urlencode({'query': expression})}")
+        assert status == 200, (expression, text)
+        return json.loads(text)["data"]["result"]
+
+    def firing(self):
+        alerts = json.loads(get(self.port, "/api/v1/alerts")[1])["data"]["alerts"]
+        assert not [one for one in alerts if re.search(r"error|  | \.", one["annotations"]["summary"])], "a summary lacks a label"
+        return {one["labels"]["alertname"].removeprefix("Trmq") for one in alerts if one["state"] == "firing"}
+
+    def fires(self, *names, fault=lambda: None):
+        """Repeats `fault` meanwhile."""
+        missing = set(names)
+
+        def all_fired():
+            fault()
+            missing.difference_update(self.firing())
+            return not missing
+
+        self.wait_until(all_fired, f"the alerts {names}", 120, 0.1)
+        self.fired |= set(names)
+
+    def clears(self, *names):
+        self.wait_until(lambda: self.firing().isdisjoint(names), f"the end of {names}", 120, 0.2)
+
+
+def ask(broker, code, fields, body=b""):
+    with Peer(broker.port) as peer:
+        return peer.ask(code, fields, body)
+
+
+def commit(broker, topic, offset):
+    fields = {"consumerGroup": "billing", "topic": topic, "queueId": 0, "commitOffset": offset}
+    assert ask(broker, PULL, pull_fields(topic, 0, 0, consumerGroup="billing")).code == 0
+    assert ask(broker, RequestCode.UPDATE_CONSUMER_OFFSET, fields).code == 0
+
+
+def test_each_alert_has_its_entry_in_the_runbook():
+    assert set(re.findall(r"^\| Trmq(\w+) \|", (ROOT / "docs" / "monitoring.md").read_text(), re.MULTILINE)) == ALERTS
+
+
+@pytest.mark.slow
+def test_promtool_accepts_the_rules():
+    done = subprocess.run([need("promtool"), "check", "config", FOLDER / "prometheus.yml"], capture_output=True, text=True)
+    assert (done.returncode, f"{len(ALERTS)} rules found" in done.stdout) == (0, True), done
+
+
+STAYS, VANISHES, APPEARS = "1x30", "1x5 stale", "_x6 1x24"
+OLD, NEW, OTHER = 'namespace="a"', 'namespace="a",trmq_release="a/mq"', 'namespace="a",trmq_release="a/other"'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("masters", "without_master"),
+    [
+        pytest.param({'node_id="a"': VANISHES, 'node_id="b"': STAYS}, ['node_id="a"'], id="beside another group"),
+        pytest.param({OLD: VANISHES, 'namespace="b"': STAYS}, [OLD], id="beside another namespace"),
+        pytest.param({NEW: VANISHES, OTHER: STAYS}, [NEW], id="beside another release"),
+        pytest.param({OLD: VANISHES, NEW: APPEARS}, [], id="after an upgrade"),
+        pytest.param({OLD: STAYS, NEW: "0x30"}, [], id="during an upgrade"),
+        pytest.param({NEW: VANISHES, OLD: APPEARS}, [], id="after a rollback"),
+    ],
+)
+def test_a_group_whose_targets_vanish_has_no_master_unless_only_its_labels_changed(masters, without_master, tmp_path):
+    series = [{"series": f"trmq_master{{{labels}}}", "values": values} for labels, values in masters.items()]
+    alerts = [{"labels": f'{{alertname="TrmqNoMaster",{labels}}}', "value": 1} for labels in without_master]
+    check = {"expr": 'sum without (alertstate, severity) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": alerts}
+    promtool_agrees(tmp_path, {"input_series": series, "promql_expr_test": [check]})
+
+
+def promtool_agrees(folder, test):
+    (folder / "test.yml").write_text(yaml.dump({"rule_files": [str(FOLDER / "alerts.yml")], "tests": [{"interval": "1m", **test}]}))
+    done = subprocess.run([need("promtool"), "test", "rules", folder / "test.yml"], capture_output=True, text=True)
+    assert done.returncode == 0, done
+
+
+def expected(name, minute, *alerts):
+    """Each alert is its labels and its summary."""
+    found = [
+        {"exp_labels": {"severity": "warning", **labels}, "exp_annotations": {"summary": summary, "runbook": "docs/monitoring.md#alerts"}}
+        for labels, summary in alerts
+    ]
+    return {"alertname": name, "eval_time": f"{minute}m", "exp_alerts": found}
+
+
+@pytest.mark.slow
+def test_a_stuck_group_has_one_alert_for_all_broker_groups_and_a_short_finding_none(tmp_path):
+    stuck = {("a", "billing"): "1x10 stale", ("b", "billing"): "1x10 stale", ("a", "restarting"): "_x4 1 1 stale"}
+    series = [
+        {"series": f'trmq_consumer_group_stuck{{node_id="{broker}",consumer_group="{group}",cause="no_member"}}', "values": values}
+        for (broker, group), values in stuck.items()
+    ]
+    alert = {"consumer_group": "billing"}, "Group billing is stuck."
+    checks = [expected("TrmqConsumerStuck", 5, alert), expected("TrmqConsumerStuck", 12)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_a_certificate_alerts_from_two_weeks_before_its_end_until_it_is_renewed(tmp_path):
+    day = 86_400
+    ends = {"soon": f"{13 * day}x10 {90 * day}x10", "later": f"{15 * day}x20", "over": "60x20"}
+    metric = "trmq_certificate_expiry_timestamp_seconds"
+    series = [{"series": f'{metric}{{instance="{name}",use="server"}}', "values": values} for name, values in ends.items()]
+    soon = {"instance": "soon", "use": "server"}, "The server certificate of soon expires in 13.0 days."
+    over = {"instance": "over", "use": "server"}, "The server certificate of over has expired."
+    checks = [expected("TrmqCertificateExpiring", 8, soon, over), expected("TrmqCertificateExpiring", 15, over)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_a_clock_that_is_behind_alerts_until_it_is_set(tmp_path):
+    skews = {"behind": "-60x10 0x10", "near": "2x20"}
+    series = [{"series": f'trmq_clock_skew_seconds{{instance="{name}"}}', "values": values} for name, values in skews.items()]
+    alert = {"instance": "behind"}, "The clock of behind differs from its broker group's by 60 s."
+    checks = [expected("TrmqClockSkewed", 8, alert), expected("TrmqClockSkewed", 15)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_held_files_alert_with_their_topic_and_group_only_on_a_filling_disk(tmp_path):
+    used = {"filling": "0.7x20 0.5x10", "roomy": "0.5x30"}
+    series = [{"series": f'trmq_disk_used_ratio{{node_id="{node}"}}', "values": values} for node, values in used.items()]
+    series += [{"series": f'trmq_disk_limit_ratio{{node_id="{node}"}}', "values": "0.85x30"} for node in used]
+    holders = 'topic="orders",consumer_group="billing"', 'topic="audit",consumer_group=""'
+    series += [
+        {"series": f'trmq_retention_held_bytes{{node_id="{node}",{one}}}', "values": f"{3 << 30}x30"} for node in used for one in holders
+    ]
+    keeps = "keeps 3GiB of expired files on filling"
+    group = (
+        {"node_id": "filling", "topic": "orders", "consumer_group": "billing"},
+        f"Topic orders {keeps}, until group billing has read it.",
+    )
+    topic = {"node_id": "filling", "topic": "audit"}, f"Topic audit {keeps}."
+    checks = [expected("TrmqRetentionHeld", 15, group, topic), expected("TrmqRetentionHeld", 25)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+def test_no_rule_and_no_panel_mixes_two_releases():
+    assert all(labels.startswith("namespace, trmq_release, ") for labels in re.findall(r"(?<!unless max) by \((.*?)\)", RULES))
+    for panel in DASHBOARD["panels"]:
+        expression = panel["targets"][0]["expr"]
+        assert 'trmq_release=~"$release"' in expression, panel["title"]
+        assert all("trmq_release" in labels for labels in re.findall(r" by \((.*?)\)", expression)), panel["title"]
+
+
+@pytest.mark.slow
+def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
+    group, ports = three_brokers("vote", tmp_path / "group", voterElectionTimeoutMs=3000, handOverDrainMs=0), free_ports(3)
+    for broker, port in zip(group.brokers, ports, strict=True):
+        broker.settings |= {"metricsExporterType": "PROM", "metricsPromExporterPort": port}
+    with ExitStack() as stack:
+        for server in *group.name_servers, *group.brokers:
+            stack.callback(server.kill)
+        group.start()
+        prometheus, master = Prometheus(stack, tmp_path, ports), elected_master(group)
+        slave = next(broker for broker in group.brokers if broker is not master)
+        prometheus.clears(*ALERTS - OF_ONE_BROKER)
+
+        slave.pause()
+        sent = ask(master, SEND, send_fields("orders"), b"hello")
+        commit(master, "orders", 0)
+        back = {"offset": int(sent.ext["msgId"][-16:], 16), "group": "billing", "delayLevel": -1}
+        assert ask(master, RequestCode.CONSUMER_SEND_MSG_BACK, back).code == 0
+        names = "Down", "ReplicationLag", "ConsumerLag", "DeadLetters", "SendsFailing"
+        prometheus.fires(*names, fault=lambda: ask(master, SEND, send_fields("no such topic"), b"hello"))
+        slave.resume()
+        commit(master, "orders", 1)
+        prometheus.clears(*names)
+        everything = {f"${variable['name']}": variable.get("allValue") for variable in DASHBOARD["templating"]["list"]}
+        for panel in DASHBOARD["panels"]:
+            expression = re.sub(r"\$\w+", lambda name: everything[name[0]], re.sub(r"\$__\w+", "5m", panel["targets"][0]["expr"]))
+            prometheus.wait_until(lambda asked=expression: prometheus.query(asked), panel["title"], pause=0.2)
+
+        slave.kill()
+        prometheus.fires("ReplicasMissing")
+        master.kill()
+        prometheus.fires("NoMaster", "NotReady")
+        slave.start()
+        master.start()
+
+        def transfer():
+            now = elected_master(group)
+            trmq("ha", "transfer", f"127.0.0.1:{(slave if now is master else master).port}", "-n", group.name_server)
+
+        prometheus.fires("FrequentElections", fault=transfer)
+        prometheus.clears(*prometheus.fired)
+    assert prometheus.fired == ALERTS - OF_ONE_BROKER - BY_PROMTOOL
+
+
+@pytest.mark.slow
+def test_the_alerts_of_one_broker(tmp_path, disk):  # noqa: F811
+    ports = free_ports(1)
+    settings = KEEP | {"cleanFileForciblyEnable": "true", "mappedFileSizeCommitLog": MIB, "maxMessageSize": MIB // 2}
+    with ExitStack() as stack:
+        server = Server(disk / "b", metricsPort=ports[0], **settings).start()
+        stack.callback(server.end)
+        for _ in range(15):
+            assert server.put(bytes(200_000)).code == 0
+        commit(server, server.topic, 0)
+        prometheus = Prometheus(stack, tmp_path, ports)
+        assert not prometheus.firing() & OF_ONE_BROKER
+
+        (disk / "ballast").write_bytes(bytes(DISK * 65 // 100))
+
+        def freeze():
+            """The broker is idle meanwhile."""
+            server.process.send_signal(signal.SIGSTOP)
+            time.sleep(1)  # the length of the fault
+            server.process.send_signal(signal.SIGCONT)
+
+        prometheus.fires("EventLoopBlocked", fault=freeze)
+        prometheus.fires("DiskFilling")
+        assert not prometheus.firing() & {"DiskNearlyFull", "UnreadDeleted"}
+        prometheus.fires("DiskNearlyFull", "UnreadDeleted", fault=lambda: server.put(bytes(200_000)))
+        (disk / "ballast").unlink()
+        prometheus.clears(*OF_ONE_BROKER)

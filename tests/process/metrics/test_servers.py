@@ -1,0 +1,52 @@
+"""Each kind of server as a process, with its metrics port."""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+import uuid
+
+import pytest
+
+from interop.cluster import free_port
+from process.metrics.scraping import Scrape, get
+from process.server import SMALL_STORE_ENV, trmq, wait_until
+from support.programs import need
+from trmq.metrics.collector import STARTING
+
+pytestmark = pytest.mark.slow
+SERVERS = {
+    "serve --listen-port 0 --namesrv-port 0 --store .": ("trmq_master", 1),
+    "namesrv --listen-port 0 --store .": ("trmq_namesrv_topics", 0),
+    "namesrv --listen-port 0 --store . --set enableControllerInNamesrv=true --set controllerDLegerPeers=n0-127.0.0.1:{}": ("trmq_ready", 2),
+    "controller --peers n0-127.0.0.1:{} --store .": ("role", 3),
+    "proxy --port 0 -n 127.0.0.1:{}": ("rocketmq_proxy_up", 1),
+}
+
+
+@pytest.mark.parametrize("words", SERVERS)
+def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path):
+    command = [sys.executable, "-m", "trmq", *words.format(free_port()).split(), "--metrics-port", "0", "--end-with", "stdin"]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{(name := uuid.uuid4())}")
+        systemd.settimeout(60)
+        env = SMALL_STORE_ENV | {"NOTIFY_SOCKET": f"@{name}"}
+        with subprocess.Popen(command, cwd=tmp_path, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+            assert systemd.recv(100) == b"READY=1"
+            port = next(int(found[1]) for line in server.stdout if (found := re.search(r"127\.0\.0\.1:(\d+)/metrics", line)))
+            status = 503 if words.startswith("proxy") else 200  # its name server is not there
+            wait_until(lambda: (answer := get(port, "/readyz"))[0] == status and STARTING not in answer[1], "started")
+            text = get(port)[1]
+    assert server.returncode == 0
+    assert Scrape(text)(SERVERS[words][0]) == SERVERS[words][1]
+    advice = subprocess.run([need("promtool"), "check", "metrics"], input=text, capture_output=True, text=True).stderr
+    assert not [line for line in advice.splitlines() if not re.match(r'(rocketmq|request)_\w+ use base unit "seconds"', line)]  # Apache's
+
+
+def test_a_busy_port_gets_one_sentence_and_no_store_is_opened(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        done = trmq("serve", "--store", tmp_path, "--listen-port", 0, "--namesrv-port", 0, "--metrics-port", taken.getsockname()[1])
+    assert done.code == 2
+    assert "metricsPort" in done.sentence
+    assert set(os.listdir(tmp_path)) <= {"namesrv"}

@@ -1,0 +1,16 @@
+"""`python -m process.rounds.mutant NAME serve ...`: the installed program with one seeded bug of tests/chaos/bugs/mutants.py in it."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from chaos.every import MUTANTS
+
+if __name__ == "__main__":
+    name = sys.argv.pop(1)
+    MUTANTS[name].seed(pytest.MonkeyPatch())
+    from trmq.cli import main
+
+    sys.exit(main())

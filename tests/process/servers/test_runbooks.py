@@ -1,0 +1,123 @@
+"""The runbooks of docs/operate.md, step by step, while an application sends and consumes. `pytest -rP` shows the counts."""
+
+from __future__ import annotations
+
+import io
+import json
+import shutil
+import signal
+import subprocess
+import tarfile
+from contextlib import closing
+
+import pytest
+
+import trmq
+from process.runbook import BusyShop, Shop, Site
+from support.source_tree import ROOT
+from trmq import kernel
+
+RELEASE, LAST_RELEASE = "d9cb8449", "d965ec71"
+
+
+@pytest.fixture
+def old_source(request, tmp_path):
+    release = getattr(request, "param", RELEASE)
+    done = shutil.which("git") and subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True)
+    if not done or done.returncode:
+        pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {release} in git's history")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(tmp_path / "old", filter="data")
+    return tmp_path / "old/src"
+
+
+def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
+    with closing(Site(tmp_path, "vote")) as site:
+        site.start(*site.words, source=old_source)
+        master = site.master()
+        with Shop(site.namesrv).running() as shop:
+            shop.sells()
+            assert site.step("Back up", 2, STORE=tmp_path / master, BACKUP=tmp_path / "backup").code == 0
+            for name in sorted(site.words, key=lambda name: name == master):
+                site.repeat("Upgrade without a gap", 1)
+                old_line = site.boot_line(name)
+                site.stop(name, how=signal.SIGTERM)
+                site.start(name)
+                assert name == "names" or kernel.describe() not in old_line, "the old release has no kernel"
+                shop.sells()
+            site.repeat("Upgrade without a gap", 1)
+            acked = set(shop.acked)
+            shop.consumes(acked)
+        assert not acked - shop.stored()
+        print(f"{len(acked)} acknowledged, {len(shop.consumed) - len(set(shop.consumed))} consumed twice, failed: {shop.failed}")
+
+
+@pytest.mark.parametrize("old_source", [LAST_RELEASE], indirect=True)
+@pytest.mark.parametrize("mode", ["manual", "vote"])
+@pytest.mark.parametrize("first", ["slaves", pytest.param("master", marks=pytest.mark.long)])
+def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_source, mode, first):
+    with closing(Site(tmp_path, mode)) as site:
+        site.start(*site.words, source=old_source)
+        master = site.master()
+        with BusyShop(site.namesrv).running() as shop:
+            shop.sells()
+            for name in sorted(site.words, key=lambda name: name == master, reverse=first == "master"):
+                site.stop(name, how=signal.SIGTERM)
+                site.start(name)
+                site.repeat("Upgrade without a gap", 1)
+                shop.sells()
+            site.stop(site.master(), how=signal.SIGTERM)
+            if mode == "manual":
+                with trmq.sync.connect(site.namesrv) as mq:
+                    mq.admin.change_role(site.address("n1"), "ASYNC_MASTER")
+            shop.sells()
+            acked = set(shop.acked)
+            shop.consumes(acked)
+        assert not acked - shop.stored()
+        with trmq.sync.connect(site.namesrv) as mq:
+            assert {len(mq.admin.topic_stats(topic)) for topic in shop.topics} == {3}
+        print(f"{len(acked)} acknowledged, {len(shop.timers)} of them timers; {len(shop.topics)} topics; {len(shop.failed)} sends failed")
+
+
+def restore(site, backup):
+    first, *others = site.brokers
+    assert site.step("Restore", 2, BACKUP=backup, STORE=site.folder / first).code == 0
+    site.start(first)
+    if "controller" in site.words:
+        (group,) = json.loads(site.repeat("Restore", 4, "-o", "json", nth=1).out)
+        for dead in [broker["id"] for broker in group["controller"]["brokers"] if not broker["alive"]]:
+            site.repeat("Restore", 4, ID=dead)
+        site.repeat("Restore", 4, nth=2, ADDRESS=site.address(first))
+    site.start(*others)
+    site.repeat("Restore", 6)
+
+
+@pytest.mark.parametrize("mode", ["vote", "controller", "manual"])
+def test_a_group_is_restored_from_a_backup_taken_under_load(tmp_path, mode):
+    """The consumer keeps running, with offsets beyond the restored log. In the manual group, the backup is the slave's."""
+    with closing(Site(tmp_path, mode)) as site:
+        site.start(*site.words)
+        site.master()
+        with Shop(site.namesrv).running() as shop:
+            shop.sells(2500)
+            source = "n1" if mode == "manual" else site.master()
+            promised = set(shop.acked)
+            assert site.step("Back up", 2, STORE=tmp_path / source, BACKUP=tmp_path / "backup").code == 0
+            shop.sells()
+            site.destroy(*site.brokers)
+            restore(site, tmp_path / "backup")
+            since = len(shop.acked)
+            shop.sells()
+            if mode != "manual":
+                site.destroy(master := site.master())
+                site.start(master)
+                site.repeat("Replace a dead broker", 4)
+                shop.sells()
+            later, stored = set(shop.acked[since:]), shop.stored()
+            assert not (promised | later) - stored
+            shop.consumes(stored)
+        with trmq.sync.connect(site.namesrv) as mq:
+            assert mq.admin.groups()["billing"]["retryMaxTimes"] == 5
+            assert all(mq.admin.messages_by_key("orders", f"order-{number}") for number in (min(promised), max(promised)))
+        twice = len(shop.consumed) - len(set(shop.consumed))
+        print(f"{len(promised)} acknowledged before the backup, {len(later)} after the restore, {len(stored)} stored, {twice} came twice")

@@ -1,0 +1,269 @@
+"""A group's offset skips no message: not after a move back that meets a crash, and not in a queue whose history has changed."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+import trio
+
+from simulated.broker import popping
+from simulated.broker.features import test_compaction as compacted
+from simulated.broker.harness import numbers
+from simulated.broker.pair import Pair, pair, put
+from simulated.client import lab as cluster
+from simulated.client.routes.test_static_topic_faults import lose_and_write_again
+from simulated.client.static_rig import QUEUE, QUEUES, created, send
+from trmq.broker.pop.journal import Replay
+from trmq.errors import SendFailed
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pull import UpdateConsumerOffset
+
+pytestmark = pytest.mark.slow
+MOVED = ResponseCode.PULL_OFFSET_MOVED
+
+
+async def consumed(two, count, commit):
+    client = await two.client()
+    for _ in range(count):
+        await put(client)
+    await client.pull()
+    await client.commit("g", "T", 0, commit)
+    await trio.sleep(11)
+    return client
+
+
+async def test_a_seek_back_is_on_the_disk_and_at_the_slave_when_it_returns(autojump_clock):
+    async with pair() as two, two.lab.connect("service") as mq:
+        await consumed(two, 9, 9)
+        async with mq.consumer("T", group="g") as consumer:
+            await consumer.assigned()
+            await consumer.seek(next(queue for queue in consumer.queues if (queue.topic, queue.queue_id) == ("T", 0)), 2)
+            two.lab.crash("a")
+            assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 2
+        assert (await two.master()).offsets.query("g", "T", 0) == 2
+
+
+@pytest.mark.parametrize("how", ["reset", "seek"])
+async def test_a_commit_that_a_slave_owes_does_not_undo_a_later_move_back(autojump_clock, how):
+    async with pair() as two:
+        await consumed(two, 9, 4)
+        two.lab.crash("a")
+        await (await two.client("a1")).commit("g", "T", 0, 7)
+        await trio.sleep(6)
+        two.lab.crash("a1")
+        master, client = await two.master(), await two.client()
+        if how == "reset":
+            master.offsets.reset("g", "T", 0, 1)
+            for _ in range(2):
+                await client.pull(offset=1)
+        else:
+            await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
+        await trio.sleep(1)
+        two.lab.crash("a")
+        brokers = await two.master(), await two.slave()
+        await trio.sleep(15)
+        assert [broker.offsets.query("g", "T", 0) for broker in brokers] == [1, 1]
+
+
+async def test_a_lowered_offset_of_a_group_that_pops_survives_a_restart(autojump_clock):
+    async with pair(slaves=0, broker_role="ASYNC_MASTER") as one:
+        await popping.fill(client := await one.client(), 3)
+        for popped in await popping.pop(client):
+            await popping.ack(client, popped)
+        assert one.lab.brokers["a"].offsets.query("g", "T", 0) == 3
+        await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
+        one.lab.crash("a")
+        await one.master(broker_role="ASYNC_MASTER")
+        assert len(await popping.pop(await one.client())) == 2
+
+
+async def test_a_reader_does_not_take_a_seek_into_the_next_topic_of_that_name(autojump_clock):
+    async with cluster.running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        queue = (await producer.send_batch("T", [b"old"] * 3)).queue
+        async with mq.reader("T") as reader:
+            reader.seek(queue, 2)
+            await trio.sleep(1)
+            await mq.admin.delete_topic("T")
+            await mq.admin.create_topic("T", queues=1)
+            await producer.send_batch("T", [b"new"] * 4)
+            assert [message.offset for message in await reader.getmany(timeout=5)] == [0, 1, 2, 3]
+            reader.seek(queue, 2)
+            assert [message.offset for message in await reader.getmany(timeout=5)] == [2, 3]
+
+
+async def test_a_slave_copies_no_new_topic_beside_old_offsets_that_it_cannot_replace(autojump_clock):
+    async with pair() as two:
+        await consumed(two, 3, 3)
+        former = two.lab.brokers["a"]
+        former.host.disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=20)
+        await former.change_role("SLAVE", 2)
+        await two.lab.brokers["a1"].change_role("ASYNC_MASTER")
+        client, end = await two.client("a1"), former.store.max_phy
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        for _ in range(5):
+            await put(client)
+        await trio.sleep(5)
+        assert (former.store.max_phy, "free some space" in former.replication.report()["haProblem"]) == (end, True)
+        await trio.sleep(100)
+        assert former.store.queue("T", 0).max_offset == 5
+        assert not former.offsets.query("g", "T", 0)
+
+
+@pytest.mark.parametrize("stored", [2, 8])
+async def test_a_wiped_master_learns_from_its_slave_that_offsets_are_of_another_log(autojump_clock, stored):
+    async with pair() as two:
+        await consumed(two, 5, 0)
+        two.lab.world.host("broker-a").crash("disk")
+        await two.master()
+        client = await two.client()
+        for _ in range(stored):
+            await put(client)
+        await trio.sleep(30)
+        answer = await client.pull(offset=5)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
+
+
+@pytest.mark.parametrize("offset", [2, 4])
+async def test_a_consumer_of_another_history_gets_the_keys_that_only_a_snapshot_has(autojump_clock, offset):
+    async with pair(slaves=0, broker_role="ASYNC_MASTER", **compacted.SMALL) as one:
+        await compacted.create(client := await one.client())
+        await compacted.send(client, "abcd")
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "S"})
+        await compacted.create(client)
+        await compacted.send(client, "uvw")
+        await compacted.expire(client, one.lab.brokers["a"])
+        await compacted.send(client, "xyz")
+        await client.heartbeat(topics={"S": "*"}, version=1)
+        answer = await client.pull("S", offset, sys_flag=4 | 2 | 1, commit_offset=offset)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
+
+
+async def test_a_java_consumer_of_a_lost_history_goes_back_in_a_part_that_its_queue_has_left(autojump_clock):
+    async with cluster.pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await send(producer, 1)
+        for name in "ab":
+            await (await Pair(lab).client(name)).heartbeat(topics={"S": "*"})
+        await trio.sleep(10)
+        lab.world.net.cut("broker-a", "broker-a1")
+        await send(producer)
+        await lose_and_write_again(lab, operator)
+        java = await Pair(lab).client("b")
+        await java.commit("g", "S", 0, 3)
+        await trio.sleep(1)
+        answer = await java.pull("S", 3, sys_flag=4 | 2 | 1, commit_offset=3)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 1)
+        for offset in 1, 3:
+            assert (await java.pull("S", offset, sys_flag=4 | 2 | 1, commit_offset=1)).code == ResponseCode.SUCCESS
+
+
+async def move_back(client, offset=1):
+    return (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, offset))).code
+
+
+@pytest.mark.parametrize("how", ["seek", "reset", "clone"])
+async def test_a_move_back_is_on_both_disks_when_it_returns(autojump_clock, how):
+    async with pair() as two:
+        client = await consumed(two, 9, 9)
+        if how == "seek":
+            assert await move_back(client) == 0
+        elif how == "reset":
+            fields = {"topic": "T", "group": "g", "queueId": "0", "offset": "1", "timestamp": "0", "isForce": "true"}
+            assert (await client.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)).code == 0
+        else:
+            two.lab.brokers["a"].offsets.commit("h", "T", 0, 1)
+            assert (await client.ask(RequestCode.CLONE_GROUP_OFFSET, {"srcGroup": "h", "destGroup": "g", "offline": "true"})).code == 0
+        for name in "a", "a1":
+            two.lab.crash(name)
+        assert (await two.lab.start_broker("a1", broker_name="a", broker_role="SLAVE", broker_id=1)).offsets.query("g", "T", 0) == 1
+        assert (await two.master()).offsets.query("g", "T", 0) == 1
+
+
+@pytest.mark.parametrize("fault", ["full disk", "no slave"])
+async def test_a_seek_back_fails_each_time_until_it_is_safe(autojump_clock, fault):
+    async with pair(min_in_sync_replicas=2) as two:
+        client = await consumed(two, 9, 9)
+        if fault == "full disk":
+            two.lab.brokers["a"].host.disk.fail("write", errno.ENOSPC, path="config/consumerOffset*", times=8)
+        else:
+            two.lab.world.net.cut("broker-a", "broker-a1")
+        code = ResponseCode.SYSTEM_ERROR if fault == "full disk" else ResponseCode.SLAVE_NOT_AVAILABLE
+        assert [await move_back(client) for _ in range(2)] == [code, code]
+        two.lab.world.net.heal()
+        await trio.sleep(60)
+        assert await move_back(client) == 0
+
+
+@pytest.mark.parametrize("who", ["tool", "consumer"])
+async def test_the_pop_journal_does_not_undo_a_move_back_that_came_while_it_was_read(autojump_clock, monkeypatch, who):
+    """The tool meets a saved offset that is older than the journal, so its move does not look like one back."""
+    read = Replay.read
+
+    async def slowly(*args):
+        await trio.sleep(1.5)
+        return await read(*args)
+
+    async with pair(slaves=0, broker_role="ASYNC_MASTER") as one:
+        await popping.fill(client := await one.client(), 3)
+        found = await popping.pop(client)
+        await trio.sleep(0.5)
+        for popped in found:
+            await popping.ack(client, popped)
+        await trio.sleep(0.5 if who == "tool" else 6)
+        one.lab.crash("a")
+        monkeypatch.setattr(Replay, "read", slowly)
+        await one.master(broker_role="ASYNC_MASTER")
+        client = await one.client()
+        await (move_back(client) if who == "tool" else client.pull(offset=1, sys_flag=4 | 1, commit_offset=1))
+        assert len(await popping.pop(client)) == 2
+
+
+async def test_a_wiped_master_waits_for_its_registered_slave_before_it_believes_an_offset(autojump_clock):
+    async with pair(broker_role="ASYNC_MASTER") as two:
+        await consumed(two, 5, 0)
+        two.lab.world.net.cut("broker-a", "broker-a1")
+        two.lab.world.host("broker-a").crash("disk")
+        await two.master(broker_role="ASYNC_MASTER")
+        client = await two.client()
+        for _ in range(8):
+            await put(client)
+        assert [(await client.pull(offset=offset)).code for offset in (5, 9)] == [ResponseCode.SYSTEM_BUSY] * 2
+        two.lab.world.net.heal()
+        await trio.sleep(60)
+        answer = await client.pull(offset=5)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
+
+
+async def test_a_promoted_slave_takes_nothing_for_a_static_queue_that_moved_while_it_was_away(autojump_clock):
+    async with cluster.pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await send(producer)
+        await trio.sleep(5)
+        for name in "ab":
+            lab.world.net.cut(f"broker-{name}", "broker-a1")
+        await operator.move("b")
+        lab.crash("a")
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        await trio.sleep(40)
+        with pytest.raises(SendFailed, match="whether S was remapped"):
+            await producer.send("S", b"m", queue=QUEUES[1])
+        lab.world.net.heal()
+        await trio.sleep(30)
+        lab.crash("b")
+        await trio.sleep(200)
+        await producer.send("S", b"m", queue=QUEUES[1])
+        with pytest.raises(SendFailed):
+            await producer.send("S", b"m", queue=QUEUE)
+        assert lab.brokers["a1"].store.queue("S", 1).max_offset == 2
+
+
+async def test_a_seek_back_needs_no_slave_where_a_send_needs_none(autojump_clock, caplog):
+    async with pair() as two:
+        client = await consumed(two, 9, 9)
+        two.lab.crash("a1")
+        assert await move_back(client) == 0
+        assert "after a promotion of a slave, move it again" in caplog.text
+        two.lab.crash("a")
+        assert (await two.master()).offsets.query("g", "T", 0) == 1

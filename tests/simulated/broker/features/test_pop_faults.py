@@ -1,0 +1,249 @@
+"""Pop consumption over restarts, power cuts, full disks, resets and deletions."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from unittest.mock import Mock
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.testing import MockClock
+
+from simulated.broker.harness import BrokerRig, Client, running
+from simulated.broker.limits.test_step_cost import Reader
+from simulated.broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
+from trmq.broker.pop.journal import QUEUE_ID, READER
+from trmq.errors import Unreadable
+from trmq.log import Pull, PullStatus
+from trmq.sim.world import World
+from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.codes import RequestCode
+
+Step = Callable[[Client], Awaitable[None]]
+
+
+@pytest.mark.parametrize("idle_s", [0, 25])
+async def test_handles_deadlines_and_attempts_survive_a_kill(autojump_clock: MockClock, idle_s: int) -> None:
+    """After 25 s, the next master reads only a snapshot."""
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 70)
+        await pop(client, invisibleTime=0, maxMsgNums=1)
+        await trio.sleep(0.1)
+        began, popped = trio.current_time(), [one for _ in range(3) for one in await pop(client, invisibleTime=60_000)]
+        for one in popped[2:68]:
+            assert await ack(client, one) == 0
+        longer = await change(client, popped[1], 90_000)
+        await trio.sleep(idle_s)
+        assert bool(lab.broker.offsets.query(READER, lab.broker.pops.topic, QUEUE_ID)) == bool(idle_s)
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        client = await lab.client()
+        assert await pop(client) == []
+        assert (await ack(client, popped[69]), await ack(client, popped[1])) == (0, STALE)
+        await trio.sleep_until(began + 59)
+        assert await pop(client) == []
+        await trio.sleep(2)
+        assert seen(await pop(client)) == [(0, 2), (68, 1)]
+        assert await ack(client, longer) == 0
+
+
+async def test_a_power_cut_may_repeat_messages_but_skips_none(autojump_clock: MockClock) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 4)
+        await lab.broker.store_service.flush()
+        await fill(client, 4, 4)
+        for one in (await pop(client))[1:]:
+            await ack(client, one)
+        world.host("broker").crash("power")
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 8, 100)
+        await trio.sleep(11)
+        assert {0, *range(100, 108)} <= {number for number, _ in seen(await pop(client))}
+
+
+async def test_consumers_go_on_with_a_full_disk_and_the_gap_loses_nothing(autojump_clock: MockClock) -> None:
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 6)
+        await pop(client, maxMsgNums=1)
+        lab.broker.store.refuse_writes = "full"
+        unrecorded = await pop(client, maxMsgNums=2)
+        assert await ack(client, unrecorded[1]) == 0
+        lab.broker.store.refuse_writes = None
+        assert await ack(client, (await pop(client, maxMsgNums=1))[0]) == 0
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        await trio.sleep(11)
+        assert {0, 1, 4, 5} <= {number for number, _ in seen(await pop(await lab.client()))}
+
+
+async def test_a_spent_message_stays_until_its_dead_letter_is_stored(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client = await lab.client()
+        await fill(client, 1)
+        await pop(client, invisibleTime=500)
+        lab.broker.store.refuse_writes = "full"
+        assert await pop(client, pollTime=1500) == []
+        assert lab.broker.offsets.query("g", "T", 0) == 0
+        lab.broker.store.refuse_writes = None
+        await trio.sleep(2)
+        assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
+
+
+async def test_the_highest_retry_count_fits_into_a_dead_letter(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client, highest = await lab.client(), 2**31 - 1
+        await fill(client, 1, reconsume_times=highest)
+        await pop(client, invisibleTime=500)
+        await trio.sleep(5)
+        assert seen(await pop(client, topic="%DLQ%g")) == [(0, highest)]
+
+
+async def test_a_broken_journal_causes_no_second_dead_letter(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client = await lab.client()
+        await fill(client, 1)
+        monkeypatch.setattr(lab.broker.pops.journal, "append", Mock(side_effect=Unreadable("a bad sector")))
+        await pop(client, invisibleTime=500)
+        await trio.sleep(5)
+        assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
+
+
+async def test_messages_that_left_the_memory_come_again_without_blocking_the_loop(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 3)
+        await pop(client, invisibleTime=50_000)
+        await trio.sleep(40)
+        for path in lab.disk.paths():
+            if path.startswith(("commitlog", "consumequeue/T")):
+                lab.disk.evict(path)
+        trio.lowlevel.add_instrument(reader := Reader(lab.disk))
+        assert seen(await pop(client, pollTime=15_000))[0] == (0, 1)
+        assert reader.count == 0
+
+
+async def reset(client: Client) -> None:
+    fields = {"topic": "T", "group": "g", "timestamp": "0", "isForce": "true"}
+    assert (await client.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)).code == 0
+
+
+async def delete_group(client: Client) -> None:
+    assert (await client.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g", "cleanOffset": "true"})).code == 0
+
+
+async def delete_topic(client: Client) -> None:
+    assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
+    await fill(client, 4)
+
+
+@pytest.mark.parametrize("kill", ["never", "before the pop", "after the pop"])
+@pytest.mark.parametrize("begin_again", [reset, delete_group, delete_topic])
+async def test_earlier_acks_and_handles_do_not_count_after_a_new_beginning(autojump_clock: MockClock, begin_again: Step, kill: str) -> None:
+    world, everything = World(3), [(number, 0) for number in range(4)]
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 4)
+        old = await pop(client)
+        for one in old[1:]:
+            await ack(client, one)
+        await begin_again(client)
+        if kill != "before the pop":
+            assert await ack(client, old[0]) == STALE
+            assert seen(await pop(client, maxMsgNums=1, invisibleTime=0)) == [(0, 0)]
+            everything[0] = 0, 1
+            await trio.sleep(1)
+        if kill == "never":
+            assert seen(await pop(client)) == everything
+            return
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        await trio.sleep(1)
+        assert seen(await pop(await lab.client())) == everything
+
+
+async def test_a_commit_by_another_consumer_moves_the_group(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 4)
+        await pop(client, maxMsgNums=1)
+        for offset in 3, 1:
+            lab.broker.offsets.commit("g", "T", 0, offset)
+            assert seen(await pop(client, maxMsgNums=1)) == [(offset, 0)]
+
+
+def damage(lab: BrokerRig, patch: pytest.MonkeyPatch, change: Callable[[Pull], Pull]) -> None:
+    pull = lab.broker.store.pull
+    patch.setattr(type(lab.broker.store), "pull", lambda _, *place: change(pull(*place)))
+
+
+async def test_a_damaged_offset_field_does_not_move_the_group(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    def with_wrong_offset(pull: Pull) -> Pull:
+        data = bytearray(b"".join(pull.slices))
+        data[24] ^= 1
+        return replace(pull, slices=[memoryview(data)])
+
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 2, properties={"TAGS": "a"})
+        damage(lab, monkeypatch, with_wrong_offset)
+        assert (await ask(client, exp="a")).code == 1
+        monkeypatch.undo()
+        assert seen(await pop(client, exp="a")) == [(0, 0), (1, 0)]
+
+
+async def test_a_missing_unit_does_not_finish_a_popped_message(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        await pop(client, invisibleTime=0)
+        await trio.sleep(1)
+        damage(lab, monkeypatch, lambda pull: Pull(PullStatus.OFFSET_FOUND_NULL, 0, 0, 1, [], 0, 0, -1))
+        await ask(client)
+        monkeypatch.undo()
+        assert seen(await pop(client)) == [(0, 1)]
+
+
+async def test_a_unit_that_points_behind_the_log_hides_no_other_queue(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        await fill(client, 2, 1, queue_id=1)
+        misdirect(lab, monkeypatch, "T", 0)
+        assert seen(await pop(client)) == [(1, 0), (2, 0)]
+        assert (await ask(client)).code == 1
+        monkeypatch.undo()
+        assert seen(await pop(client)) == [(0, 0)]
+
+
+async def test_an_ack_that_the_slave_has_not_confirmed_is_no_success(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        (one,) = await pop(client)
+        monkeypatch.setattr(lab.broker.batcher, "_committed", lambda batch: batch.frames(flushed=1 << 62, held=0))
+        assert await ack(client, one) == 1
+        monkeypatch.undo()
+        assert await ack(client, one) == 0
+
+
+async def test_a_damaged_log_offset_in_a_spent_message_does_not_stop_the_broker(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client = await lab.client()
+        await fill(client, 1)
+        (one,) = await pop(client, invisibleTime=500)
+        lab.disk.flip(f"commitlog/{0:020d}", one.message.phy_offset + 28, 7)  # the sign of that field
+        lab.broker.store.log.blocks.clear()
+        await trio.sleep(2)
+        assert (await client.pull("%DLQ%g")).ext["maxOffset"] == "1"

@@ -1,0 +1,53 @@
+"""Test rig: a master and its slaves as brokers in a simulated world."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from simulated.broker.harness import Client
+from simulated.client.lab import ClusterRig, running
+from trmq.broker.service import Broker
+from trmq.remoting import RemotingClient
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command
+
+OK, NO_SLAVE, LATE = ResponseCode.SUCCESS, ResponseCode.SLAVE_NOT_AVAILABLE, ResponseCode.FLUSH_SLAVE_TIMEOUT
+
+
+class Pair:
+    """A cluster with broker "a": its master on host "broker-a", slaves on "broker-a1", "broker-a2"."""
+
+    def __init__(self, lab: ClusterRig) -> None:
+        self.lab = lab
+
+    async def master(self, **config: Any) -> Broker:
+        return await self.lab.start_broker("a", **({"broker_role": "SYNC_MASTER"} | config))
+
+    async def slave(self, number: int = 1, **config: Any) -> Broker:
+        return await self.lab.start_broker(f"a{number}", **({"broker_name": "a", "broker_role": "SLAVE", "broker_id": number} | config))
+
+    async def client(self, host: str = "a", name: str = "client") -> Client:
+        told: list[Command] = []
+
+        def on_request(conn: object, command: Command) -> None:
+            told.append(command)
+
+        remoting = RemotingClient(self.lab.world.host(name), self.lab.nursery, on_request=on_request)
+        broker = self.lab.brokers[host]
+        return Client(await remoting.connection((self.lab.world.host(f"broker-{host}").ip, broker.address[1])), told, name)
+
+
+@asynccontextmanager
+async def pair(*, slaves: int = 1, slave: dict[str, Any] | None = None, **config: Any) -> AsyncIterator[Pair]:
+    async with running("other") as lab:
+        made = Pair(lab)
+        await made.master(**config)
+        for number in range(1, slaves + 1):
+            await made.slave(number, **(slave or {}))
+        yield made
+
+
+def put(client: Client, body: bytes = b"x", **properties: str) -> Any:
+    return client.send("T", body, properties)

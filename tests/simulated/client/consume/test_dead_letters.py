@@ -1,0 +1,219 @@
+"""`Admin.dead_letters_of`: reading dead letters, and sending them again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+import trmq
+from simulated.broker.secured import ROOT, SECURED, user
+from simulated.client.lab import running
+from trmq.client.admin.dead_letters import Outcome
+from trmq.errors import CorruptRecord
+
+from .test_damaged import DAMAGES
+
+
+async def bury(mq: trmq.Client, count: int, topic: str = "T", **options: Any) -> None:
+    """Group G makes dead letters of `count` new messages."""
+    await mq.admin.create_topic(topic, queues=1)
+    async with mq.producer() as producer, mq.consumer(topic, group="G", from_where="first") as consumer:
+        for number in range(count):
+            await producer.send(topic, b"%d" % number, **options)
+        for _ in range(count):
+            await (await anext(consumer)).nack(delay_level=-1)
+
+
+async def outcomes(mq: trmq.Client, **options: bool) -> list[Outcome]:
+    letters = mq.admin.dead_letters_of("G")
+    return [(await letters.resend(letter, **options)).outcome async for letter in letters]
+
+
+async def bodies(mq: trmq.Client, **which: Any) -> list[bytes]:
+    return [letter.body async for letter in mq.admin.dead_letters_of("G", **which)]
+
+
+async def test_dead_letters_of_all_brokers_are_selected_by_topic_id_and_time(autojump_clock: trio.testing.MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        assert await bodies(mq) == []
+        await bury(mq, 70)
+        await trio.sleep(10)
+        await bury(mq, 1, "U")
+        assert sorted(map(int, await bodies(mq, topic="T"))) == list(range(70))
+        (last,) = [letter async for letter in mq.admin.dead_letters_of("G", topic="U")]
+        for which in ({"ids": [last.message_id]}, {"ids": last.offset_message_id}, {"since_ms": last.store_ms}):
+            assert await bodies(mq, **which) == [b"0"]
+        assert len(await bodies(mq, until_ms=last.store_ms - 1)) == 70
+
+
+async def test_only_the_group_gets_a_resent_message_once_and_with_all_its_retries(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect(namespace="shop") as mq:
+        await bury(mq, 1, tag="paid", keys="k", properties={"own": "kept"}, delay_level=1)
+        assert await outcomes(mq, dry_run=True) == [Outcome.WOULD_RESEND]
+        assert await outcomes(mq) == [Outcome.RESENT]
+        assert await outcomes(mq) == await outcomes(mq, to_origin=True) == [Outcome.ALREADY_RESENT]
+        assert [one.max_offset for topic in ("T", "%RETRY%G") for one in await mq.admin.topic_stats(topic)] == [1, 1]
+        async with mq.consumer("T", group="G") as consumer:
+            message = await anext(consumer)
+            assert (message.topic, message.tag, message.keys, message.properties["own"]) == ("T", "paid", ("k",), "kept")
+            assert message.reconsume_times == 0
+            await message.nack(delay_level=-1)
+        assert await outcomes(mq) == [Outcome.ALREADY_RESENT, Outcome.RESENT]
+        assert await outcomes(mq, again=True) == [Outcome.RESENT] * 2
+
+
+async def test_a_copy_for_the_original_topic_is_no_duplicate_for_the_broker(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        lab.crash("a")
+        await lab.start_broker("a", duplicate_window_keys=1_000)
+        await bury(mq, 1)
+        assert await outcomes(mq, to_origin=True) == [Outcome.RESENT]
+        assert [one.max_offset for one in await mq.admin.topic_stats("T")] == [2]
+        assert await outcomes(mq, to_origin=True, again=True) == await outcomes(mq, to_origin=True, again=True) == [Outcome.RESENT]
+        assert [one.max_offset for one in await mq.admin.topic_stats("T")] == [4]
+
+
+async def test_an_old_copy_is_found_behind_the_retries_of_later_ones(autojump_clock: trio.testing.MockClock) -> None:
+    """All of them have one UNIQ_KEY, and a broker returns only the newest records of a key."""
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_group("G", retry_delays=[1])
+        await bury(mq, 1)
+        async with mq.consumer("T", group="G") as consumer:
+            for resent in range(5):
+                assert await outcomes(mq) == [Outcome.ALREADY_RESENT] * resent + [Outcome.RESENT]
+                for _ in range(17):
+                    await (await anext(consumer)).nack()
+                await trio.sleep(5)
+
+
+async def test_a_normal_user_can_resend(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab:
+        lab.crash("a")
+        await lab.start_broker("a", **SECURED)
+        async with lab.connect("admin", credentials=ROOT) as root:
+            await bury(root, 1)
+            await root.admin.access.create_user("ops", user("ops").secret_key)
+            for resource in ("Topic:T", "Topic:%DLQ%G", "Group:G", "Group:TOOLS_CONSUMER"):
+                await root.admin.access.allow("ops", resource, "Get", "Sub")
+        async with lab.connect(credentials=user("ops")) as mq:
+            assert await outcomes(mq) + await outcomes(mq) == [Outcome.RESENT, Outcome.ALREADY_RESENT]
+
+
+async def test_a_group_that_consumes_in_order_is_not_sent_what_would_die_at_once(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        async with mq.consumer("T", group="G", orderly=True):
+            await trio.sleep(5)
+            assert await outcomes(mq, dry_run=True) == await outcomes(mq) == [Outcome.FAILED]
+        assert await mq.admin.dead_letters("G") == 1
+        await trio.sleep(5)
+        assert await outcomes(mq) == [Outcome.RESENT]
+
+
+async def test_a_copy_that_dies_at_once_is_a_failure(autojump_clock: trio.testing.MockClock, monkeypatch: Any) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        monkeypatch.setattr(type(lab.brokers["a"].locks), "any_held", lambda *args: True)
+        assert await outcomes(mq) == [Outcome.FAILED]
+
+
+async def test_each_failure_has_its_reason_and_stops_nothing(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        for topic in ("%DLQ%G", "T"):
+            await mq.admin.create_topic(topic, queues=1)
+        for origin in ({}, {"RETRY_TOPIC": "gone"}, {"RETRY_TOPIC": "T"}):
+            await producer.send("%DLQ%G", b"x", properties=origin)
+        letters = mq.admin.dead_letters_of("G")
+        found = [letter async for letter in letters]
+        assert "no consumer has read" in (await letters.resend(found[2])).detail
+        unknown, gone, good = [await letters.resend(letter, to_origin=True) for letter in found]
+        assert (unknown.outcome, gone.outcome, good.outcome) == (Outcome.FAILED, Outcome.FAILED, Outcome.RESENT)
+        assert "RETRY_TOPIC" in unknown.detail
+        assert "gone" in gone.detail
+        assert "gone" not in await mq.admin.topics()
+
+
+@pytest.mark.parametrize("name", DAMAGES)
+async def test_a_damaged_dead_letter_is_reported_after_all_others(autojump_clock: trio.testing.MockClock, name: str) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("%DLQ%G", queues=1)
+        sent = [await producer.send("%DLQ%G", b"body %d" % number) for number in range(5)]
+        await trio.sleep(5)
+        store, (begin, end) = lab.brokers["a"].store, (int(one.offset_message_id[16:], 16) for one in sent[2:4])
+        record = bytes(store.log.read(begin, end - begin) or b"")
+        lab.world.host("broker-a").disk.rot(f"{store.log.folder}/{0:020}", begin, DAMAGES[name](record))
+        letters = mq.admin.dead_letters_of("G")
+        assert [(await anext(letters)).body for _ in range(4)] == [b"body 0", b"body 1", b"body 3", b"body 4"]
+        with pytest.raises(CorruptRecord, match=r"1 damaged.* offset 2 "):
+            await anext(letters)
+
+
+@pytest.mark.parametrize("late_s", [0, 1])
+async def test_a_consumer_may_close_before_its_new_topics_have_routes(autojump_clock: trio.testing.MockClock, late_s: float) -> None:
+    """The broker creates the retry topic and the dead-letter topic first, and tells the name server afterwards."""
+
+    async def heal() -> None:
+        await trio.sleep(late_s)
+        lab.world.net.heal()
+
+    async with running() as lab, lab.connect(namespace="shop") as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await trio.sleep(1)
+        lab.world.net.cut("broker-a", "names")
+        await bury(mq, 1)
+        assert not {"%RETRY%G", "%DLQ%G"} & set(await mq.admin.topics())
+        lab.nursery.start_soon(heal)
+        assert await outcomes(mq) == [Outcome.RESENT]
+        async with mq.consumer("T", group="G") as consumer:
+            assert (await anext(consumer)).body == b"0"
+
+
+async def test_a_consumer_without_the_route_of_its_retry_topic_leaves_a_stored_offset_alone(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("G")
+        await trio.sleep(1)
+        lab.world.net.cut("broker-a", "names")
+        async with mq.producer() as producer, mq.consumer("T", group="G") as consumer:
+            await producer.send("T", b"0")
+            await (await anext(consumer)).nack(delay_level=-1)
+            lab.brokers["a"].offsets.table["%RETRY%G@G"] = {0: 7}
+        assert lab.brokers["a"].offsets.query("G", "%RETRY%G", 0) == 7
+
+
+@pytest.mark.parametrize(
+    ("way", "options"), [("consumer", {}), ("consumer", {"orderly": True, "max_reconsume_times": 1}), ("simple_consumer", {})]
+)
+async def test_a_dead_letter_has_the_error_of_the_last_try(
+    autojump_clock: trio.testing.MockClock, way: str, options: dict[str, object]
+) -> None:
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("G", retryMaxTimes=1)
+        async with getattr(mq, way)("T", group="G", from_where="first", **options) as consumer:
+            await producer.send("T", b"fails")
+            for number in range(2):
+                async with await anext(consumer) as message:
+                    assert "DEAD_LETTER_REASON" not in message.properties
+                    raise ValueError(f"try\x02{number}" + "!" * 40_000)
+            await trio.sleep(1)
+            await producer.send("T", b"refused")
+            await (await anext(consumer)).nack(delay_level=-1, reason="no such customer")
+        found = [(letter.origin_topic, letter.reason) async for letter in mq.admin.dead_letters_of("G")]
+        assert found == [("T", "ValueError: try 1".ljust(500, "!")), ("T", "no such customer")]
+
+
+async def test_a_stopped_orderly_group_gets_its_resent_letter(autojump_clock):
+    """Its letters have WAIT=true, like those of a group that only pops."""
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        await producer.send("T", b"poison")
+        async with mq.consumer("T", group="g", from_where="first", orderly=True, max_reconsume_times=1) as consumer:
+            with trio.move_on_after(200):
+                async for message in consumer:
+                    await message.nack()
+        letters = mq.admin.dead_letters_of("g")
+        assert [(await letters.resend(letter)).topic async for letter in letters] == ["%RETRY%g"]

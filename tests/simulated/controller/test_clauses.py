@@ -1,0 +1,26 @@
+"""The clauses about the controller hold under random requests, and catch their seeded bugs."""
+
+from __future__ import annotations
+
+import pytest
+
+from simulated.controller.random_requests import MUTANTS, histories, play
+from trmq_specs import CONTROLLER
+from trmq_specs.clause import Verdict, checks
+
+
+@checks(*CONTROLLER)
+def test_every_clause_holds_and_has_something_to_say(seed: int, profile: str) -> None:
+    verdict = Verdict()
+    for history in [*histories("pinned", False), *map(play, range(seed, seed + (1000 if profile == "long" else 5)))]:
+        assert verdict.judge(history, CONTROLLER).violations[:1] == []
+    print(dict(verdict.witnesses))
+    assert set(verdict.witnesses) == set(CONTROLLER)
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_seeded_bug_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test above is the baseline."""
+    mutant = MUTANTS[name]
+    mutant.seed(monkeypatch)
+    assert any(Verdict().judge(history, mutant.kills).violations for history in histories("pinned", True))

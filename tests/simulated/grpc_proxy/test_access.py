@@ -1,0 +1,138 @@
+"""Signatures and policies."""
+
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+import trio
+
+from simulated.grpc_proxy.rig import bodies, producer_settings, refused, running
+from trmq import Credentials
+from trmq.cli.servers.proxy import proxy_settings
+from trmq.config import load_broker
+from trmq.errors import ConnectionLost
+from trmq.grpc import schema as pb
+from trmq.grpc.service import SUB, TABLE
+from trmq.wire.signature import is_grpc_signature
+from trmq_specs.clause import checks
+
+INNER = {"innerClientAuthenticationCredentials": '{"accessKey":"inner","secretKey":"inner-secret"}'}
+ROOT, ANN = Credentials("inner", "inner-secret"), Credentials("ann", "ann-secret")
+
+
+@asynccontextmanager
+async def guarded(seed, **settings):
+    async with running(seed, ROOT, authenticationEnabled=True, authorizationEnabled=True, **INNER, **settings) as rig:
+        await rig.admin.access.create_user(ANN.access_key, ANN.secret_key)
+        client = rig.client()
+        client.sign(ANN)
+        yield rig, client
+
+
+async def codes(client, rpcs):
+    topic = pb.Resource(name="T")
+    given = {"topic": topic, "group": pb.Resource(name="g"), "message_queue": pb.MessageQueue(topic=topic)}
+    given["messages"] = [client.message("T", b"x")]
+    requests = {rpc.name: rpc.request(**{key: given[key] for key in given if key in rpc.request.DESCRIPTOR.fields_by_name}) for rpc in rpcs}
+    return {(await client.responses(name, request, pb.Response))[0].status.code for name, request in requests.items()}
+
+
+def test_the_signature_of_javas_client_is_valid():
+    assert is_grpc_signature(b"secretKey", "20260101T000000Z", "963ABD36AD60920C3F000248E63AD8782DD2A04E")
+
+
+@checks("P-ACC-1")
+@pytest.mark.parametrize("signed", [None, (Credentials("ann", "wrong"),), (Credentials("nobody", ""),), (ANN, "annT")])
+async def test_no_call_passes_without_a_valid_signature(autojump_clock, seed, signed):
+    async with guarded(seed) as (rig, ann):
+        await ann.call("Heartbeat")
+        client = rig.client()
+        if signed:
+            client.sign(*signed)
+        assert await codes(client, [rpc for rpc in TABLE if rpc.name != "Telemetry"]) == {pb.Code.UNAUTHORIZED}
+        with pytest.raises(ConnectionLost, match="status 16"):
+            await (await client.telemetry(producer_settings())).read(pb.TelemetryCommand)
+
+
+@checks("P-ACC-2")
+@pytest.mark.parametrize("admin_port", [0, 7000])
+async def test_each_call_needs_its_rights_as_they_are_now(autojump_clock, seed, admin_port):
+    async with guarded(seed, adminListenPort=admin_port) as (rig, client):
+        assert await codes(client, [rpc for rpc in TABLE if rpc.handler]) == {pb.Code.FORBIDDEN}
+        await rig.admin.access.allow("ann", "Topic:T", "Pub", "Sub", source_ips=[rig.cluster.world.hosts["client"].ip])
+        await trio.sleep(3)
+        await client.send("T", b"x")
+        assert await codes(client, [rpc for rpc in TABLE if rpc.handler and rpc.actions is SUB]) == {pb.Code.FORBIDDEN}
+        with refused("MESSAGE_CORRUPTED"):
+            await client.call("SendMessage", messages=[client.message(topic, b"x") for topic in ("T", "Other")])
+        await rig.admin.access.allow("ann", "Group:g", "Sub")
+        await trio.sleep(3)
+        assert bodies(await client.receive("T", "g")) == [b"x"]
+        await rig.admin.access.delete_user("ann")
+        await trio.sleep(3)
+        with refused("UNAUTHORIZED"):
+            await client.send("T", b"x")
+
+
+async def test_a_known_client_cannot_send_or_ack_without_the_right(autojump_clock, seed):
+    async with guarded(seed) as (rig, client):
+        await rig.admin.create_topic("Other", queues=1)
+        for resource in "Topic:T", "Group:g":
+            await rig.admin.access.allow("ann", resource, "Pub", "Sub")
+        root = rig.client("root")
+        root.sign(ROOT)
+        await root.send("Other", b"secret")
+        (secret,) = await root.receive("Other", "g")
+        for _ in range(3):
+            await client.send("T", b"x")
+        mine = await client.receive("T", "g")
+        assert bodies(mine) == [b"x"] * 3
+        for forbidden in partial(client.send, "Other", b"x"), partial(client.ack, "g", secret), partial(client.ack, "h", mine[0]):
+            with refused("FORBIDDEN"):
+                await forbidden()
+        client.sign(Credentials("ann", "wrong"))
+        with refused("UNAUTHORIZED"):
+            await client.send("T", b"x")
+
+
+async def test_a_user_without_the_right_sees_no_half_message(autojump_clock, seed):
+    async with guarded(seed) as (rig, client):
+        root = rig.client("root")
+        root.sign(ROOT)
+        await root.send("T", b"secret", message_type=pb.MessageType.TRANSACTION)
+        stream = await client.telemetry(producer_settings())
+        await stream.read(pb.TelemetryCommand)
+        await trio.sleep(100)
+        assert not stream.data
+
+
+def test_a_proxy_with_credentials_checks_its_clients_unless_it_is_told_not_to():
+    def checks_of(**flags):
+        config = proxy_settings(load_broker(flags=flags))
+        return config.authentication_enabled, config.authorization_enabled
+
+    assert checks_of(**INNER) == (True, True)
+    assert checks_of(**INNER, authorizationEnabled=False) == (True, False)
+    assert checks_of() == (False, False)
+
+
+@checks("P-ACC-5")
+async def test_a_lost_right_ends_a_held_receive_and_the_renewals(autojump_clock, seed):
+    async with guarded(seed) as (rig, client):
+        root = rig.client("root")
+        root.sign(ROOT)
+        await rig.admin.access.allow("ann", "*", "Sub")
+        await root.send("T", b"held")
+        await client.receive("T", "g", invisible=None)
+
+        async def revoke():
+            await trio.sleep(1)
+            await rig.admin.access.revoke("ann")
+            await trio.sleep(3)
+            await root.send("T", b"secret")
+
+        rig.nursery.start_soon(revoke)
+        with refused("FORBIDDEN"):
+            await client.receive("T", "g", wait=20)
+        await trio.sleep(30)
+        assert sorted(bodies(await root.receive("T", "g"))) == [b"held", b"secret"]

@@ -1,0 +1,150 @@
+"""The stories for the page `proxy`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from simulated.failover.stories import roles
+from simulated.relay.rig import PORT, ProxyRig, cluster
+from trmq.broker.operations.hand_over import drain
+from trmq.errors import TrmqError
+from trmq.sim.determinism import run_seeded
+from trmq.sim.disk import SimDisk
+from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.play import Played, Run, play
+from trmq_specs.history import Event, FaultBegan, History
+from trmq_specs.proxy import MasterListed, PortAnswered, PortNamed, PullEnded
+
+SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
+FAULTS: dict[str, Callable[[Run, str], object]] = {
+    "kill": lambda run, master: run.servers.crash(master, "kill", 0.3),
+    "reboot": lambda run, master: run.servers.crash(master, "os", 0.3),
+    "power": lambda run, master: run.servers.crash(master, "power"),
+    "stop": lambda run, master: run.servers.nursery.start_soon(hand_over_and_stop, run, master),
+    "pause": lambda run, master: run.faults.pause(master, 2.5),
+    "cut": lambda run, master: run.faults.cut(master),
+    "cut_from_peers": lambda run, master: run.faults.cut(master, *roles(run)[1:], *run.servers.controllers),
+    "transfer": lambda run, master: run.servers.nursery.start_soon(run.faults.transfer, roles(run)[1]),
+}
+
+
+async def hand_over_and_stop(run: Run, master: str) -> None:
+    """As `trmq serve` does at SIGTERM."""
+    run.servers.events.append(FaultBegan(master, "transfer", trio.current_time()))
+    await drain(broker := run.servers.serving[master])
+    broker.stop()
+
+
+def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Played:
+    """The master fails under two producers like Java's. One polls its route all the time."""
+
+    async def story(run: Run) -> None:
+        await trio.sleep(0.5)
+        run.start_producer(pause_s=0.1)
+        run.start_producer(pause_s=0.1, poll_s=0.0)
+        await trio.sleep(0.5 + run.servers.world.rng("story").random() / 2)
+        FAULTS[fault](run, roles(run)[0])
+        await trio.sleep(3)
+
+    return play(Plan(seed, controllers=controllers, proxy=True, window=True, **plan), story)
+
+
+def failovers(fault: str, _seed: str, patient: bool) -> Iterator[History]:
+    """Under a vote. A patient caller also gets a controller, and several schedules."""
+    for seed in range(6 if patient else 1):
+        yield failover(fault, seed % 2, seed, network_s=0.02 if seed > 2 else 0.001).history
+
+
+for fault in FAULTS:
+    SCENARIOS[f"a_master_fails/{fault}"] = partial(failovers, fault)
+
+
+def story(told: Callable[[], Awaitable[list[Event]]]) -> Callable[[], Awaitable[list[Event]]]:
+    SCENARIOS[told.__name__] = lambda seed, _patient: iter([History(tuple(run_seeded(told, seed)), origin=told.__name__)])
+    return told
+
+
+class Ports:
+    """Asks proxies for their routes, and then tries each port that a route has ever named."""
+
+    def __init__(self, lab: ProxyRig) -> None:
+        self._lab = lab
+        self.events: list[Event] = []
+
+    async def look(self, *proxies: str) -> None:
+        for proxy in proxies:
+            self.events += [PortNamed(proxy, group, id, port - PORT) for (group, id), port in (await self._lab.ports(proxy)).items()]
+            for step in sorted({one.step for one in self.events if isinstance(one, PortNamed)}):
+                if group := (await self._lab.reached(PORT + step, proxy)).get("brokerName"):
+                    self.events.append(PortAnswered(proxy, step, group))
+
+
+@story
+async def a_group_is_added_and_servers_restart() -> list[Event]:
+    """The names give no numbers, and the later group sorts first."""
+    async with cluster("orders") as lab:
+        ports = Ports(lab)
+        await lab.start_proxy()
+        await ports.look("proxy")
+        await lab.start_broker("billing")
+        await lab.start_proxy("second")
+        await ports.look("proxy", "second")
+        lab.world.host("second").crash()
+        lab.world.host("names").crash("disk")
+        await lab.start_names()
+        await lab.start_broker("audit")
+        await trio.sleep(31)  # all brokers have registered again
+        await lab.start_proxy("second")
+        await ports.look("proxy", "second")
+        lab.world.host("proxy").crash()
+        await lab.start_proxy()
+        await ports.look("proxy")
+    return ports.events
+
+
+@story
+async def another_group_gets_the_addresses_of_a_dead_one() -> list[Event]:
+    """As pods do."""
+    async with cluster() as lab:
+        ports = Ports(lab)
+        await lab.start_master()
+        await lab.start_slave()
+        await lab.start_proxy()
+        await ports.look("proxy")
+        for name, keys in (("a1", {}), ("a", {"broker_id": 1, "broker_role": "SLAVE"})):
+            (dead := lab.world.host(f"broker-{name}")).crash("kill")
+            dead.next_disk = SimDisk()
+            await lab.start_broker(name, broker_name="b", **keys)
+            await ports.look("proxy")
+    return ports.events
+
+
+@story
+async def a_manual_master_dies() -> list[Event]:
+    events: list[Event] = []
+
+    async def pull() -> None:
+        began, served = trio.current_time(), False
+        with suppress(TrmqError):
+            served = (await (await lab.client()).pull()).code == 0
+        events.append(PullEnded(began, trio.current_time(), served))
+
+    async with cluster() as lab:
+        await lab.start_master()
+        await lab.start_slave()
+        await lab.start_proxy()
+        await (await lab.client()).send()
+        await trio.sleep(15)  # the slave has the topic
+        lab.crash()
+        await trio.sleep(0.001)
+        assert lab.name_servers["names"].registry.master_address("a") is None
+        events.append(MasterListed(trio.current_time(), ""))
+        async with trio.open_nursery() as pulls:
+            for pause_s in (1.0, 1.4, 0.2, 60.0, 0.0):
+                pulls.start_soon(pull)
+                await trio.sleep(pause_s)
+    return events

@@ -1,0 +1,52 @@
+"""The clauses about the proxy hold in their stories and catch their seeded bugs. Those about elections hold behind the proxy too."""
+
+from __future__ import annotations
+
+import pytest
+
+from simulated.relay.bugs import MUTANTS
+from simulated.relay.stories import FAULTS, SCENARIOS, failover
+from trmq_lab.campaign import search_all
+from trmq_lab.elections import search
+from trmq_specs import PROXY
+from trmq_specs.clause import Verdict, checks
+from trmq_specs.history import MessageHandled
+from trmq_specs.proxy import SendEnded
+
+pytestmark = pytest.mark.slow
+SEED = "pinned"
+
+
+@checks(*PROXY)
+def test_every_clause_holds_in_the_stories_and_has_something_to_say(profile: str) -> None:
+    verdict = Verdict()
+    for name, histories in SCENARIOS.items():
+        for history in histories(SEED, profile == "long"):
+            assert verdict.judge(history, (*PROXY, "P-ONCE-1")).violations[:1] == [], name
+    assert set(verdict.witnesses) == {*PROXY, "P-ONCE-1"}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutant, verdict = MUTANTS[name], Verdict()
+    mutant.seed(monkeypatch)
+    histories = SCENARIOS[mutant.scenarios[0]](SEED, True)
+    assert any(set(verdict.judge(history, mutant.kills).broken()) == set(mutant.kills) for history in histories)
+
+
+@pytest.mark.parametrize("fault", [pytest.param(name, marks=() if name == "kill" else pytest.mark.long) for name in FAULTS])
+def test_trmqs_consumers_get_every_message_across_a_failover(fault: str) -> None:
+    played = failover(fault, 1, applications=True)
+    assert search.judge(played).violations == []
+    assert [send for send in played.history.all(SendEnded) if send.error] == []
+    handled = list(played.history.all(MessageHandled))
+    assert {one.consumer_group for one in handled} == {"g", "orderly", "popping"}
+    first_deliveries = list(dict.fromkeys(one.queue_offset for one in handled if one.consumer_group == "orderly"))
+    assert first_deliveries == list(range(len(first_deliveries)))
+
+
+def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
+    campaign = search.ElectionsWithProxy()
+    tally = search_all(campaign, range(seed, seed + 200), 2) if profile == "long" else campaign.search((4,))
+    assert tally.violations == []
+    assert tally.witnesses["P-EL-4"]

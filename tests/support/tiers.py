@@ -1,0 +1,61 @@
+"""The two tiers. `pytest` runs the first. `pytest --tier heavy` runs the rest.
+
+A test is heavy if it is marked `slow` or `long`. The exceptions are `FIRST`, and a sample of the repeats through `aio` and `sync`.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+import pytest
+
+FIRST = (
+    # the tree, and its pages
+    "tree/test_static.py::test_clean",
+    "tree/test_tiers.py",
+    "tree/test_traceability.py",
+    "tree/test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
+    # the store, the kernel and the brokers
+    "chaos/store_faults/test_regressions.py",
+    "simulated/log/test_seeded_bugs.py",
+    "simulated/kernel/test_records.py",
+    "simulated/broker/disk/test_disk_trouble.py",
+    "simulated/broker/features/test_delay.py",
+    "simulated/broker/replication/test_replication.py",
+    # clusters under faults
+    "property/test_sync_master.py",
+    "property/test_elections.py",
+    "property/test_consumer_groups.py",
+    "property/test_kept_failures.py",
+    "chaos/test_kept_scenarios.py",
+    "chaos/test_event_sim.py::test_seeds",
+    "simulated/failover/test_clauses.py::test_random_faults_break_no_clause",
+    "simulated/controller/test_service.py",
+    "models/test_l1_model_checker.py",
+    # the command line, real processes and Java
+    "process/cli/servers/test_serve.py::test_a_signal_ends_serve_cleanly",
+    "process/servers/test_bad_input.py",
+    "process/integrations/test_faststream.py::test_request_and_reply",
+    "process/integrations/test_kombu.py::test_prefetch_limits_the_unacked_messages",
+    "interop/clients/test_java_client.py::test_sync_send_and_consume",
+)
+"""Files and tests that are marked `slow` and still run in the first tier, so that it has some of each subject."""
+REPEATS_ONE_IN = 10
+
+
+def tier_of(item: pytest.Item) -> str:
+    """Depends only on the test's name and markers, so every process and every run agree."""
+    name, slow = item.nodeid.removeprefix("tests/"), len(list(item.iter_markers("slow")))
+    if item.get_closest_marker("long"):
+        return "heavy"
+    if not slow or name.partition("[")[0] in FIRST or name.partition("::")[0] in FIRST:
+        return "first"
+    repeats_a_quick_test = slow == 1 and item.get_closest_marker("repeat")
+    return "first" if repeats_a_quick_test and zlib.crc32(name.encode()) % REPEATS_ONE_IN == 0 else "heavy"
+
+
+def wanted(config: pytest.Config) -> str:
+    """Without `--tier`, what the command line names or selects runs whatever its tier."""
+    selected = any(config.getoption(name, None) for name in ("keyword", "markexpr", "lf")) or config.getoption("--profile") == "long"
+    named = selected or config.args_source is not pytest.Config.ArgsSource.TESTPATHS
+    return config.getoption("--tier") or ("all" if named else "first")
