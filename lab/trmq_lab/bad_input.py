@@ -1,7 +1,7 @@
 """Malformed and unexpected input, per port. Each entry is the whole input of one connection, with the reaction that is due.
 
-Simulated servers get it from `rogue_peers` (scenario verb `garbage`), real ones from `tests/process/rounds`. The frames are built by hand, because
-the product's encoder cannot make them. The reactions:
+Simulated servers get it from `rogue_peers` (scenario verb `garbage`), real ones from `tests/process/rounds`. The frames are built by hand,
+because the product's encoder cannot make them. The reactions:
 
     end      not a frame: the server closes the connection at once, without an answer
     answer   a frame with a bad request: the server answers with an error and keeps the connection

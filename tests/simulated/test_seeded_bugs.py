@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import test_log_output as output
 import trio
 from trio.testing import MockClock
 
+from host import test_log_output as output
 from host.real_host import test_files, test_network
 from simulated.broker.features import test_delay
 from trmq.broker.write.put_hooks import RealTopics

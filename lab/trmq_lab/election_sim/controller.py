@@ -1,4 +1,4 @@
-"""The controller as one machine, whose state is durable at once. It stands for one node or three: their Raft is checked in `tests/simulated/raft`.
+"""The controller as one machine, whose state is durable at once. It stands for one node or three, whose Raft has its own tests.
 
 A restart stands for a new leader too, because both begin without any heartbeat.
 """

@@ -503,3 +503,6 @@ def crash_points(
 
 
 __all__ = ["CONFIG", "QUEUES", "SMALL", "LogError", "Op", "StoreRig", "crash_points"]
+
+Incarnation = tuple[list[Op], int | None, str, str]
+"""One life of a store, up to its crash."""

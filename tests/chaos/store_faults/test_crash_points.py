@@ -5,30 +5,15 @@ The log, its queues and the answers are compared with the producers' history: se
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import pytest
 
+from chaos.store_faults.judging import EVERY, judge
 from chaos.store_faults.sweep import RETENTION, WORKLOAD, crashes_in_recovery, sweep
-from trmq_specs import STORE
-from trmq_specs.clause import Verdict, checks
-from trmq_specs.history import History
+from trmq_specs.clause import checks
 
 pytestmark = pytest.mark.slow
 
-EVERY = [f"P-LOG-{n}" for n in range(1, 9)] + [f"P-REC-{n}" for n in range(1, 10)] + [f"P-CQ-{n}" for n in range(1, 8)]
 WORKLOADS = {"work": WORKLOAD, "retention": RETENTION}
-
-
-def judge(histories: Iterable[History], at_least: int) -> Verdict:
-    """Every clause of the store on every history; fails with the origin of the first bad one."""
-    verdict = Verdict()
-    for history in histories:
-        verdict.judge(history, STORE)
-        assert not verdict.violations, "\n".join(f"{id} {origin}: {witness}" for id, witness, origin in verdict.violations[:5])
-    print(f"{verdict.histories} histories, {sum(verdict.witnesses.values())} witnesses")
-    assert verdict.histories >= at_least
-    return verdict
 
 
 @checks(*EVERY, "P-FLUSH-1", "P-FLUSH-2", "P-FLUSH-3")

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, note
 from hypothesis import strategies as st
 
-from chaos.store_faults.lab import Op, StoreRig
-from chaos.store_faults.test_crash_points import EVERY
+from chaos.store_faults.judging import EVERY
+from chaos.store_faults.lab import Incarnation, Op, StoreRig
 from trmq_specs.clause import Verdict, checks
 
 COMMON: list[Op] = [
@@ -39,7 +39,6 @@ RARE: list[Op] = [
 OPS = st.lists(st.one_of(st.sampled_from(COMMON), st.sampled_from(COMMON + RARE)), min_size=1, max_size=10)
 ENDS = st.sampled_from(["close", "close at once", "leave"])
 INCARNATION = st.tuples(OPS, st.none() | st.integers(1, 150), ENDS, st.sampled_from(["kill", "power"]))
-Incarnation = tuple[list[Op], int | None, str, str]
 
 
 def play_incarnations(seed: str, sync_flush: bool, incarnations: list[Incarnation]) -> Verdict:

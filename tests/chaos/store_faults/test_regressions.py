@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.store_faults.lab import StoreRig
+from chaos.store_faults.judging import judge
+from chaos.store_faults.lab import Incarnation, StoreRig
 from chaos.store_faults.sweep import WORKLOAD, afterwards, crashes_in_recovery, survivors
-from chaos.store_faults.test_crash_points import judge
-from chaos.store_faults.test_random_runs import Incarnation
 from trmq_specs.clause import REGISTRY, Verdict, checks
 
 pytestmark = pytest.mark.slow

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.store_faults.judging import holds_and_speaks
+from chaos.store_faults.judging import holds_and_speaks, judge
 from chaos.store_faults.scenarios import damage
-from chaos.store_faults.test_crash_points import judge
 from chaos.store_faults.upkeep import SCENARIOS
 from chaos.store_faults.upkeep_mutants import MUTANTS
 from trmq_specs import STORE

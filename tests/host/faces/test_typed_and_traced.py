@@ -14,8 +14,8 @@ import pytest
 
 import trmq
 import trmq.testing
-from simulated.client.test_tracing import Spans
-from simulated.client.test_typed import BAD, Order
+from simulated.client.orders import BAD, Order
+from simulated.client.spans import Spans
 from support.manual_pages import python_of
 from support.source_tree import ROOT
 

@@ -25,8 +25,8 @@ The other {shallow} are marked "answer only": their output is equal too, but a s
 `tests/interop/clients/test_mqadmin_table.py` plays one script on a new cluster of each system: a name server, a controller and six brokers.
 A command passes if its output is equal field by field, for each of its lines in the script. Many lines are followed by one that shows their
 effect, and that output must be equal too. Other options of a command are not compared. Of the commands that differ, {partly} are compared
-except for the named fields. For the others the test checks only whether they fail. Apache's output is recorded in `tests/unit/golden/`; the same
-test file with `--profile long` records it again.
+except for the named fields. For the others the test checks only whether they fail. Apache's output is recorded in `tests/unit/golden/`;
+the same test file with `--profile long` records it again.
 
 | Command | Result | Compared outputs | Remark |
 | --- | --- | --- | --- |

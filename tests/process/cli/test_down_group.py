@@ -3,8 +3,8 @@
 import pytest
 import trio
 
+from simulated.client.down_group import without_b
 from simulated.client.lab import running
-from simulated.client.test_roster import without_b
 from trmq.cli.base.exit_codes import explain
 from trmq.cli.local.dev import retire_unplanned
 from trmq.cli.tools import cluster, group, message, topic, user

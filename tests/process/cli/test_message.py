@@ -5,20 +5,18 @@ from __future__ import annotations
 import pytest
 import trio.testing
 
-from simulated.client.consume.test_giving_back import store
+from simulated.client.consume.records import store
 from simulated.client.lab import running
 from trmq.cli.base.output import Output
 from trmq.cli.tools import message
 from trmq.message import COMPRESSED
-
-from .test_pipe import Work
 
 
 @pytest.mark.parametrize("output", [Output.table, Output.jsonl])
 async def test_a_message_is_shown_without_a_body_that_cannot_be_unpacked(
     output: Output, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    given: list[Work] = []
+    given = []
     monkeypatch.setattr(message, "with_client", lambda work, namesrv: given.append(work) or 0)
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await mq.admin.create_topic("T", queues=1)

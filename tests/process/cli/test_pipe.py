@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 import trmq
-from simulated.client.consume.test_giving_back import store
+from simulated.client.consume.records import store
 from simulated.client.lab import ClusterRig, running
 from trmq.cli.base.output import Output
 from trmq.cli.tools import consume, produce

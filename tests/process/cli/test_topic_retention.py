@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from process.server import Server, trmq, wait_until
-from simulated.broker.disk.test_topic_retention import EXPIRING
+from simulated.broker.disk.retaining import EXPIRING
 from simulated.client import lab as cluster
 from trmq.cli.tools import topic as commands
 from trmq.cli.tools.topic_retention import retention_attributes

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from process.cli.apache_files import APACHE_BROKER
 from process.server import CLEAN_ENV, trmq
 
 pytestmark = pytest.mark.slow
@@ -150,20 +151,6 @@ def test_nobody_there_is_exit_code_3(words: list[str]) -> None:
 
 
 # ----------------------------------------------------------------------------------------------------------------- configuration
-
-APACHE_BROKER = """\
-# Licensed to the Apache Software Foundation (ASF) under one or more
-# contributor license agreements.
-
-brokerClusterName = DefaultCluster
-brokerName = broker-a
-brokerId = 0
-deleteWhen = 04
-fileReservedTime = 48
-brokerRole = ASYNC_MASTER
-flushDiskType = ASYNC_FLUSH
-"""
-"""The assignments of conf/broker.conf in Apache's distribution."""
 
 
 def test_config_keys() -> None:

@@ -23,6 +23,7 @@ from kombu.exceptions import OperationalError
 import trmq.sync
 import trmq.testing
 from kombu_trmq import envelope, names, topic_of
+from process.integrations.inbox import JOBS, Inbox
 from process.server import wait_until
 from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.names import check_group, check_topic
@@ -31,7 +32,6 @@ from .programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
-JOBS = Queue("jobs.urgent", Exchange("jobs"), routing_key="urgent")
 TOPIC = topic_of(JOBS.name)
 
 
@@ -54,17 +54,6 @@ def mq(trmq_broker: trmq.testing.RunningBroker) -> Iterator[trmq.sync.Client]:
 def publish(connection: Connection, *bodies: Any, **options: Any) -> None:
     for body in bodies:
         connection.Producer().publish(body, exchange=JOBS.exchange, routing_key="urgent", declare=[JOBS], **options)
-
-
-class Inbox:
-    def __init__(self, connection: Connection, queue: Queue = JOBS, **options: Any) -> None:
-        self._connection, self._messages = connection, []
-        self.consumer = connection.Consumer([queue], on_message=self._messages.append, **options)
-        self.consumer.consume()
-
-    def next(self, timeout: float = PATIENCE) -> Any:
-        self._connection.drain_events(timeout=timeout)
-        return self._messages.pop()
 
 
 def test_every_name_becomes_a_legal_topic_of_its_own() -> None:

@@ -14,10 +14,9 @@ from kombu import Connection, Exchange, Queue
 import trmq.sync
 import trmq.testing
 from kombu_trmq import bindings, names, topic_of
+from process.integrations.inbox import Inbox
 from trmq.client.admin import Admin
 from trmq.wire.names import check_topic
-
-from .test_kombu import Inbox
 
 pytestmark = pytest.mark.slow
 

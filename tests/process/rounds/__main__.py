@@ -1,4 +1,4 @@
-"""PYTHONPATH=tests python -m process.rounds [--rounds N] [--first SEED] [--jobs N] [--out FILE]: rounds of L4, and a report of them as JSON."""
+"""PYTHONPATH=tests python -m process.rounds [--rounds N] [--first SEED] [--jobs N] [--out FILE]: rounds of L4, reported as JSON."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`python -m process.rounds.recorded FILE BUG serve ...`: the installed program on its real disk, with every call that changes the disk written down.
+"""`python -m process.rounds.recorded FILE BUG serve ...`: the installed program on its real disk, with a record of each change.
 
 FILE gets one pickled `Call` after the other, in the order in which the broker's loop made them; a sync appears twice, when it was asked for
 and when it was known to be done. Syncs take `SYNC_SECONDS` longer than they would: an answer that does not wait for its sync then falls

@@ -1,4 +1,5 @@
-"""Judge both brokers into `reports/verify/`: `PYTHONPATH=tests python -m process.verify.compare [apache|trmq] [single|pair|pair2|disk|disk2]`.
+"""Judge both brokers into `reports/verify/`:
+`PYTHONPATH=tests python -m process.verify.compare [apache|trmq] [single|pair|pair2|disk|disk2]`.
 
 Apache's part needs Java and Maven. Each run starts a name server and its brokers on free ports, runs `trmq verify`, and stops them.
 All ten runs take over 18 minutes. With the argument `table`, the script only writes README.md from the existing reports.

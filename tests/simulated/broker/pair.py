@@ -10,8 +10,8 @@ from simulated.broker.harness import Client
 from simulated.client.lab import ClusterRig, running
 from trmq.broker.service import Broker
 from trmq.remoting import RemotingClient
-from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
 
 OK, NO_SLAVE, LATE = ResponseCode.SUCCESS, ResponseCode.SLAVE_NOT_AVAILABLE, ResponseCode.FLUSH_SLAVE_TIMEOUT
 
@@ -51,3 +51,20 @@ async def pair(*, slaves: int = 1, slave: dict[str, Any] | None = None, **config
 
 def put(client: Client, body: bytes = b"x", **properties: str) -> Any:
     return client.send("T", body, properties)
+
+
+def members(two: Pair) -> tuple[Broker, Broker]:
+    return two.lab.brokers["a"], two.lab.brokers["a1"]
+
+
+async def switch(old: Broker, new: Broker, role: str = "SYNC_MASTER") -> None:
+    await old.change_role("SLAVE", new.config.broker_id + 10)
+    await new.change_role(role)
+
+
+def as_apaches(master: Broker) -> None:
+    """Make the master act like Apache's: it has no JOIN, and its tables do not identify their log."""
+    master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN} | {
+        RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
+        RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
+    }

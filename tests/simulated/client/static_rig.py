@@ -87,3 +87,15 @@ async def three_parts(operator: Operator, mq: trmq.Client) -> list[int]:
             sent += await send(producer)
     assert sent == [0, 1, 10_000, 10_001, 20_000, 20_001]
     return sent
+
+
+async def lose_and_write_again(lab: ClusterRig, operator: Operator) -> None:
+    """Group a promotes its slave, which lacks the last messages, and gives their offsets to new ones. Then the queue moves."""
+    lab.crash("a")
+    async with lab.connect("other") as mq, mq.producer() as producer:
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        operator.masters["a"] = "a1"
+        for number in range(3):
+            await producer.send("S", f"new {number}", queue=QUEUE)
+        await operator.move("b")
+        await producer.send("S", "moved", queue=QUEUE)

@@ -8,6 +8,7 @@ import trio
 
 import trmq
 from simulated.broker.secured import ROOT, SECURED
+from simulated.client.down_group import restart_names, without_b
 from trmq.config import NamesrvConfig
 from trmq.errors import ConnectionLost
 from trmq.moving import DrainOptions, Session, add_group, drain_groups
@@ -39,29 +40,6 @@ CHANGES = {
     "console topic": lambda mq: preview_topic(mq, "new", {"queues": 1}),
     "console group": lambda mq: preview_group(mq, "new", {}),
 }
-
-
-async def restart_names(lab):
-    await trio.sleep(1)
-    lab.world.host("names").crash("kill")
-    await trio.sleep(1)
-    await lab.start_names()
-    await trio.sleep(10)
-
-
-@asynccontextmanager
-async def without_b():
-    async with running("a", "b") as lab:
-        async with lab.connect("earlier") as mq:
-            await mq.admin.create_topic("T", queues=1)
-            await mq.admin.create_topic("only_a", queues=1, broker=lab.address("a"))
-            await mq.admin.create_topic("only_b", queues=1, broker=lab.address("b"))
-            await mq.admin.create_group("g")
-        await trio.sleep(1)
-        lab.crash("b")
-        await restart_names(lab)
-        async with lab.connect() as mq:
-            yield mq
 
 
 @pytest.mark.parametrize("change", CHANGES)

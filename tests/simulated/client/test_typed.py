@@ -4,26 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
 import trmq
 from simulated.client.lab import running, take
+from simulated.client.orders import BAD, Order
 from trmq.broker.cluster.registration import Link
 from trmq.client.consume.redelivery import Redelivery
 from trmq.client.send import sender
 from trmq.message import COMPRESSED
 
-
-@attrs.define
-class Order:
-    cents: int
-    notes: list[str] = attrs.Factory(list)
-
-
-BAD = b'{"cents": 5, "notes": "abc"}'
 REASON = "the body does not fit Order: expected a list, got 'abc' @ $.notes"
 
 

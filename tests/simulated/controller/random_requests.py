@@ -6,7 +6,7 @@ import random
 from collections.abc import Iterator
 
 from chaos.store_faults.mutants import Mutant
-from simulated.controller.test_decide import Desk
+from simulated.controller.desk import Desk
 from simulated.raft.seeded_bugs import Bug, mutants_of
 from trmq.controller.decide import Rules
 from trmq.controller.elect import Elector

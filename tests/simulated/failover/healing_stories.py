@@ -12,8 +12,8 @@ from simulated.broker.pair import pair, put
 from simulated.broker.timed import after
 from simulated.client.lab import NAMES, ClusterRig, running
 from simulated.failover.group import MODES, OK, group
+from simulated.failover.steps import SMALL, outlive
 from simulated.failover.stories import new_master, roles
-from simulated.failover.test_returning import SMALL, outlive
 from trmq.sim.determinism import run_seeded
 from trmq.survey.cluster import survey
 from trmq_lab.elections.plan import NEARLY_FULL, Plan

@@ -8,8 +8,8 @@ import trio
 
 from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, OK, Group, group, until
+from simulated.failover.judged import CONTROLLER, VOTE, holds
 from simulated.failover.stories import new_master, part, roles
-from simulated.failover.test_rare_moments import CONTROLLER, VOTE, holds
 from trmq.broker.failover.broker_id import PATH as ID_PATH
 from trmq.broker.service import Broker
 from trmq.errors import ConfigError

@@ -5,24 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 
-from simulated.failover.clients.test_consumer_offsets import NEVER_FLUSHES
 from simulated.failover.group import MODES, OK, Group, group, until
-from simulated.failover.test_returning import FILLER, SMALL, expire
+from simulated.failover.steps import FILLER, NEVER_FLUSHES, SMALL, expire, masters, whole
 from trmq.broker.failover.controller_link import ControllerSession
 from trmq.raft.election import COMPARE_S
 
 both_modes = pytest.mark.parametrize("mode", MODES)
-
-
-def masters(made: Group) -> list[str]:
-    return [name for name, broker in made.lab.brokers.items() if not broker.is_slave]
-
-
-async def whole(made: Group) -> list[str]:
-    """The master, then its slaves."""
-    master = await made.master()
-    await trio.sleep(2)
-    return [master, *made.others(master)]
 
 
 async def lose_both_holders(made: Group, how: str, **options: str) -> str:

@@ -7,8 +7,7 @@ import trio
 
 from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, OK, Group, group, until
-from simulated.failover.test_candidates import masters, whole
-from simulated.failover.test_moves import stop_all
+from simulated.failover.steps import masters, stop_all, whole
 from trmq.raft.election import COMPARE_S
 
 pytestmark = pytest.mark.slow

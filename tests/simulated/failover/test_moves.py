@@ -7,27 +7,8 @@ import trio
 
 from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, OK, Group, group
-from simulated.failover.test_returning import FILLER, SMALL
+from simulated.failover.steps import FILLER, SMALL, begin_with_the_last_file, move, stop_all
 from trmq.raft.election import COMPARE_S
-
-
-async def stop_all(made: Group, master: str) -> None:
-    for name in (*made.others(master), master):
-        made[name].stop()
-        await trio.sleep(0.1)
-    await trio.sleep(4)
-    for name in made.names:
-        made.crash(name)
-
-
-async def move(made: Group, master: str, mode: str) -> str:
-    """Returns the new master."""
-    await stop_all(made, master)
-    made.mode = mode
-    made.controller = made.controller or await start_controller(made.world, made.lab.nursery)
-    for name in (master, *made.others(master)):
-        await made.start(name)
-    return await made.master(within=30)
 
 
 async def fail_over(made: Group, old: str) -> str:
@@ -123,15 +104,6 @@ async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first
         assert "trmq ha elect" in made[short].failover.problem
         await made.start(master)
         assert await made.read(await made.master(within=COMPARE_S + 10)) == [b"1", b"2"]
-
-
-async def begin_with_the_last_file(made: Group) -> None:
-    await made.lab.start_broker("0", broker_name="a", **SMALL)
-    assert await made.send("0", b"old", *FILLER) == [OK] * 13
-    for name in made.others("0"):
-        await made.lab.start_broker(name, broker_name="a", broker_role="SLAVE", broker_id=int(name), sync_from_last_file=True, **SMALL)
-    await trio.sleep(5)
-    assert made["1"].store.min_phy
 
 
 @pytest.mark.parametrize("mode", MODES)

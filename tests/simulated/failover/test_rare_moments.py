@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import attrs
 import trio
 from msgspec.structs import replace
 
+from simulated.failover.judged import CONTROLLER, VOTE, holds
 from simulated.failover.stories import PATIENCE_S, new_master, part, roles
 from trmq.raft.messages import HeartbeatAnswer
 from trmq.raft.peers import Peers
@@ -15,17 +15,8 @@ from trmq.wire.headers.pull import GetMaxOffset, QueryMessage, SearchOffset
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import SEGMENT
 from trmq_lab.elections.clients import SEND
-from trmq_lab.elections.plan import Plan
-from trmq_lab.elections.play import Run, Story, play
-from trmq_lab.elections.search import judge
+from trmq_lab.elections.play import Run
 from trmq_lab.elections.servers import until
-
-VOTE = Plan(1, patience_s=PATIENCE_S)
-CONTROLLER = attrs.evolve(VOTE, controllers=1)
-
-
-def holds(plan: Plan, story: Story) -> None:
-    assert judge(play(plan, story)).violations == []
 
 
 def test_a_slave_follows_a_master_that_wrote_the_same_blank_in_another_epoch() -> None:

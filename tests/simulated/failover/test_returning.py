@@ -3,52 +3,20 @@
 from __future__ import annotations
 
 import errno
-from typing import Any
 
 import pytest
 import trio
 
 from simulated.broker.pair import NO_SLAVE, Pair, pair, put
-from simulated.failover.group import MODES, OK, Group, group, until
+from simulated.failover.group import MODES, OK, group, until
+from simulated.failover.steps import FILLER, SEGMENT, SMALL, bodies, expire, outlive
 from trmq.broker.service import Broker
 from trmq.broker.tables import lost_tail
-from trmq.common.record import decode_records
-
-SEGMENT = 1 << 14
-SMALL: dict[str, Any] = {"mapped_file_size_commit_log": SEGMENT, "max_message_size": 4000}
-FILLER = [bytes(3000)] * 12
-
-
-async def expire(*brokers: Broker) -> None:
-    """Retention removes all files but the last."""
-    for broker in brokers:
-        with trio.fail_after(60):
-            while len(broker.store.log.segments) > 1:
-                await broker.store_service.cleaner.clean(broker.now_ms(), at_once=True)
-                await trio.sleep(1)
-
-
-async def outlive(made: Group) -> tuple[str, str, str]:
-    """Returns the master, a slave that is down and needs expired records, and the other slave."""
-    master = await made.master()
-    away, other = made.others(master)
-    await trio.sleep(2)
-    assert await made.send(master, b"old") == [OK]
-    await trio.sleep(1)
-    made.crash(away)
-    assert await made.send(master, *FILLER, b"new") == [OK] * 13
-    await expire(made[master], made[other])
-    return master, away, other
 
 
 def is_copy(slave: Broker, master: Broker) -> bool:
     ends = [(one.store.min_phy, one.store.max_phy) for one in (slave, master)]
     return slave.replication.link_is_up and ends[0] == ends[1] and slave.lost_tail.former is None
-
-
-async def bodies(two: Pair, name: str) -> list[bytes]:
-    answer = await (await two.client(name)).pull("T", two.lab.brokers[name].store.queue("T", 0).min_offset)
-    return [bytes(message.body) for message in decode_records(answer.body)]
 
 
 def tails(broker: Broker) -> bytes:

@@ -1,12 +1,12 @@
 """Signatures and policies."""
 
-from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
 import trio
 
-from simulated.grpc_proxy.rig import bodies, producer_settings, refused, running
+from simulated.grpc_proxy.rig import bodies, producer_settings, refused
+from simulated.grpc_proxy.secured import ANN, INNER, ROOT, guarded
 from trmq import Credentials
 from trmq.cli.servers.proxy import proxy_settings
 from trmq.config import load_broker
@@ -15,18 +15,6 @@ from trmq.grpc import schema as pb
 from trmq.grpc.service import SUB, TABLE
 from trmq.wire.signature import is_grpc_signature
 from trmq_specs.clause import checks
-
-INNER = {"innerClientAuthenticationCredentials": '{"accessKey":"inner","secretKey":"inner-secret"}'}
-ROOT, ANN = Credentials("inner", "inner-secret"), Credentials("ann", "ann-secret")
-
-
-@asynccontextmanager
-async def guarded(seed, **settings):
-    async with running(seed, ROOT, authenticationEnabled=True, authorizationEnabled=True, **INNER, **settings) as rig:
-        await rig.admin.access.create_user(ANN.access_key, ANN.secret_key)
-        client = rig.client()
-        client.sign(ANN)
-        yield rig, client
 
 
 async def codes(client, rpcs):

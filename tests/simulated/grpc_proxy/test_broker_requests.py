@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from simulated.grpc_proxy.rig import consumer_settings, running
-from simulated.grpc_proxy.test_access import ROOT, guarded
+from simulated.grpc_proxy.secured import ROOT, guarded
 from trmq.grpc import schema as pb
 from trmq.grpc.broker_requests import QUESTIONS_MAX
 from trmq.grpc.http2 import framed

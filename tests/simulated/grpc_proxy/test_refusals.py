@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from simulated.grpc_proxy.rig import consumer_settings, producer_settings, refused, running
-from simulated.grpc_proxy.test_access import guarded
+from simulated.grpc_proxy.secured import guarded
 from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
 from trmq.grpc.meter import CAUSES_MAX, QUIET_S

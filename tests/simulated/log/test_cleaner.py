@@ -8,6 +8,7 @@ import attrs
 import pytest
 import trio
 
+from simulated.log.step_sizes import QueuesPerStep
 from simulated.log.store_world import SMALL, Machine, everything, put, serving
 from support.patching import costly_items
 from trmq.errors import ConfigError, DiskFull, TooManyFiles
@@ -18,20 +19,6 @@ from trmq.log.durability.marks import MarkKeeper
 
 QUEUES_A_STEP = 32
 QUEUES = 5 * QUEUES_A_STEP
-
-
-class QueuesPerStep(trio.abc.Instrument):
-    """The largest number of queues that one step of a task visited."""
-
-    def __init__(self) -> None:
-        self.row = self.longest = 0
-
-    def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        self.row = 0
-
-    def look(self) -> None:
-        self.row += 1
-        self.longest = max(self.longest, self.row)
 
 
 @pytest.mark.parametrize("used", [True, False])

@@ -9,8 +9,8 @@ import attrs
 import pytest
 import trio
 
+from simulated.log.step_sizes import WIDE, QueuesPerStep, calls_in_a_step
 from simulated.log.store_world import BORN, SMALL, Machine, everything, put, serving
-from simulated.log.test_cleaner import QueuesPerStep
 from support.patching import costly_items
 from trmq.common.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.host import WouldBlock
@@ -25,8 +25,6 @@ from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.entries import DISPATCHED_AT_ONCE, without
 from trmq.log.follower import Follower
 from trmq.sim.disk import SimDisk, SimFile
-
-WIDE = attrs.evolve(SMALL, segment_size=4 << 20, index_entries=1000, queue_units=50_000)
 
 
 async def test_long_keys_are_indexed_a_few_at_a_time(autojump_clock: object) -> None:
@@ -48,13 +46,6 @@ async def test_a_query_reads_large_records_one_at_a_time(autojump_clock: object)
         service.store.commit()
         search = service.store.search("T", "k", 3, 0, 1 << 60)
         assert [(search.step(), len(search.found)) for _ in range(3)] == [(False, 1), (False, 2), (True, 3)]
-
-
-def calls_in_a_step(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> QueuesPerStep:
-    rows, original = QueuesPerStep(), getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda *args, **named: (rows.look(), original(*args, **named))[1])
-    trio.lowlevel.add_instrument(rows)
-    return rows
 
 
 async def test_retention_looks_at_a_few_segments_at_a_time(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:

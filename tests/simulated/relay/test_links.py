@@ -12,11 +12,10 @@ import trmq
 from simulated.broker.harness import bodies, send_header
 from simulated.client.lab import NAMES, take
 from simulated.failover.group import Group
-from simulated.grpc_proxy.test_access import ANN, INNER, ROOT
+from simulated.grpc_proxy.secured import ANN, INNER, ROOT
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
 from simulated.tls.certificates import Authority
-from simulated.tls.test_connections import is_closed
-from simulated.tls.test_proxied import Balancer
+from simulated.tls.peers import Balancer, is_closed
 from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
 from trmq.relay import Relay

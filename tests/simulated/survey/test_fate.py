@@ -10,13 +10,13 @@ from trio.testing import MockClock
 
 import trmq
 from simulated.broker.secured import ROOT, SECURED, user
-from simulated.client.lab import ClusterRig, running, take
+from simulated.client.lab import running, take
 from simulated.failover.group import group
+from simulated.survey.situations import like_apache, undecided
 from trmq.cli.tools import message as commands
 from trmq.errors import ConfigError, MessageIllegal
 from trmq.message import MessageQueue
 from trmq.survey.fate import fate_at, fate_of
-from trmq.wire.codes import RequestCode
 
 QUEUE = MessageQueue("T", "a", 0)
 
@@ -41,17 +41,6 @@ async def send(mq: trmq.Client, count: int, **options: Any) -> list[trmq.SendRes
         await mq.admin.create_topic("T", queues=1)
     async with mq.producer() as producer:
         return [await producer.send("T", b"%d" % number, queue=QUEUE, **options) for number in range(count)]
-
-
-def like_apache(lab: ClusterRig, patch: pytest.MonkeyPatch) -> None:
-    """The brokers do not know trmq's requests."""
-    for broker in lab.brokers.values():
-        for code in RequestCode.TRMQ_GET_MESSAGE_FATE, RequestCode.TRMQ_GET_WAITING, RequestCode.TRMQ_COUNT_WAITING:
-            patch.delitem(broker.handlers, code)
-
-
-async def undecided(message: trmq.Received) -> None:
-    return None
 
 
 @pytest.mark.parametrize("apache", [False, True])

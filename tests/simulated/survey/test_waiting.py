@@ -11,7 +11,7 @@ from trio.testing import MockClock
 import trmq
 from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client.lab import running
-from simulated.survey.test_fate import like_apache, undecided
+from simulated.survey.situations import like_apache, undecided
 from trmq.broker.base import census
 from trmq.broker.handlers.admin import waiting
 from trmq.errors import ConfigError, RemoteRefused

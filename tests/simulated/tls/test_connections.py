@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from trio.testing import MemoryReceiveStream
 
 from simulated.tls.certificates import PAST
+from simulated.tls.peers import is_closed
 from trmq import ConnectionLost, Tls
 from trmq.config import NamesrvConfig
 from trmq.remoting import RemotingClient
@@ -67,13 +68,6 @@ async def serving(**config) -> AsyncIterator[Port]:
         await nursery.start(NameServer(world.host("names", IP), NamesrvConfig(bind_address=IP, **config)).run)
         yield Port(world, nursery)
         nursery.cancel_scope.cancel()
-
-
-async def is_closed(stream: trio.abc.Stream, within: float) -> bool:
-    with trio.move_on_after(within) as limit, suppress(trio.BrokenResourceError):
-        while await stream.receive_some():
-            pass
-    return not limit.cancelled_caught
 
 
 def client_hello() -> bytes:

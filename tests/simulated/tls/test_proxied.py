@@ -9,8 +9,8 @@ import trio
 
 from simulated.broker.harness import Client, running
 from simulated.grpc_proxy.rig import refused
-from simulated.grpc_proxy.test_access import ANN, guarded
-from simulated.tls.test_connections import is_closed
+from simulated.grpc_proxy.secured import ANN, guarded
+from simulated.tls.peers import Balancer, is_closed
 from trmq import ConnectionLost, Tls
 from trmq.common.record import decode_records
 from trmq.config import BrokerConfig, load_broker
@@ -26,23 +26,6 @@ KEY = "proxyProtocolTrustedAddresses"
 BALANCER, STRANGER, CLIENT = "10.7.0.5", "10.8.0.5", ("10.200.0.1", 50000)
 TRUSTING = {"proxy_protocol_trusted_addresses": "fd00::1; 10.7.0.0/16"}
 HEADER = encode_header(CLIENT, (BALANCER, 20911))
-
-
-class Balancer:
-    """A host that begins each connection with `pieces`."""
-
-    def __init__(self, host, *pieces):
-        self._host, self._pieces = host, pieces
-
-    def __getattr__(self, name):
-        return getattr(self._host, name)
-
-    async def connect(self, address):
-        stream = await self._host.connect(address)
-        for piece in self._pieces:
-            await trio.sleep(0.1)
-            await stream.send_all(piece)
-        return stream
 
 
 async def client_at(lab, nursery, ip, *pieces, port=10911, tls=False):

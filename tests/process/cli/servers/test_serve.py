@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from interop.cluster import call, free_port
-from process.cli.test_words import APACHE_BROKER
+from process.cli.apache_files import APACHE_BROKER
 from process.server import CLEAN_ENV, SMALL_STORE_ENV, Server, trmq, wait_until
 
 pytestmark = pytest.mark.slow

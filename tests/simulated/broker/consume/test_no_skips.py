@@ -12,8 +12,7 @@ from simulated.broker.features import test_compaction as compacted
 from simulated.broker.harness import numbers
 from simulated.broker.pair import Pair, pair, put
 from simulated.client import lab as cluster
-from simulated.client.routes.test_static_topic_faults import lose_and_write_again
-from simulated.client.static_rig import QUEUE, QUEUES, created, send
+from simulated.client.static_rig import QUEUE, QUEUES, created, lose_and_write_again, send
 from trmq.broker.pop.journal import Replay
 from trmq.errors import SendFailed
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -2,32 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 import trio
 
-from simulated.broker.harness import BrokerRig, Client, running
+from simulated.broker.disk.filling import SMALL, add_files, deletions, fill
+from simulated.broker.harness import running
 from simulated.broker.pair import pair
 from simulated.broker.timed import RESTFUL, after, later
 from trmq.sim.world import World
-
-SMALL: dict[str, Any] = {"mapped_file_size_commit_log": 1 << 16}
-
-
-async def add_files(client: Client, count: int, topic: str = "Other") -> None:
-    """Each file gets three messages."""
-    for _ in range(3 * count):
-        assert (await client.send(topic, bytes(20_000))).code == 0
-
-
-async def fill(lab: BrokerRig, share: float) -> None:
-    await trio.sleep(6)
-    lab.disk.capacity = int(lab.disk.used / share)
-
-
-def deletions(caplog: pytest.LogCaptureFixture) -> list[str]:
-    return [record.message for record in caplog.records if record.levelname == "WARNING" and "retention deleted" in record.message]
 
 
 @pytest.mark.parametrize("share", [0.87, 0.92])

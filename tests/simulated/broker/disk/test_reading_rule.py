@@ -9,11 +9,11 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker import harness
-from simulated.broker.features.test_transactions import begin, bodies, end, producer, stored
 from simulated.broker.harness import BrokerRig, running
 from simulated.broker.popping import ack, fill, pop, seen
 from simulated.broker.stopping import does_not_serve, stops
 from simulated.broker.timed import after, later, recall
+from simulated.broker.transacting import begin, bodies, end, producer, stored
 from trmq.broker.roles.truncation import end_tables
 from trmq.errors import ConfigError, ConnectionLost
 from trmq.message import HALF_TOPIC, OP_HALF_TOPIC

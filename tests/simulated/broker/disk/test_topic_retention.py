@@ -9,10 +9,11 @@ import trio
 
 from simulated.broker import popping
 from simulated.broker.admin_requests import get, refused
-from simulated.broker.disk.test_forced_deletion import SMALL, add_files, deletions, fill
+from simulated.broker.disk.filling import SMALL, add_files, deletions, fill
+from simulated.broker.disk.retaining import EXPIRING, define, purge, visible
 from simulated.broker.harness import BrokerRig, Client, bodies, numbers, running
 from simulated.broker.pair import pair
-from simulated.broker.produce.test_batch_topics import batch
+from simulated.broker.produce.batching import batch
 from simulated.broker.secured import DENIED, SECURED, member
 from simulated.broker.timed import after, later
 from simulated.client import lab as cluster
@@ -35,33 +36,11 @@ from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import QueryMessage
 from trmq.wire.headers.send import ConsumerSendMsgBack
 
 MINUTE = "+reserve.time=0.0166667"
-EXPIRING: dict[str, Any] = SMALL | {"file_reserved_time": 0, "delete_when": ";".join(f"{hour:02d}" for hour in range(24))}
-"""A file goes in the first round after it is full."""
 MOVED = ResponseCode.PULL_OFFSET_MOVED
-
-
-async def define(client: Client, attributes: str | None = None, topic: str = "T", queues: int = 2) -> Command:
-    return await client.ask(
-        Code.UPDATE_AND_CREATE_TOPIC, CreateTopic(topic, "TBW102", queues, queues, 6, "SINGLE_TAG", False, attributes=attributes)
-    )
-
-
-async def purge(client: Client, topic: str = "T") -> int:
-    answer = await client.ask(Code.TRMQ_PURGE_TOPIC, {"topic": topic})
-    assert answer.code == 0, answer.remark
-    return int(answer.ext["messages"])
-
-
-async def visible(client: Client, topic: str = "T", queue_id: int = 0) -> list[bytes]:
-    first = int((await client.ask(Code.GET_MIN_OFFSET, {"topic": topic, "queueId": str(queue_id)})).ext["offset"])
-    if first:
-        assert not (await client.pull(topic, first - 1, queue_id=queue_id)).body
-    return bodies(await client.pull(topic, first, queue_id=queue_id))
 
 
 async def commit(client: Client, group: str, topic: str, offset: int) -> None:

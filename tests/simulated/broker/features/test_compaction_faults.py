@@ -8,7 +8,7 @@ import attrs
 import pytest
 import trio
 
-from simulated.broker.features.test_compaction import SEGMENT, SMALL, create, expire, fill, late_slave, read, send, with_snapshot
+from simulated.broker.features.compacting import SEGMENT, SMALL, create, expire, fill, late_slave, read, send, with_snapshot
 from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.pair import pair
 from simulated.broker.stopping import does_not_serve

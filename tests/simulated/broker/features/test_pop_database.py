@@ -16,9 +16,8 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import CONFIG, running
-from simulated.broker.pair import OK, pair
+from simulated.broker.pair import OK, as_apaches, pair
 from simulated.broker.popping import ack, fill, pop, seen
-from simulated.broker.replication.test_slave_role import as_apaches
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.errors import StoreMismatch

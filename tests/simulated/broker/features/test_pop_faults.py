@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from simulated.broker.harness import BrokerRig, Client, running
-from simulated.broker.limits.test_step_cost import Reader
+from simulated.broker.limits.large import Reader
 from simulated.broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
 from trmq.broker.pop.journal import QUEUE_ID, READER
 from trmq.errors import Unreadable

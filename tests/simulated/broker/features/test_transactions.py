@@ -9,50 +9,20 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from simulated.broker.harness import BrokerRig, Client, running
+from simulated.broker.harness import BrokerRig, running
 from simulated.broker.stopping import stops
+from simulated.broker.transacting import COMMIT, ROLLBACK, begin, bodies, end, producer, stored
 from trmq.broker.roles.truncation import end_tables
 from trmq.broker.transactions import half, ledger, service
-from trmq.common.record import decode_record, decode_records
-from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, StoredMessage, encode_host, message_id
+from trmq.common.record import decode_record
+from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, encode_host, message_id
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command
-from trmq.wire.headers.send import EndTransaction, ResumeCheckHalfMessage
+from trmq.wire.headers.send import ResumeCheckHalfMessage
 from trmq.wire.names import TRANSACTION_GROUP
 
-COMMIT, ROLLBACK = 8, 12
 LOG = f"commitlog/{0:020d}"
 QUEUE_OFFSET_AT = 20
-
-
-async def producer(lab: BrokerRig, name: str = "client") -> Client:
-    client = await lab.client(name)
-    await client.heartbeat("", producer="p")
-    return client
-
-
-async def begin(client: Client, key: str = "K", **properties: str) -> Command:
-    return await client.send("T", key.encode(), {"TRAN_MSG": "true", "PGROUP": "p", "UNIQ_KEY": key, **properties}, queue_id=1, sys_flag=4)
-
-
-async def end(client: Client, sent: Command, outcome: int = COMMIT, **changes: Any) -> Command:
-    """`sent` is the answer to a half message, or a check."""
-    ext = sent.ext
-    offset, phy = ext.get("tranStateTableOffset") or ext["queueOffset"], int((ext.get("offsetMsgId") or ext["msgId"])[-16:], 16)
-    fields = {"tran_state_table_offset": int(offset), "commit_log_offset": phy, "msg_id": ext["transactionId"], "topic": "T"}
-    return await client.ask(
-        RequestCode.END_TRANSACTION, EndTransaction(**({"producer_group": "p", "commit_or_rollback": outcome} | fields | changes))
-    )
-
-
-def stored(lab: BrokerRig, topic: str = "T") -> list[StoredMessage]:
-    pull = lab.broker.store.pull(topic, int(topic == "T"), 0, 1000, 1 << 20)
-    return [message for part in pull.slices for message in decode_records(part)]
-
-
-def bodies(lab: BrokerRig, topic: str = "T") -> list[bytes]:
-    return [message.body for message in stored(lab, topic)]
 
 
 def offsets(lab: BrokerRig) -> list[int | None]:

@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import Client, bodies, running
-from simulated.broker.limits.test_large_requests import name_server, short_steps
+from simulated.broker.limits.large import name_server, short_steps
 from trmq import kernel
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.write.put_hooks import PutRequest

@@ -13,10 +13,10 @@ from trio.testing import MockClock
 
 from simulated.broker import lite_helpers as lite
 from simulated.broker import popping
-from simulated.broker.features.test_transactions import end
 from simulated.broker.harness import BrokerRig, Client, bodies, running
-from simulated.broker.produce.test_batch_topics import create
+from simulated.broker.produce.batching import create
 from simulated.broker.timed import recall
+from simulated.broker.transacting import end
 from trmq import message as m
 from trmq.broker.transactions.half import OF_A_COPY
 from trmq.common.record import decode_records

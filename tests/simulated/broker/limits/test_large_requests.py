@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import sys
 import tracemalloc
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 from unittest.mock import Mock
 
@@ -14,62 +12,22 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from simulated.broker.harness import Client, bodies, running, slave_role_of
+from simulated.broker.harness import bodies, running, slave_role_of
+from simulated.broker.limits.large import name_server, short_steps, topics, who
 from trmq.broker.stats import BrokerStats
 from trmq.broker.write.put_hooks import PutRequest
-from trmq.config import NamesrvConfig
 from trmq.errors import RemoteProtocolError
-from trmq.remoting import HandlerSteps, RemotingClient
+from trmq.remoting import HandlerSteps
 from trmq.route import NameServer, capacity
 from trmq.route.answers import encode_route
 from trmq.route.registry import Registry
 from trmq.route.values import BrokerMember
 from trmq.sim.world import World
 from trmq.wire.bodies import base, decode_table, encode_body
-from trmq.wire.bodies.route import BrokerData, QueueData, TopicConfig, TopicConfigSerializeWrapper, TopicRouteData
+from trmq.wire.bodies.route import BrokerData, QueueData, TopicConfigSerializeWrapper, TopicRouteData
 from trmq.wire.codes import VERSION, RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.fastjson import run
-
-
-class Calls(trio.abc.Instrument):
-    def __init__(self) -> None:
-        self.now = self.most = 0
-
-    def count(self, _frame: object, event: str, _value: object) -> None:
-        self.now += event in ("call", "c_call")
-
-    def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        self.now, self.most = 0, max(self.most, self.now)
-
-
-@contextmanager
-def short_steps(calls_max: int = 50_000) -> Iterator[None]:
-    trio.lowlevel.add_instrument(calls := Calls())
-    sys.setprofile(calls.count)
-    try:
-        yield
-    finally:
-        sys.setprofile(None)
-        trio.lowlevel.remove_instrument(calls)
-    assert max(calls.most, calls.now) < calls_max
-
-
-@asynccontextmanager
-async def name_server(world: World) -> AsyncIterator[tuple[NameServer, Client]]:
-    async with trio.open_nursery() as nursery:
-        server = NameServer(world.host("ns"), NamesrvConfig(bind_address="0.0.0.0"))
-        await nursery.start(server.run)
-        yield server, Client(await RemotingClient(world.host("x"), nursery).connection((world.host("ns").ip, 9876)), [], "x")
-        nursery.cancel_scope.cancel()
-
-
-def topics(count: int = 2) -> TopicConfigSerializeWrapper:
-    return TopicConfigSerializeWrapper(topic_config_table={f"T{number}": TopicConfig(f"T{number}") for number in range(count)})
-
-
-def who(name: str) -> dict[str, str]:
-    return {"clusterName": "C", "brokerName": name, "brokerId": "0", "brokerAddr": f"{name}:1", "haServerAddr": "", "compressed": "false"}
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from simulated.broker.harness import running
-from simulated.broker.limits.test_large_requests import name_server, short_steps, topics, who
+from simulated.broker.limits.large import name_server, short_steps, topics, who
 from trmq.common.message_filter import Filter
 from trmq.message import tags_code
 from trmq.route.kv import KeyValues

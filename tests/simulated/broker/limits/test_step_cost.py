@@ -18,6 +18,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import BrokerRig, Client, running
+from simulated.broker.limits.large import Reader
 from simulated.broker.secured import ROOT, SECURED, grant, signing, user
 from trmq.broker.access.policy import Entry
 from trmq.broker.access.users import User
@@ -26,7 +27,6 @@ from trmq.broker.server.ports import MainPort
 from trmq.broker.server.requests import REQUESTS
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.remoting import Connection, HandlerSteps, RemotingClient
-from trmq.sim.disk import SimDisk
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command, encode_response
 
@@ -203,21 +203,6 @@ def test_very_many_deletions_expire_in_a_short_step() -> None:
     deleted.expire(49_990)
     assert time.thread_time() - began < STEP_S
     assert len(deleted.table) == len(deleted.seen) == 9
-
-
-class Reader(trio.abc.Instrument):
-    """Counts the disk reads of requests on the event loop. It ignores the store's own tasks."""
-
-    def __init__(self, disk: SimDisk) -> None:
-        self.disk = disk
-        self.count = self._before = 0
-
-    def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        self._before = self.disk.struck["cold-read"]
-
-    def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        if not task.name.startswith("trmq.log."):
-            self.count += self.disk.struck["cold-read"] - self._before
 
 
 async def test_no_request_waits_for_the_disk_on_the_event_loop(autojump_clock: MockClock) -> None:

@@ -9,9 +9,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from simulated.broker.admin_requests import consumed
 from simulated.broker.harness import bodies, running
-from simulated.broker.limits.test_large_requests import short_steps
-from simulated.broker.tables.test_deletion import consumed
+from simulated.broker.limits.large import short_steps
 from support.patching import costly_items
 from trmq.broker.handlers.admin import topic
 from trmq.broker.write.put_hooks import PutRequest

@@ -3,45 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from simulated.broker.harness import Client, bodies, numbers, running
+from simulated.broker.harness import bodies, numbers, running
 from simulated.broker.pair import pair
 from simulated.broker.popping import ack, pop, seen
+from simulated.broker.produce.batching import JAVA_5, batch, create, filled
 from simulated.client.lab import take
 from trmq.client.values.messages import Received, decode_pulled
 from trmq.common.record import decode_records
 from trmq.log.consumequeue.unpacking import Unpacker
-from trmq.message import MessageQueue, encode_properties
+from trmq.message import MessageQueue
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-
-JAVA_5: dict[str, Any] = {"max_msg_bytes": 1 << 20}
-
-
-async def create(client: Client, attributes: str = "+queue.type=BatchCQ", topic: str = "T") -> Command:
-    fields = {"topic": topic, "defaultTopic": "TBW102", "readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "order": "false"}
-    return await client.ask(RequestCode.UPDATE_AND_CREATE_TOPIC, fields | {"topicFilterType": "SINGLE_TAG", "attributes": attributes})
-
-
-async def batch(client: Client, first: int, count: int, own: dict[str, str] | None = None, **header: Any) -> Command:
-    """Each message has its number as its body."""
-    properties = [{"UNIQ_KEY": f"id{n}", "TAGS": f"t{n % 3}", "n": str(n)} | (own or {}) for n in range(first, first + count)]
-    body = encode_batch([(n, b"%d" % n, encode_properties(one)) for n, one in enumerate(properties, first)])
-    return await client.send("T", body, {"UNIQ_KEY": f"batch{first}"}, code=320, batch=True, **header)
-
-
-async def filled(client: Client) -> Command:
-    """Messages 0 to 9: a batch, a single message, and another batch."""
-    await create(client)
-    await batch(client, 0, 4)
-    await client.send("T", b"4", {"TAGS": "t1", "n": "4"})
-    return await batch(client, 5, 5)
 
 
 def got(answer: Command) -> tuple[list[int], int]:

@@ -9,7 +9,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from simulated.broker.harness import Client, bodies, running, send_header
+from simulated.broker.harness import bodies, running, send_header
+from simulated.broker.produce.keyed import ON, place, put, put_batch
 from trmq.broker.dedup import duplicates, recent_keys
 from trmq.broker.handlers.produce import repeats, send
 from trmq.common.key_window import KeyWindow
@@ -19,22 +20,6 @@ from trmq.log.commitlog.scan import HEAD_SIZE
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command
-
-ON: dict[str, Any] = {"duplicate_window_keys": 100}
-
-
-def place(answer: Command) -> tuple[object, ...]:
-    return answer.code, answer.ext["queueId"], answer.ext["queueOffset"], answer.ext["msgId"]
-
-
-async def put(client: Client, key: str, body: bytes = b"x", topic: str = "T", queue_id: int = 0, **properties: str) -> tuple[object, ...]:
-    return place(await client.send(topic, body, {"UNIQ_KEY": key, **properties}, queue_id=queue_id))
-
-
-async def put_batch(client: Client, *keys: str, queue_id: int = 0) -> tuple[object, ...]:
-    body = encode_batch([(7, b"x", f"UNIQ_KEY\x01{key}\x02".encode()) for key in keys])
-    return place(await client.send("T", body, {"UNIQ_KEY": "of the batch"}, code=320, batch=True, queue_id=queue_id))
 
 
 async def test_without_the_key_a_retry_is_stored_again(autojump_clock: MockClock) -> None:

@@ -7,9 +7,8 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import bodies
-from simulated.broker.pair import LATE, NO_SLAVE, OK, pair
-from simulated.broker.produce.test_duplicates import ON, put, put_batch
-from simulated.broker.replication.test_role_change import members, switch
+from simulated.broker.pair import LATE, NO_SLAVE, OK, members, pair, switch
+from simulated.broker.produce.keyed import ON, put, put_batch
 from simulated.failover.group import group
 from trmq.broker.dedup import recent_keys
 from trmq.common.record import HEAD_V4, MAGIC_V1, decode_records

@@ -9,8 +9,8 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from simulated.broker.features.test_transactions import begin, bodies, end, producer
 from simulated.broker.harness import running
+from simulated.broker.transacting import begin, bodies, end, producer
 from trmq import kernel
 from trmq.broker.handlers.produce import send
 from trmq.broker.transactions import half, service

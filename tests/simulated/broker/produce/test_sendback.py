@@ -2,33 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 import trio
 from trio.testing import MockClock
 
-from simulated.broker.harness import BrokerRig, Client, bodies, running
+from simulated.broker.delayed import give_back
+from simulated.broker.harness import BrokerRig, bodies, running
 from trmq.common.record import decode_records
 from trmq.message import StoredMessage, decode_message_id, encode_host, message_id
 from trmq.sim.world import World
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command
 from trmq.wire.headers.send import ConsumerSendMsgBack
-
-
-async def give_back(client: Client, message: StoredMessage, level: int = 0, group: str = "g", **fields: Any) -> Command:
-    header = ConsumerSendMsgBack(
-        offset=message.phy_offset,
-        group=group,
-        delay_level=level,
-        origin_msg_id=message.properties.get("UNIQ_KEY"),
-        origin_topic=message.topic,
-        **fields,
-    )
-    return await client.ask(RequestCode.CONSUMER_SEND_MSG_BACK, header)
 
 
 def all_of(lab: BrokerRig, topic: str) -> list[StoredMessage]:

@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import Client, bodies, running, slave_role_of
-from simulated.broker.limits.test_large_requests import short_steps
+from simulated.broker.limits.large import short_steps
 from simulated.broker.pair import OK, pair, put
 from support.patching import costly_items
 from trmq.broker.cluster import cluster_lookup

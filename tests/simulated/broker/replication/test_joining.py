@@ -9,8 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import bodies
-from simulated.broker.pair import NO_SLAVE, OK, pair, put
-from simulated.broker.replication.test_slave_role import as_apaches
+from simulated.broker.pair import NO_SLAVE, OK, as_apaches, pair, put
 from trmq.broker.cluster.divergence import Records
 from trmq.replica.master_session import SLAVES_MAX
 from trmq.replica.tokens import TOKEN_LIFE_S

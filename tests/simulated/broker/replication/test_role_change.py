@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 import trmq
 from simulated.broker.harness import bodies
-from simulated.broker.pair import OK, Pair, pair, put
+from simulated.broker.pair import OK, Pair, members, pair, put, switch
 from trmq.broker import service
 from trmq.broker.base.transitions import RoleChange
 from trmq.broker.clients import housekeeping
@@ -24,15 +24,6 @@ from trmq.log.commitlog import limits
 from trmq.message import MessageQueue
 from trmq.sim.disk import Call, Crash
 from trmq.wire.codes import RequestCode
-
-
-def members(two: Pair) -> tuple[Broker, Broker]:
-    return two.lab.brokers["a"], two.lab.brokers["a1"]
-
-
-async def switch(old: Broker, new: Broker, role: str = "SYNC_MASTER") -> None:
-    await old.change_role("SLAVE", new.config.broker_id + 10)
-    await new.change_role(role)
 
 
 def log_of(broker: Broker) -> bytes:

@@ -11,9 +11,8 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import bodies, slave_role_of
-from simulated.broker.pair import OK, pair, put
+from simulated.broker.pair import OK, as_apaches, pair, put
 from support.patching import costly_items
-from trmq.broker.service import Broker
 from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables import offsets, topics
 from trmq.common.record import encode_record
@@ -22,14 +21,6 @@ from trmq.replica.transfer import PeerRefused, SlaveEnd, encode_header
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_response
 from trmq.wire.headers.replica import JoinResponse
-
-
-def as_apaches(master: Broker) -> None:
-    """Make the master act like Apache's: it has no JOIN, and its tables do not identify their log."""
-    master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN} | {
-        RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
-        RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
-    }
 
 
 @pytest.mark.slow

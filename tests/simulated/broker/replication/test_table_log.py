@@ -7,7 +7,7 @@ import errno
 import pytest
 import trio
 
-from simulated.broker.disk.test_topic_retention import define, purge, visible
+from simulated.broker.disk.retaining import define, purge, visible
 from simulated.broker.harness import bodies, running
 from simulated.broker.pair import OK, Pair, pair, put
 from simulated.broker.secured import DENIED, ROOT, SECURED, grant, member, signing, user

@@ -9,6 +9,7 @@ import trio
 from trio import sleep
 from trio.testing import MockClock
 
+from simulated.broker.admin_requests import consumed, delete
 from simulated.broker.harness import bodies, running
 from simulated.broker.pair import OK, pair
 from trmq.broker.handlers.admin import consumption
@@ -26,23 +27,10 @@ from trmq.wire.command import Command
 from trmq.wire.headers.pull import UpdateConsumerOffset
 
 
-async def consumed(client: Any, count: int) -> None:
-    """Send messages to queue 0 of topic T and one to queue 1. Group g consumes those of queue 0."""
-    for number in range(count):
-        assert (await client.send("T", b"old %d" % number)).code == 0
-    assert (await client.send("T", b"old", queue_id=1)).code == 0
-    await client.pull("T")
-    assert (await client.ask(Code.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, count))).code == 0
-
-
 def remove(disk: SimDisk, path: str) -> None:
     for name in disk.names(path):
         remove(disk, f"{path}/{name}")
     disk.remove(path)
-
-
-async def delete(client: Any) -> None:
-    assert (await client.ask(Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
 
 
 async def test_a_killed_broker_knows_no_offset_of_a_former_life(autojump_clock: MockClock) -> None:

@@ -11,10 +11,10 @@ import trio
 from trio import sleep
 from trio.testing import MockClock
 
+from simulated.broker.admin_requests import consumed, delete
+from simulated.broker.delayed import give_back
 from simulated.broker.harness import BrokerRig, bodies, numbers, running
 from simulated.broker.pair import OK, Pair, pair
-from simulated.broker.produce.test_sendback import give_back
-from simulated.broker.tables.test_deletion import consumed, delete
 from trmq.broker.handlers.admin import topic
 from trmq.broker.handlers.consume import pull
 from trmq.broker.operations import topic_removal

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
+from simulated.log.step_sizes import WIDE, calls_in_a_step
 from simulated.log.store_world import Machine, everything, put, serving
-from simulated.log.test_steps import WIDE, calls_in_a_step
 from support.patching import costly_items
 from trmq.broker.tables.deletion import remove_deleted_queues
 from trmq.log.consumequeue.queue_index import QueueIndex

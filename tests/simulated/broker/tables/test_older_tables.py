@@ -10,8 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import Client, bodies, running
-from simulated.broker.pair import OK, Pair, pair
-from simulated.broker.replication.test_slave_role import as_apaches
+from simulated.broker.pair import OK, Pair, as_apaches, pair
 from simulated.broker.timed import after, later, recall
 from simulated.failover.group import MODES, group
 from trmq.broker.service import Broker

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker import harness
-from simulated.broker.produce.test_batch_topics import batch, create
+from simulated.broker.produce.batching import batch, create
 from simulated.broker.secured import DENIED, SECURED, member, user
 from simulated.client.lab import running, take
 from trmq.broker.handlers.admin import topic_numbers

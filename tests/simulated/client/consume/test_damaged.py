@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Awaitable, Callable
 
 import pytest
 import trio
 
 import trmq
+from simulated.client.consume.records import DAMAGED, DAMAGES, SENT
 from trmq.message import MessageQueue
 from trmq.sim.determinism import run_seeded
 from trmq_lab.clients import TOPIC
@@ -16,34 +16,6 @@ from trmq_lab.cluster import Cluster, running
 from trmq_specs.history import MessageDelivered, OffsetCommitted
 
 QUEUE = MessageQueue(TOPIC, "a", 0)
-SENT, DAMAGED = 7, 2
-"""The number of messages, and the index of the damaged one."""
-
-
-def head(at: int, code: str, value: int) -> Callable[[bytes], bytes]:
-    """The record with one header field changed."""
-
-    def change(record: bytes) -> bytes:
-        found = bytearray(record)
-        struct.pack_into(f">{code}", found, at, value)
-        return bytes(found)
-
-    return change
-
-
-DAMAGES: dict[str, Callable[[bytes], bytes]] = {
-    "a size of nothing": head(0, "i", 0),
-    "a size that reaches into the next": head(0, "i", 250),
-    "a size beyond all": head(0, "i", 1 << 30),
-    "another magic": head(4, "I", 0x12345678),
-    "an offset before": head(20, "q", 0),
-    "an offset behind": head(20, "q", 1 << 40),
-    "the offset of its successor": head(20, "q", DAMAGED + 1),
-    "a body of another length": head(84, "i", 3),
-    "another body": lambda record: record.replace(b"body", b"Body"),
-    "all of it": lambda record: b"\x78" * len(record),
-    "nothing of it": lambda record: bytes(len(record)),
-}
 
 
 def damage(lab: Cluster, node: str, change: Callable[[bytes], bytes]) -> str:

@@ -10,11 +10,10 @@ import trio.testing
 
 import trmq
 from simulated.broker.secured import ROOT, SECURED, user
+from simulated.client.consume.records import DAMAGES
 from simulated.client.lab import running
 from trmq.client.admin.dead_letters import Outcome
 from trmq.errors import CorruptRecord
-
-from .test_damaged import DAMAGES
 
 
 async def bury(mq: trmq.Client, count: int, topic: str = "T", **options: Any) -> None:

@@ -9,17 +9,9 @@ import pytest
 import trio
 import trio.testing
 
+from simulated.client.consume.records import store
 from simulated.client.lab import pair, running, take
-from trmq.broker.service import Broker
-from trmq.broker.write.put_hooks import PutRequest
-from trmq.message import COMPRESSED, encode_host
-
-
-def store(broker: Broker, body: bytes, properties: dict[str, str], sys_flag: int = 0) -> None:
-    """Store a message as another client, or Apache's broker, would."""
-    broker.put(
-        PutRequest("T", 0, body, properties, flag=0, sys_flag=sys_flag, born_ms=1, born_host=encode_host(("10.0.0.9", 1)), again=True)
-    )
+from trmq.message import COMPRESSED
 
 
 async def test_a_message_of_a_transaction_is_published_again_as_a_plain_one(autojump_clock: trio.testing.MockClock) -> None:

@@ -7,12 +7,11 @@ import trio
 import trio.testing
 
 import trmq
+from simulated.client.consume.second_life import make_again, twenty_old
 from simulated.client.lab import ClusterRig, running, take
 from trmq.client.consume.local_offsets import ABANDONED_MS, LocalOffsets, Progress, furthest_behind
 from trmq.message import MessageQueue
 from trmq.sim.world import World
-
-from .test_reader import make_again, twenty_old
 
 Clock = trio.testing.MockClock
 A, B = MessageQueue("T", "b", 0), MessageQueue("T", "b", 1)

@@ -6,16 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from simulated.client.consume.records import QUEUE, message
 from trmq.client.values.messages import Received
 from trmq.client.values.process_queue import CacheLimits, Lease, ProcessQueue
-from trmq.message import MessageQueue
 
-QUEUE = MessageQueue("T", "b", 0)
 DEFAULT = CacheLimits()
-
-
-def message(offset: int, size: int = 100) -> Received:
-    return Received(QUEUE, offset, 0, b"x", b"", 0, 0, 0, b"\0" * 8, 0, b"\0" * 8, 0, size)
 
 
 def filled(*offsets: int, next_offset: int, limits: CacheLimits = DEFAULT) -> tuple[ProcessQueue[Received], list[Received]]:

@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 import trmq
+from simulated.client.consume.records import QUEUE, message
+from simulated.client.consume.second_life import make_again, twenty_old
 from simulated.client.lab import ClusterRig, running, take
 from trmq.client.read.batch import Batch
-
-from .test_process_queue import QUEUE, message
 
 Clock = trio.testing.MockClock
 
@@ -227,24 +227,6 @@ async def test_a_broker_that_refuses_keeps_no_reader_from_the_others(timeout: in
             await two.reader.getmany(timeout=timeout)
         await other.admin.create_topic("T", queues=1, perm=6)
         assert len(await two.reader.getmany(timeout=timeout)) == 2
-
-
-async def make_again(mq: trmq.Client, count: int) -> None:
-    await mq.admin.delete_topic("T")
-    await mq.admin.create_topic("T", queues=1)
-    await trio.sleep(15)
-    async with mq.producer() as producer:
-        await producer.send_batch("T", [producer.prepare("T", "new", tag="new") for _ in range(count)])
-
-
-@asynccontextmanager
-async def twenty_old() -> AsyncIterator[tuple[trmq.Client, trmq.Client]]:
-    """Two clients, a group "g", and a topic with twenty messages."""
-    async with running() as lab, lab.connect() as mq, lab.connect("other") as other, other.producer() as producer:
-        await other.admin.create_topic("T", queues=1)
-        await other.admin.create_group("g")
-        await producer.send_batch("T", ["old"] * 20)
-        yield mq, other
 
 
 async def test_a_reader_does_not_vouch_for_a_consumer_of_its_group(autojump_clock: Clock) -> None:

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 import trmq
 from simulated.broker.secured import DENIED, ROOT, SECURED, member, user
 from simulated.client.lab import NAMES, ClusterRig, pair, running, take
-from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
+from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, lose_and_write_again, send, three_parts
 from simulated.failover.group import Group, until
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.client.fetch.offsets import BrokerOffsets
@@ -83,18 +83,6 @@ async def test_a_java_consumer_of_a_lost_history_keeps_its_unfinished_messages_o
         java |= {"consumerGroup": "g", "sysFlag": str(PULL_SUBSCRIPTION | PULL_COMMIT_OFFSET | PULL_SUSPEND), "commitOffset": "10001"}
         answer = await operator.ask("a1", Code.PULL_MESSAGE, **java)
         assert (answer.code, answer.ext["nextBeginOffset"]) == (ResponseCode.PULL_OFFSET_MOVED, "10001")
-
-
-async def lose_and_write_again(lab: ClusterRig, operator: Operator) -> None:
-    """Group a promotes its slave, which lacks the last messages, and gives their offsets to new ones. Then the queue moves."""
-    lab.crash("a")
-    async with lab.connect("other") as mq, mq.producer() as producer:
-        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
-        operator.masters["a"] = "a1"
-        for number in range(3):
-            await producer.send("S", f"new {number}", queue=QUEUE)
-        await operator.move("b")
-        await producer.send("S", "moved", queue=QUEUE)
 
 
 @pytest.mark.parametrize("broadcasting", [False, True])

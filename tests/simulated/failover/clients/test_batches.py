@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.popping import ack, pop, seen
-from simulated.broker.produce.test_batch_topics import JAVA_5, batch, filled
+from simulated.broker.produce.batching import JAVA_5, batch, filled
 from simulated.failover.group import MODES, OK, group
 from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost

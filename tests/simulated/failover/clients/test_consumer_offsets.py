@@ -7,11 +7,11 @@ import trio
 
 from simulated.broker.harness import bodies, numbers
 from simulated.failover.group import MODES, OK, group, until
+from simulated.failover.steps import NEVER_FLUSHES
 from trmq.wire.codes import RequestCode, ResponseCode
 
 pytestmark = pytest.mark.parametrize("mode", MODES)
 MOVED, RETRY = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.PULL_RETRY_IMMEDIATELY
-NEVER_FLUSHES = {"flush_interval_commit_log": 600_000}
 
 
 async def send(made, master, name, count):

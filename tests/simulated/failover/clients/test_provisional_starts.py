@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from simulated.client.consume.test_late_starts import AT_A, begin_elsewhere, member_gets
+from simulated.client.consume.late_starts import AT_A, begin_elsewhere, member_gets
 from simulated.client.consuming import Clock
 from simulated.failover.group import MODES, group
 

@@ -8,7 +8,7 @@ import trio
 from simulated.broker.stopping import last_words
 from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, OK, Group, group, until
-from simulated.failover.test_candidates import masters, whole
+from simulated.failover.steps import masters, whole
 from trmq.errors import ConfigError
 
 

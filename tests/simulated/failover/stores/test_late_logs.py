@@ -8,9 +8,7 @@ import pytest
 import trio
 
 from simulated.failover.group import MODES, OK, Group, group, until
-from simulated.failover.test_candidates import masters
-from simulated.failover.test_moves import begin_with_the_last_file, move
-from simulated.failover.test_returning import FILLER, SMALL, expire
+from simulated.failover.steps import FILLER, SMALL, begin_with_the_last_file, expire, masters, move
 from trmq.errors import ConnectionLost
 from trmq.survey.cluster import survey
 from trmq.wire.codes import ResponseCode

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from simulated.broker.pair import OK, pair, put
-from simulated.failover.test_returning import FILLER, SMALL, bodies
+from simulated.failover.steps import FILLER, SMALL, bodies
 
 
 @pytest.mark.slow

@@ -1,0 +1,17 @@
+"""Plays a story in a group that elects, and judges it by the clauses."""
+
+from __future__ import annotations
+
+import attrs
+
+from simulated.failover.stories import PATIENCE_S
+from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.play import Story, play
+from trmq_lab.elections.search import judge
+
+VOTE = Plan(1, patience_s=PATIENCE_S)
+CONTROLLER = attrs.evolve(VOTE, controllers=1)
+
+
+def holds(plan: Plan, story: Story) -> None:
+    assert judge(play(plan, story)).violations == []
