@@ -75,7 +75,7 @@ class SimDevice:
         self._platter = Platter()
         self._faults: list[_Fault] = []
         self._dead = False
-        self._died = trio.Event()
+        self._interrupted = trio.Event()
 
     # --- injecting faults
 
@@ -114,6 +114,16 @@ class SimDevice:
         for node in *self._platter.names.values(), *self._platter.durable_names.values():
             node.unreadable.clear()
 
+    def stop_failing(self) -> None:
+        """Undo every `fail`."""
+        self._faults.clear()
+
+    def hurry(self) -> None:
+        """Let the calls that wait for `latency` or `hold` return now."""
+        if not self._dead:
+            self._interrupted.set()
+            self._interrupted = trio.Event()
+
     # --- inspecting
 
     def peek(self, path: str, *, durable: bool = False) -> bytes:
@@ -145,7 +155,7 @@ class SimDevice:
 
     def _die(self) -> None:
         self._dead = True
-        self._died.set()
+        self._interrupted.set()
         if self.on_death is not None:
             self.on_death()
 
@@ -188,7 +198,7 @@ class SimDevice:
         if seconds > 0:
             self.struck["slow-disk"] += 1
             with trio.move_on_after(seconds, shield=True):
-                await self._died.wait()
+                await self._interrupted.wait()
         else:
             await trio.lowlevel.cancel_shielded_checkpoint()
         self._alive()

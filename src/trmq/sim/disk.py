@@ -88,7 +88,7 @@ class SimDisk(SimDevice):
 
         async def over() -> None:
             with trio.move_on_at(due):
-                await self._died.wait()
+                await self._interrupted.wait()
             self._alive()
             if not held.done:
                 held.done = True

@@ -26,7 +26,14 @@ class Endpoint:
         self.dead = False  # its disk and network no longer work
         self.streams: dict[SimStream, None] = {}
         self.listeners: dict[int, SimListener] = {}
+        self.sockets_exhausted = False
         self._port = 40_000
+
+    def exhaust_sockets(self, *, exhausted: bool) -> None:
+        """Without a free descriptor, a process cannot connect, and incoming connections stay in the backlog."""
+        self.sockets_exhausted = exhausted
+        for listener in self.listeners.values():
+            listener._arrived.unpark_all()
 
     def alive(self) -> None:
         if self.dead:
@@ -216,7 +223,7 @@ class SimListener(trio.abc.Listener[SimStream]):
                 self.host.alive()
                 if self.closed:
                     raise trio.ClosedResourceError("this listener was closed")
-                if self._waiting:
+                if self._waiting and not self.host.sockets_exhausted:
                     return self._waiting.popleft()
                 await self._arrived.park()
         finally:
