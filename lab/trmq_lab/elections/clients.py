@@ -21,9 +21,10 @@ from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC
-from trmq_lab.cluster import SEGMENT
-from trmq_lab.elections.servers import GROUP, Servers, until
 from trmq_lab.taps.network_tap import PORT
+from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.servers import Servers
+from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.history import (
     LogRecord,
     LogSnapshot,
@@ -112,7 +113,7 @@ class Clients:
         """A send with this UNIQ_KEY begins."""
         now = trio.current_time()
         self._keys.add(id)
-        self._events += SendAttempted(id, "client", GROUP, 0, topic=TOPIC, at=now), SendReceived(id, node, at=now)
+        self._events += SendAttempted(id, "client", self._servers.name, 0, topic=TOPIC, at=now), SendReceived(id, node, at=now)
 
     def note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float, *, repeats: bool = False) -> None:
         """`repeats`: a window may have recognised the send. The client cannot tell."""
@@ -177,7 +178,7 @@ class Clients:
             self._events.append(QueueListed(node, tuple(records), trio.current_time()))
             if self._servers.plan.window:
                 listed = tuple(LogRecord(id, (TOPIC, 0), number, offset, 0, 0) for number, (id, offset) in enumerate(records))
-                self._events.append(LogSnapshot(node, GROUP, 0, 0, b"", listed, trio.current_time()))
+                self._events.append(LogSnapshot(node, self._servers.name, 0, 0, b"", listed, trio.current_time()))
 
     # --- applications
 
@@ -210,7 +211,9 @@ class Clients:
         async for message in consumer:
             async with message:
                 handled.add(id := id_of(message.body))
-                self._events.append(MessageHandled("client", group, id, (TOPIC, 0), GROUP, message.offset, True, trio.current_time()))
+                self._events.append(
+                    MessageHandled("client", group, id, (TOPIC, 0), self._servers.name, message.offset, True, trio.current_time())
+                )
 
     async def _produce(self, producer: trmq.Producer) -> None:
         while self.sending:

@@ -11,23 +11,23 @@ from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody,
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq_lab.clients import TOPIC
 from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.servers import GROUP, Servers
+from trmq_lab.testbed.servers import Servers
 from trmq_specs.history import QueuesLocked, QueuesUnlocked
 
 ORDERLY = "in-order"
 QUEUES = 4
 
 
-def _body(member: str, queue_id: int) -> bytes:
-    return encode_body(LockBatchRequestBody(consumer_group=ORDERLY, client_id=member, mq_set=[WireQueue(GROUP, queue_id, TOPIC)]))
-
-
 class Members:
     def __init__(self, servers: Servers, clients: Clients) -> None:
         self._servers, self._clients = servers, clients
 
+    def _body(self, member: str, queue_id: int) -> bytes:
+        queue = WireQueue(self._servers.name, queue_id, TOPIC)
+        return encode_body(LockBatchRequestBody(consumer_group=ORDERLY, client_id=member, mq_set=[queue]))
+
     async def lock(self, node: str, member: str, queue_id: int) -> bool:
-        answer = await self._clients.ask(node, RequestCode.LOCK_BATCH_MQ, None, _body(member, queue_id))
+        answer = await self._clients.ask(node, RequestCode.LOCK_BATCH_MQ, None, self._body(member, queue_id))
         if answer is None or answer.code != ResponseCode.SUCCESS or not decode_body(answer.body, LockBatchResponseBody).lock_ok_mq_set:
             return False
         self._servers.events.append(QueuesLocked(member, node, ORDERLY, frozenset({(TOPIC, queue_id)}), trio.current_time()))
@@ -35,7 +35,7 @@ class Members:
 
     async def unlock(self, node: str, member: str, queue_id: int) -> None:
         self._servers.events.append(QueuesUnlocked(member, node, ORDERLY, frozenset({(TOPIC, queue_id)}), trio.current_time()))
-        await self._clients.ask(node, RequestCode.UNLOCK_BATCH_MQ, None, _body(member, queue_id))
+        await self._clients.ask(node, RequestCode.UNLOCK_BATCH_MQ, None, self._body(member, queue_id))
 
     async def keep_competing(self) -> None:
         """Two members want each queue. One that unlocks leaves the group, because its request may arrive at any later time."""

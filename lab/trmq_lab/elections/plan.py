@@ -6,51 +6,9 @@ import random
 
 import attrs
 
-from trmq_specs.elections import HEALS_S
+from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, UNREADABLE, Plan
 
-KINDS = ("kill", "power", "blackout", "disk", "stop", "pause", "isolate", "cut", "split", "reset", "jump", "transfer", "full")
-UNREADABLE = "unreadable"
-"""Reads of the log or the queues fail for a while. Only the stories of features get this kind."""
-NEARLY_FULL = "nearly-full"
-"""Another program fills most of a slave's disk, and forced deletion is on. Never together with "full", which would let masters delete."""
-
-
-@attrs.frozen
-class Plan:
-    """A group without `controllers` votes. `network_s` and `disk_s` are the longest delay of a packet and of an fsync."""
-
-    seed: int
-    brokers: int = 3
-    controllers: int = 0
-    sync_flush: bool = False
-    network_s: float = 0.001
-    disk_s: float = 0.002
-    kinds: tuple[str, ...] = ()
-    faults: int = 0
-    reckless: bool = False
-    """Under ASYNC_FLUSH, power cuts come together with other faults. The group may then lose records, but it must heal."""
-    applications: bool = False
-    """trmq's producer and a consumer group run too."""
-    preferred: bool = False
-    """One broker is the preferred master."""
-    window: bool = False
-    """The brokers have a window over UNIQ_KEY, which no key leaves during a run."""
-    patience_s: float = HEALS_S
-    """How long the run waits for the group to heal."""
-    push_consumers: bool = False
-    """Some groups run a consumer like Java's."""
-    proxy: bool = False
-    """The applications reach the group through the proxy, which faults strike too."""
-
-    @property
-    def mode(self) -> str:
-        return "controller" if self.controllers else "vote"
-
-    def __str__(self) -> str:
-        chooser = f"{self.controllers} controllers" if self.controllers else "vote"
-        flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy"
-        also = [name for name in flags if getattr(self, name)]
-        return ", ".join([f"elections seed {self.seed}: {self.brokers} brokers", chooser, *also, "/".join(self.kinds)])
+__all__ = ["KINDS", "NEARLY_FULL", "UNREADABLE", "Plan"]
 
 
 def draw(seed: int) -> Plan:

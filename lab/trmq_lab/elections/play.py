@@ -12,13 +12,14 @@ import trio
 
 from trmq.sim.determinism import run_seeded
 from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.faults import Faults
 from trmq_lab.elections.java_producer import POLL_S, JavaProducer
 from trmq_lab.elections.locks import Members
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.push_consumer import PushConsumer
-from trmq_lab.elections.servers import Servers
 from trmq_lab.elections.tables import Operator
+from trmq_lab.testbed import cluster
+from trmq_lab.testbed.faults import Faults
+from trmq_lab.testbed.plan import Plan
+from trmq_lab.testbed.servers import Servers
 from trmq_specs.history import History
 
 END_S = 2000.0
@@ -73,16 +74,9 @@ async def random_faults(run: Run) -> None:
 @asynccontextmanager
 async def running(plan: Plan, **config: Any) -> AsyncIterator[Run]:
     """A group whose servers are starting. They crash at the end. `config` has further keys for the brokers."""
-    async with trio.open_nursery() as nursery:
-        servers = Servers(plan, nursery, **config)
-        clients = Clients(servers)
-        try:
-            yield Run(servers, clients, Faults(servers, clients))
-        finally:
-            for host in servers.world.hosts.values():
-                if host.name != "client":
-                    host.crash()
-        nursery.cancel_scope.cancel()
+    async with cluster.running(plan, **config) as bed:
+        clients = Clients(bed.first)
+        yield Run(bed.first, clients, Faults(bed, clients))
 
 
 def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
@@ -97,7 +91,7 @@ def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
                     await servers.nursery.start(run.clients.run_applications)
                 await story(run)
                 await finish(run)
-            history = History(tuple(servers.events), origin=str(plan))
+            history = servers.history()
         return Played(history, servers.failures, +servers.sometimes)
 
     return run_seeded(main, plan.seed, END_S)

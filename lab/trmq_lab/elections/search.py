@@ -6,8 +6,9 @@ from collections.abc import Iterable, Sequence
 
 from trmq_lab.campaign import Campaign, Tally, command, parser_of
 from trmq_lab.coverage_goals import ENOUGH
-from trmq_lab.elections.plan import Plan, draw, draw_with_proxy
+from trmq_lab.elections.plan import draw, draw_with_proxy
 from trmq_lab.elections.play import Played, play
+from trmq_lab.testbed.plan import Plan
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import Verdict
 

@@ -15,7 +15,7 @@ from trmq.wire.headers.admin import CreateTopic, DeleteTopic, GetSubscriptionGro
 from trmq.wire.headers.pull import QueryConsumerOffset, ResetConsumerClientOffset, UpdateConsumerOffset
 from trmq_lab.clients import TOPIC
 from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.servers import Servers
+from trmq_lab.testbed.servers import Servers
 from trmq_specs.history import EntryChanged, EntryRead
 
 ENTRIES = ("topic", "group", "commit", "reset")

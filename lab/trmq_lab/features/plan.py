@@ -7,22 +7,8 @@ from collections.abc import Collection
 
 import attrs
 
-from trmq_lab.elections import plan as elections
+from trmq_lab.testbed.plan import KINDS, UNREADABLE, Plan
 from trmq_specs.clause import FEATURE_MODES
-
-
-@attrs.frozen
-class Plan(elections.Plan):
-    """In a `manual` group the configuration names the master."""
-
-    manual: bool = False
-
-    @property
-    def mode(self) -> str:
-        return super().mode if not self.manual else "single" if self.brokers == 1 else "sync-pair"
-
-    def __str__(self) -> str:
-        return f"seed {self.seed}: {self.mode}, {'SYNC' if self.sync_flush else 'ASYNC'}_FLUSH, {'/'.join(dict.fromkeys(self.kinds))}"
 
 
 def draw(seed: int, without: Collection[str] = ()) -> Plan:
@@ -31,7 +17,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Plan:
     sync_flush = rng.random() < 0.55
     if mode == "single":
         without = (*without, "disk", "transfer", "blackout", *(() if sync_flush else ("power",)))
-    kinds = [kind for kind in elections.KINDS if kind not in without]
+    kinds = [kind for kind in KINDS if kind not in without]
     crashes = [kind for kind in kinds if kind in ("kill", "power")][-1:] if rng.random() < 0.5 else []
     plan = Plan(
         seed,
@@ -44,7 +30,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Plan:
         kinds=tuple(dict.fromkeys(crashes + rng.sample(kinds, min(len(kinds), rng.choice((2, 3, 4)))))),
         faults=rng.randrange(4, 9),
     )
-    return with_kind(plan, elections.UNREADABLE) if rng.random() < 0.2 and elections.UNREADABLE not in without else plan
+    return with_kind(plan, UNREADABLE) if rng.random() < 0.2 and UNREADABLE not in without else plan
 
 
 def with_kind(plan: Plan, kind: str) -> Plan:

@@ -1,0 +1,26 @@
+"""The addresses of the simulated servers, and the keys that keep their files small."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from trmq_lab.taps.network_tap import HA_PORT, PORT
+
+NAMES = "10.0.0.1"
+PROXY, PROXY_PORT = "10.0.3.1", 8080
+VOTE_PORT, CONTROLLER_PORT = 40911, 9878
+SEGMENT = 4096
+SMALL: dict[str, Any] = {
+    "broker_cluster_name": "C",
+    "bind_address": "0.0.0.0",
+    "namesrv_addr": f"{NAMES}:9876",
+    "listen_port": PORT,
+    "ha_listen_port": HA_PORT,
+    "mapped_file_size_commit_log": SEGMENT,
+    "mapped_file_size_consume_queue": 400,
+    "max_hash_slot_num": 50,
+    "max_index_num": 200,
+    "max_message_size": 2000,
+    "default_topic_queue_nums": 2,
+    "register_name_server_period": 10_000,
+}
