@@ -251,6 +251,8 @@ async def unreadable(strike: Strike) -> bool:
         if not struck.is_set():
             struck.set()
             spoiled.extend(path for path in bed.disk_of(node).paths() if path.startswith(folders))
+            if strike.aimed and not spoiled:  # the queues have no file yet
+                spoiled.extend(path for path in bed.disk_of(node).paths() if path.startswith("commitlog/"))
             for path in spoiled:
                 bed.disk_of(node).spoil(path, 0, 1 << 40)
             strike.faults.in_force.lasts(strike.seconds, Fault(UNREADABLE, (node,), lambda: bed.disk_of(node).heal()))
