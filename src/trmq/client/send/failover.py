@@ -63,6 +63,10 @@ class SendTries:
         if broker_name is not None:
             self.avoid = (*self.avoid, broker_name)
 
+    def allow_again(self, broker_names: Collection[str]) -> None:
+        """The masters of these groups answer, so the next try need not avoid them."""
+        self.avoid = tuple(name for name in self.avoid if name not in broker_names)
+
     def master_changed(self) -> None:
         """The last try does not count: it stored nothing, and a master has returned or was replaced since."""
         self._used -= 1

@@ -123,6 +123,18 @@ class PublishRoutes:
             return True
         return False
 
+    async def answering_groups(self, topic: str, patience_s: float) -> set[str]:
+        """The writable groups whose master is not lost. Waits for the first one. Empty if the route leaves no choice between groups."""
+        with trio.move_on_after(max(0.0, patience_s)):
+            while (route := self._instance.known_route(topic)) is not None:
+                writable = {queue.broker_name for queue in route.targets}
+                if len(writable) < 2:
+                    break
+                if answering := writable - self.lost(route):
+                    return answering
+                await self._instance.health.wait_for_change()
+        return set()
+
     async def wait_for_successor(self, deadline: float) -> bool:
         """Pause until there is news of a master. Returns False at once if too little time would be left for another try."""
         if deadline - trio.current_time() < 2 * HAND_OVER_S:

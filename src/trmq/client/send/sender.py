@@ -7,7 +7,7 @@ twice, with the same UNIQ_KEY.
 All sends of a producer avoid a lost master (`BrokerHealth`) until it answers, and a master that timed out for ten seconds. Java does this
 only with `sendLatencyFaultEnable`. Connecting never uses up the time of later tries. If no master is left, a send that certainly stored
 nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting. A send also
-waits while its last master is handing over.
+waits while its last master is handing over. After a broken connection, it prefers a master that answers again to one that is still lost.
 
 A send that a rate limit refuses (FLOW_CONTROL) has stored nothing. It is tried again after a pause, until its `timeout`. For enqueued
 messages the `Outbox` does the waiting.
@@ -315,6 +315,11 @@ class Sender:
         wanted = (send.queue or target) if send.fixed_queue else None
         if await self.routes.master_is_back(send.message.topic, wanted, send.deadline, definite=error.definite):
             send.tries.master_changed()
+        if send.tries.left and not send.fixed_queue and not self.routes.has_other_group(send.message.topic, send.tries.avoid):
+            # The connection may have been dead since a power cut, while its master runs again. A lost master may be silent, and a try
+            # there would use up the timeout. So the probes get half of the time to show which master answers.
+            patience_s = (send.deadline - trio.current_time()) / 2
+            send.tries.allow_again(await self.routes.answering_groups(send.message.topic, patience_s))
 
     def _note_failure(self, broker_name: str, address: str, error: TrmqError) -> None:
         """Sends avoid a lost master until it returns, and a master that timed out for a while."""
