@@ -33,6 +33,7 @@ from .history import (
     BrokerStarted,
     Event,
     FaultBegan,
+    FaultEnded,
     FaultsHealed,
     FinalRead,
     History,
@@ -51,6 +52,7 @@ from .history import (
     SlaveConnected,
     SlaveDisconnected,
 )
+from .history.faults import CORRUPTED, Faults
 
 BOTH_WROTE = "ref:articles#replication"
 NEED = "org.apache.rocketmq.store.CommitLog#calcNeedAckNums"
@@ -176,14 +178,16 @@ def waiting(history: History, minimum: int = 0) -> Iterator[tuple[SendAnswered, 
             yield event, board
 
 
-def slow_disks(history: History) -> set[str]:
-    """The nodes whose operating system sometimes blocked a write. The producer waits equally long."""
-    return {event.node for event in history.all(FaultBegan) if event.why == "slow-disk"}
+def is_in_time(ask: SendReceived, answer: SendAnswered, limit_s: float, faults: Faults) -> bool:
+    """While the operating system blocks a write, the producer waits equally long."""
+    took_s = answer.at - ask.at
+    return took_s <= limit_s or (took_s <= limit_s + HELD_S and faults.had(ask.node, {"slow-disk"}, ask.at, answer.at, after_s=HELD_S))
 
 
 @clause(
     "P-ACK-1",
-    "A SYNC_MASTER that needs k copies sends SEND_OK only after k-1 distinct slaves have reported at least the record's end.",
+    "A SYNC_MASTER that needs k copies sends SEND_OK only after k-1 distinct slaves have reported at least the record's end. Exception: "
+    "WAIT=false.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "two_connections_count_twice", "believes_any_report", "a_retry_is_answered_at_once"),
     upstream="holds with inSyncReplicas=2; the default of 1 waits for no slave; one slave on two connections counts twice",
@@ -207,27 +211,30 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 
 @clause(
     "P-ACK-3",
-    "A message with WAIT=false waits for neither flush nor slave, and is never answered with a timeout of either.",
+    "A message with WAIT=false waits for neither flush nor slave, and is never answered with a timeout of either. While the master's disk "
+    "is slow, and for 10 s after that, an answer may take 10 s longer. A send that a pause of the master interrupts has no limit.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
 def unwaited_is_answered_at_once(history: History) -> Witnesses:
     asked: dict[tuple[str, str], SendReceived] = {}
-    slow = slow_disks(history)
+    faults = Faults.of(history)
     for event in history.of(SendReceived, SendAnswered, NodePaused):
         if isinstance(event, SendReceived):
             asked[event.id, event.node] = event
         elif isinstance(event, SendAnswered):
             ask = asked.pop((event.id, event.node), None)
             if ask is not None and not ask.wait:
-                yield event, event.status not in LATE and event.at - ask.at <= SLACK_S + HELD_S * (event.node in slow)
+                yield event, event.status not in LATE and is_in_time(ask, event, SLACK_S, faults)
         elif isinstance(event, NodePaused):
             asked = {key: ask for key, ask in asked.items() if ask.node != event.node}
 
 
 @clause(
     "P-ACK-4",
-    "A send that lacks acks is answered once, within slaveTimeout (or the flush timeout); the record stays stored.",
+    "A send that lacks acks is answered once, within slaveTimeout (or the flush timeout), unless its connection or its master ends first. "
+    "A slow disk and a pause count as in P-ACK-3. The record stays stored until it expires, the machine fails, the log is corrupted, or "
+    "the master becomes a slave.",
     source=TRANSFER,
     kind="eventually",
     mutants=("slave_timeout_forgotten", "late_record_dropped"),
@@ -239,8 +246,7 @@ def everyone_is_answered(history: History) -> Witnesses:
     end = history.last_time(SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot)
     open_asks: dict[tuple[str, str], tuple[SendReceived, float]] = {}
     late: dict[str, list[SendAnswered]] = {}
-    slow = slow_disks(history)
-    corrupted: set[str] = set()
+    faults = Faults.of(history)
     serving: dict[str, BrokerStarted] = {}
     for event in history.of(SendReceived, SendAnswered, SendAbandoned, NodePaused, LogCorrupted, BrokerStarted, NodeStopped, LogSnapshot):
         if isinstance(event, BrokerStarted):
@@ -251,7 +257,7 @@ def everyone_is_answered(history: History) -> Witnesses:
         elif isinstance(event, SendAnswered):
             found = open_asks.pop((event.id, event.node), None)
             if found is not None:
-                yield event, event.at - found[0].at <= found[1] + HELD_S * (event.node in slow)
+                yield event, is_in_time(found[0], event, found[1], faults)
             if event.status in LATE:
                 late.setdefault(event.node, []).append(event)
         elif isinstance(event, SendAbandoned):
@@ -260,12 +266,13 @@ def everyone_is_answered(history: History) -> Witnesses:
             open_asks = {key: value for key, value in open_asks.items() if key[1] != event.node}
         elif isinstance(event, LogCorrupted) or (isinstance(event, BrokerStarted) and event.role == "SLAVE"):
             late.pop(event.node, None)  # it follows another log now
-            corrupted |= {event.node} if isinstance(event, LogCorrupted) else set()
         elif isinstance(event, NodeStopped):
             open_asks = {key: value for key, value in open_asks.items() if key[1] != event.node}
             if event.how not in ("close", "kill"):
                 late.pop(event.node, None)
-        elif isinstance(event, LogSnapshot) and (event.records or event.node not in corrupted):  # a corrupted log may be unreadable
+        elif isinstance(event, LogSnapshot):
+            if not event.records and faults.had(event.node, {CORRUPTED}, event.at, event.at):
+                continue  # a corrupted log may be unreadable
             ids = {record.id for record in event.records}
             for told in late.get(event.node, ()):
                 yield told, told.id in ids or told.end <= event.start
@@ -299,7 +306,7 @@ def refused_is_nowhere(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-6",
-    "However few slaves are in sync, SEND_OK means that at least minInSyncReplicas members have the record.",
+    "However few slaves are in sync, SEND_OK means that at least minInSyncReplicas members have the record. Exception: WAIT=false.",
     source="org.apache.rocketmq.store.CommitLog#calcNeedAckNums, enableAutoInSyncReplicas",
     mutants=("lowered_to_one",),
     modes=SYNC_PAIR,
@@ -313,7 +320,8 @@ def never_below_the_minimum(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-7",
-    "A master accepts a put only if minInSyncReplicas members are in sync. A slave in sync is less than haMaxGapNotInSync behind.",
+    "A master accepts a put only if minInSyncReplicas members are in sync. A slave in sync is less than haMaxGapNotInSync behind. "
+    "Exception: WAIT=false.",
     source="org.apache.rocketmq.store.ha.DefaultHAService#inSyncReplicasNums",
     mutants=("gap_ignored",),
     modes=SYNC_PAIR,
@@ -346,7 +354,8 @@ def stragglers_do_not_count(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-8",
-    "When a SYNC_MASTER that needs k copies sends SEND_OK, k-1 slaves have written the record; under SYNC_FLUSH, durably.",
+    "When a SYNC_MASTER that needs k copies sends SEND_OK, k-1 slaves have written the record; under SYNC_FLUSH, durably. Exception: "
+    "WAIT=false.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "report_before_write", "report_before_sync", "believes_any_report", "any_peer_is_a_slave"),
     upstream="broken: a slave reports the bytes in its page cache, in every flush mode",
@@ -363,7 +372,9 @@ def written_before_ok(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-9",
-    "With no slave connected, a SYNC_MASTER that needs one answers SLAVE_NOT_AVAILABLE at once, never SEND_OK.",
+    "With no slave connected, a SYNC_MASTER that needs one answers a first attempt with SLAVE_NOT_AVAILABLE at once (under SYNC_FLUSH: "
+    "after the flush), never with SEND_OK. It has 0.25 s to notice that, also after a pause. WAIT=false, a slow disk and a pause count as "
+    "in P-ACK-3.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -374,7 +385,7 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
     alone: dict[tuple[str, str], SendReceived] = {}
     awake: dict[str, float] = {}  # node → when its process resumed
     asked: set[tuple[str, str]] = set()  # an answer after a second attempt may belong to the first
-    slow = slow_disks(history)
+    faults = Faults.of(history)
     for event, board in watched(history, lambda broker: broker.role == "SYNC_MASTER"):
         if isinstance(event, NodeResumed):
             awake[event.node] = event.at
@@ -397,7 +408,7 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
             ask = alone.pop((event.id, event.node))
             yield event, event.status not in ("OK", "FLUSH_SLAVE_TIMEOUT")
             if event.status == "SLAVE_NOT_AVAILABLE" and not board.serving[event.node].sync_flush:
-                yield event, event.at - ask.at <= SLACK_S + HELD_S * (event.node in slow)
+                yield event, is_in_time(ask, event, SLACK_S, faults)
 
 
 @clause(
@@ -419,7 +430,8 @@ def alone_is_durable_all_the_same(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-11",
-    "A SYNC_MASTER gives consumers no record that all connected slaves lack, unless it was stored before they connected.",
+    "A SYNC_MASTER that needs a slave gives consumers no record that all connected slaves lack, unless it was stored before they "
+    "connected or while none was in sync. A slave that is haMaxGapNotInSync behind delays no consumer.",
     source="ref:articles#reliability",
     mutants=("readers_run_ahead", "readers_run_ahead_when_a_slave_leaves"),
     upstream="broken: consumers get every record at once",
@@ -465,7 +477,7 @@ def nobody_reads_ahead(history: History) -> Witnesses:
 def sends_succeed_again(history: History) -> Witnesses:
     """`ReplicasIdle` shows that all faults are over, and which brokers are copies of the master."""
     calm, sends, members = 0.0, list[SendFinished](), dict[str, set[str]]()
-    for event in history.of(BrokerStarted, NodeStopped, NodeResumed, FaultBegan, FaultsHealed, SendFinished, ReplicasIdle):
+    for event in history.of(BrokerStarted, NodeStopped, NodeResumed, FaultBegan, FaultEnded, FaultsHealed, SendFinished, ReplicasIdle):
         match event:
             case SendFinished():
                 sends += [event] if event.began >= calm else []
@@ -478,7 +490,7 @@ def sends_succeed_again(history: History) -> Witnesses:
             case BrokerStarted():
                 calm, sends = event.at, []
                 members.setdefault(event.group, set()).add(event.node)
-            case NodeStopped() | NodeResumed() | FaultBegan() | FaultsHealed():
+            case NodeStopped() | NodeResumed() | FaultBegan() | FaultEnded() | FaultsHealed():
                 calm, sends = event.at, []
 
 

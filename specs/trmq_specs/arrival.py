@@ -22,8 +22,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from .clause import STOPS, Witnesses, clause
+from .features.delay import delivery_is_recorded
 from .history import (
-    AckSent,
     BrokerStarted,
     ConsumerJoined,
     ConsumerLeft,
@@ -39,39 +39,14 @@ from .history import (
     SendAnswered,
     SendBackAnswered,
     SendReceived,
-    SlaveConnected,
     TopicDeleted,
     TopicDrained,
 )
-from .loss import Copies, Fault, Owed, promised_copies, strike
+from .history.faults import Faults
+from .loss import Fault, Masters, Owed, strike
 
 ARTICLE = "ref:articles#reliability"
 DEAD = "%DLQ%"
-
-
-@dataclass
-class Masters:
-    """Model: the started brokers, and the copies that a master's answer promises."""
-
-    serving: dict[str, BrokerStarted] = field(default_factory=dict)
-    unwaited: set[tuple[str, str]] = field(default_factory=set)
-    copies: Copies = field(default_factory=Copies)
-
-    def step(self, event: object) -> None:
-        match event:
-            case SlaveConnected() | AckSent():
-                self.copies.step(event)
-            case SendReceived(wait=False):
-                self.unwaited.add((event.id, event.node))
-            case BrokerStarted() | NodeStopped() | NodePaused() | NodeResumed() | LogCorrupted():
-                if isinstance(event, BrokerStarted):
-                    self.serving[event.node] = event
-                self.copies.step(event)
-
-    def promised_copies(self, told: SendAnswered, *, waited: bool) -> Owed:
-        master = self.serving[told.node]
-        slaves = [one for one in self.serving.values() if one.group == master.group and one.role == "SLAVE"]
-        return promised_copies(told, master, waited and (told.id, told.node) not in self.unwaited, slaves, self.copies.of(told))
 
 
 @dataclass
@@ -98,7 +73,7 @@ class Debts:
             case ConsumerLeft():
                 self.living.get(event.consumer_group, set()).discard(event.consumer)
             case TopicDeleted():
-                self.sent = {id: debt for id, debt in self.sent.items() if debt.told.at > event.at}
+                self.sent = {id: debt for id, debt in self.sent.items() if debt.told.at > event.at or debt.master.group != event.group}
             case BrokerStarted() | NodeStopped() | NodePaused() | NodeResumed() | LogCorrupted() if event.node in self.masters.serving:
                 self.struck(event, self.masters.serving[event.node].group)
 
@@ -114,8 +89,9 @@ class Debts:
 
 @clause(
     "P-ALO-3",
-    "Each group eventually handles or dead-letters every message answered with SEND_OK, whichever files a fault leaves newer or older than"
-    " others. Exceptions: faults destroyed every promised copy, or the topic was deleted.",
+    "Each group eventually handles or dead-letters every message answered with SEND_OK, whichever files a fault leaves newer or older "
+    "than others. Exceptions: faults destroyed every promised copy of it, or of its last send-back while the group had a member; or its "
+    "broker group deleted the topic after the send.",
     source=ARTICLE,
     kind="eventually",
     faults=(*STOPS, "clock"),
@@ -142,22 +118,24 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-4",
-    "After a topic is deleted, no consumer gets its earlier messages, whichever broker becomes the master. Exception: no slave was present"
-    " to learn of the deletion.",
+    "After a topic is deleted, no consumer gets its earlier messages, whichever broker becomes the master. Exceptions: no slave was "
+    "present to learn of the deletion; or the message was delayed, and its brokers had not yet run for 70 s without a fault since it was "
+    "due.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )
 def deleted_is_deleted(history: History) -> Witnesses:
     last: dict[str, float] = {}
-    late: set[str] = set()
+    delayed: dict[str, DelayRequested] = {}
+    faults = Faults.of(history)
     deleted = 0.0
     for event in history.events:
         match event:
             case SendReceived(id=id):
                 last[id] = event.at
             case DelayRequested(id=id):
-                late.add(id)
+                delayed[id] = event
             case TopicDeleted(unheard=False):
                 deleted = event.at
-            case MessageDelivered(id=id) if deleted and id not in late:
+            case MessageDelivered(id=id) if deleted and (id not in delayed or delivery_is_recorded(delayed[id], faults, deleted)):
                 yield event, last.get(id, event.at) >= deleted

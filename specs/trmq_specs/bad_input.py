@@ -28,7 +28,6 @@ from .history import (
     Disconnected,
     ErrorAnswered,
     Event,
-    FaultBegan,
     History,
     NameServerStarted,
     NeighbourServed,
@@ -38,6 +37,7 @@ from .history import (
     RoleChangeRequested,
     ServerExited,
 )
+from .history.faults import Faults
 
 GOES_ON = "ref:articles#continuity"
 DECODER = "org.apache.rocketmq.remoting.netty.NettyDecoder"
@@ -48,6 +48,8 @@ BORNE_S = {"half": 60.0 + 8.0, "silence": 120.0 + 16.0}
 """The timeout, plus an eighth of it for the interval between scans."""
 SLAVES_BORNE_S = 20.0 + 1.0
 DISK = frozenset({"disk-full", "sync-fails", "write-fails", "read-fails"})
+EXITS_S = 15.0
+"""A broker whose disk has failed has stopped after this time."""
 
 
 class RogueConnections:
@@ -58,11 +60,10 @@ class RogueConnections:
         self.answers: dict[int, list[ErrorAnswered]] = {}
         self.disturbed: dict[str, float] = {}
         self.away: set[str] = set()
-        self.deaf: set[str] = set()
-        self.disk_failed: set[str] = set()
-        """The nodes whose disk failed. They may have to exit."""
+        self.faults = Faults()
 
     def step(self, event: Event) -> None:
+        self.faults.step(event)
         match event:
             case BadInputReceived(node=node) if node not in self.away:
                 self.open[event.visit] = event
@@ -77,13 +78,13 @@ class RogueConnections:
                 self.away.add(node)
                 self.disturbed[node] = event.at
                 self.open = {visit: one for visit, one in self.open.items() if one.node != node}
-            case FaultBegan(node=node, why="clog"):
-                self.deaf.add(node)
-            case FaultBegan(node=node) if event.why in DISK:
-                self.disk_failed.add(node)
 
-    def calm(self, node: str, since: float) -> bool:
-        return node not in self.away | self.deaf and self.disturbed.get(node, -1.0) < since
+    def calm(self, node: str, since: float, until: float) -> bool:
+        clogged = self.faults.had(node, {"clog"}, since, until)
+        return node not in self.away and not clogged and self.disturbed.get(node, -1.0) < since
+
+    def may_exit(self, node: str, at: float) -> bool:
+        return self.faults.had(node, DISK, at, at, after_s=EXITS_S)
 
 
 def limit(visit: BadInputReceived) -> float:
@@ -108,7 +109,8 @@ def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, fl
 
 @clause(
     "P-STR-1",
-    "A server closes a connection within a second after input that is not a frame, and sends no answer on it.",
+    "A server closes a connection within a second after input that is not a frame, and sends no answer on it. Exception: it stops, is "
+    "paused or changes its role meanwhile.",
     source=f"{DECODER}; ref:ha#H6",
     mutants=("junk_is_skipped",),
     faults=("rogue-peer",),
@@ -120,7 +122,8 @@ def no_frame_ends_it(history: History) -> Witnesses:
 
 @clause(
     "P-STR-2",
-    "A server waits at most 60 s for an unfinished frame and 120 s for a silent peer. On the replication port both limits are 20 s.",
+    "A server waits at most 60 s for an unfinished frame and 120 s for a silent peer. On the replication port both limits are 20 s. Its "
+    "next scan may come 8 s, 16 s or 1 s later. Exception: it stops, is paused or changes its role meanwhile.",
     source=IDLE,
     kind="eventually",
     mutants=("half_a_frame_is_kept",),
@@ -134,7 +137,8 @@ def patience_ends(history: History) -> Witnesses:
 
 @clause(
     "P-STR-3",
-    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open.",
+    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: it stops, "
+    "is paused or changes its role meanwhile. It may close the connection while its disk is full or failing, and for 15 s after that.",
     source=REQUESTS,
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),
@@ -146,7 +150,7 @@ def errors_are_told(history: History) -> Witnesses:
             due[event.visit] = event
         if isinstance(event, Disconnected) and event.visit in peers.open and peers.open[event.visit].due == "answer":
             asked = peers.open[event.visit]
-            yield asked, event.at - asked.at > AT_ONCE_S or asked.node in peers.disk_failed  # it was idle
+            yield asked, event.at - asked.at > AT_ONCE_S or peers.may_exit(asked.node, event.at)  # it was idle
         if isinstance(event, ErrorAnswered) and event.visit in due:
             asked = due.pop(event.visit)
             yield asked, event.code != 0 and event.at - asked.at <= AT_ONCE_S
@@ -161,7 +165,8 @@ def errors_are_told(history: History) -> Witnesses:
 
 @clause(
     "P-STR-4",
-    "A server keeps running after any input, and it accepts and answers regular clients within a second.",
+    "A server keeps running after any input, and it accepts and answers regular clients within a second. Exception: it is down, paused or "
+    "clogged, or changes its role meanwhile. It may exit while its disk is full or failing, and for 15 s after that.",
     source=GOES_ON,
     mutants=("half_a_frame_holds_up_the_others", "junk_ends_the_server"),
     faults=("rogue-peer",),
@@ -173,8 +178,8 @@ def others_are_served(history: History) -> Witnesses:
         match event:
             case BadInputReceived():
                 visited[event.node] = event.at
-            case ServerExited(node=node) if node in visited and node not in peers.disk_failed:
+            case ServerExited(node=node) if node in visited and not peers.may_exit(node, event.at):
                 yield event, event.at - visited[node] > AT_ONCE_S
-            case NeighbourServed(node=node) if peers.calm(node, event.began):
+            case NeighbourServed(node=node) if peers.calm(node, event.began, event.at):
                 yield event, event.answered and event.at - event.began <= SERVED_S
         peers.step(event)

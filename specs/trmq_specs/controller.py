@@ -101,8 +101,8 @@ def one_state_per_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-4",
-    "A new master is a live member of the SyncStateSet. Unless an operator has named it, no live member has reported a newer epoch, or a"
-    " longer log in the same epoch.",
+    "A new master is a live member of the SyncStateSet. Unless an operator has named it, no live member has reported a newer epoch, or a "
+    "longer log in the same epoch. Exception: the set is empty.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     upstream="offsets that differ by 2 GiB or more are compared wrongly (ref:ha#H22)",
     modes=CONTROLLER,

@@ -40,14 +40,10 @@ from .history import (
     CopyDropped,
     CopyStored,
     Event,
-    FaultBegan,
-    FaultsHealed,
     FinalRead,
     History,
     MessageDelivered,
     MessageHandled,
-    NodePaused,
-    NodeResumed,
     NodeStopped,
     OffsetAnswered,
     OffsetCommitted,
@@ -58,6 +54,8 @@ from .history import (
     SendBackReceived,
     StepApplied,
 )
+from .history.faults import PAUSED, Faults, Span
+from .loss import Fault, Masters, Owed, strike
 from .rebalance import RETURN_S, SILENT_S, Membership
 
 RECOVERED = "ref:articles#reliability"
@@ -67,6 +65,11 @@ OFFSETS = "org.apache.rocketmq.broker.offset.ConsumerOffsetManager"
 QUIET_S = 60.0
 WRITTEN_S = 5.5
 """Offsets are written every 5 s, and writing takes a moment."""
+CATCH_UP_S = 15.0
+"""After a fault of its disk, a broker finishes the write that was blocked, and then writes its offsets again."""
+DISK_FAULTS = frozenset({"slow-disk", "disk-full"})
+PROCESS_FAULTS = frozenset({"write-fails", "sync-fails", "descriptors"})
+"""These also keep a broker from saving, but do not outlast its process."""
 CROSSES_S = 1.0
 RETRY, DEAD = "%RETRY%", "%DLQ%"
 GroupQueue = tuple[str, str, QueueName]
@@ -138,28 +141,6 @@ class Moves:
         return self.former.reached(line) if at <= self.until.get(line, 0.0) else 0
 
 
-class RefusingDisks:
-    """Model: the nodes whose disk has refused writes at some time since their start. A full disk outlasts a restart."""
-
-    def __init__(self) -> None:
-        self.refused: set[str] = set()
-        self.full: set[str] = set()
-
-    def step(self, event: Event) -> None:
-        match event:
-            case FaultBegan(node=node, why="disk-full" | "write-fails" | "sync-fails" | "descriptors"):
-                self.refused.add(node)
-                self.full |= {node} if event.why == "disk-full" else set()
-            case StepApplied(what=what) if what.startswith("disk-free "):
-                self.full.discard(what.split()[1])
-            case FaultsHealed():
-                self.full.clear()
-            case NodeStopped(node=node):
-                self.refused.discard(node)
-            case BrokerStarted(node=node) if node in self.full:
-                self.refused.add(node)
-
-
 class StoredOffsets:
     """Model: the offsets that a master may answer: the last commit since its start, or else one that its previous run may have saved."""
 
@@ -167,7 +148,6 @@ class StoredOffsets:
         self.master: dict[str, str] = {}  # broker group → node
         self.told: dict[str, dict[tuple[str, QueueName], list[tuple[float, int]]]] = {}
         self.left: dict[str, dict[tuple[str, QueueName], set[int]]] = {}  # an empty set means unknown
-        self.disks = RefusingDisks()
         self.promoted: set[str] = set()  # the offsets that these nodes copied as slaves are unknown
 
     def step(self, event: Event) -> None:
@@ -180,15 +160,16 @@ class StoredOffsets:
             case BrokerStarted(node=node):
                 self.told.pop(node, None)
                 self.left.pop(node, None)
-            case NodeStopped(node=node) if event.how in ("disk", "machine") or node in self.disks.refused:
+            case NodeStopped(node=node) if event.how in ("disk", "machine"):
+                self.told.pop(node, None)
                 self.left.pop(node, None)
             case NodeStopped(node=node) if node in self.told:
                 self.left[node] = {**self.left.get(node, {}), **{key: self.may_be(node, key, event) for key in self.told[node]}}
+                self.told[node] = {}
             case OffsetAnswered(node=node) if node in self.promoted and node in self.told:
                 self.left.setdefault(node, {}).setdefault((event.consumer_group, event.queue), {max(event.offset, 0)})
             case OffsetCommitted(node=node) if node in self.told and event.client not in self.told:
                 self.told[node].setdefault((event.consumer_group, event.queue), []).append((event.at, event.offset))
-        self.disks.step(event)
 
     def may_be(self, node: str, key: tuple[str, QueueName], end: NodeStopped) -> set[int]:
         """The offsets that may be on disk after this stop. An empty set means unknown."""
@@ -199,33 +180,34 @@ class StoredOffsets:
         return {*late, early[-1]} if early else {*late, *before} if before else set()
 
 
-class Pauses:
-    """Model: since when each node is paused. A paused node writes nothing, so its stop counts from the beginning of the pause. A slow disk
-    may be any number of writes behind, so a crash counts from the moment at which it became slow. So does an orderly stop while it is
-    slow: a broker gives its last writes 10 s, and then warns."""
+class Saving:
+    """Model: a node may save nothing while it is paused or its disk has a fault. So a stop counts from the beginning of that fault."""
 
     def __init__(self) -> None:
-        self.since: dict[str, float] = {}
-        self.slow_since: dict[str, float] = {}
-        self.slow: set[str] = set()
+        self.faults = Faults()
 
     def dated(self, event: Event) -> Event:
-        match event:
-            case NodePaused(node=node):
-                self.since.setdefault(node, event.at)
-            case NodeResumed(node=node):
-                self.since.pop(node, None)
-            case FaultBegan(node=node, why="slow-disk"):
-                self.slow_since.setdefault(node, event.at)
-                self.slow.add(node)
-            case FaultsHealed():
-                self.slow.clear()
-            case NodeStopped(node=node):
-                at = self.since.pop(node, event.at)
-                if event.how == "close" and node not in self.slow:
-                    return replace(event, at=at)
-                return replace(event, at=min(at, self.slow_since.get(node, at)), how="kill" if event.how == "close" else event.how)
-        return event
+        """The event; or for a stop, the stop of a healthy node that would keep the same commits."""
+        self.faults.step(event)
+        if isinstance(event, StepApplied) and event.what.startswith("disk-free "):
+            self.faults.end(event.what.split()[1], {"disk-full"}, event.at)
+        if not isinstance(event, NodeStopped):
+            return event
+        stop = event
+        for span in reversed(self.faults.spans):
+            if span.node == stop.node:
+                stop = self.before(span, stop)
+        self.faults.spans = [span for span in self.faults.spans if span.node != stop.node or span.why in DISK_FAULTS]
+        return stop
+
+    def before(self, span: Span, stop: NodeStopped) -> NodeStopped:
+        clean = stop.how == "close"
+        if span.why == PAUSED and stop.at <= span.ended and not clean:
+            return replace(stop, at=span.began)
+        if span.why in DISK_FAULTS | PROCESS_FAULTS and stop.at <= span.ended + (0 if clean else CATCH_UP_S):
+            # A broker gives the last writes of a clean stop 10 s, and then warns.
+            return replace(stop, at=span.began, how="kill" if clean else stop.how)
+        return stop
 
 
 class ServedClients:
@@ -262,38 +244,29 @@ class ServedClients:
 
 
 class RetryCopies:
-    """Model: a send-back is as safe as a send to the same broker. `gone` has the copies that faults may have destroyed. If a slave also has
-    the copy, that takes faults on two nodes."""
+    """Model: a send-back is as safe as a send to the same broker (P-LOSS-1). `gone` has the copies that faults may have destroyed."""
 
     def __init__(self) -> None:
-        self.master: dict[str, str] = {}
-        self.dual: dict[str, bool] = {}
-        self.copies: dict[tuple[str, str], tuple[bool, set[str]]] = {}
+        self.masters = Masters()
+        self.copies: dict[tuple[str, str], Owed] = {}  # (consumer group, message) → its latest send-back
         self.gone: set[tuple[str, str]] = set()
 
     def step(self, event: Event) -> None:
-        match event:
-            case BrokerStarted(node=node, broker_id=0):
-                if self.master.setdefault(event.group, node) != node:
-                    self.strike(node)
-                self.master[event.group] = node
-                self.dual[node] = event.role == "SYNC_MASTER"
-            case NodeStopped(node=node) if event.how not in ("close", "kill"):
-                self.strike(node)
-            case SendBackAnswered(consumer_group=of, id=id, good=True):
-                self.copies[of, id] = (self.dual.get(event.node, False) and not event.late, set())
-                self.gone.discard((of, id))
-
-    def strike(self, node: str) -> None:
-        for key, (dual, struck) in self.copies.items():
-            struck.add(node)
-            if len(struck) > dual:
-                self.gone.add(key)
+        self.masters.step(event)
+        if isinstance(event, SendBackAnswered) and event.good and event.node in self.masters.serving:
+            told = SendAnswered(event.id, event.node, "OK", at=event.at)
+            self.copies[event.consumer_group, event.id] = self.masters.promised_copies(told, waited=not event.late)
+            self.gone.discard((event.consumer_group, event.id))
+        elif isinstance(event, Fault) and event.node in self.masters.serving:
+            for key, debt in self.copies.items():
+                strike(debt, event, self.masters.serving[event.node].group)
+                if debt.may_be_lost:
+                    self.gone.add(key)
 
 
 def asked(history: History) -> Iterator[tuple[OffsetAnswered, StoredOffsets]]:
     """Yields every answer of a master to an offset query."""
-    kept, served, still = StoredOffsets(), ServedClients(), Pauses()
+    kept, served, saving = StoredOffsets(), ServedClients(), Saving()
     for event in history.events:
         if isinstance(event, OffsetAnswered) and kept.master.get(event.group) == event.node and event.node in kept.told:
             yield event, kept
@@ -303,7 +276,7 @@ def asked(history: History) -> Iterator[tuple[OffsetAnswered, StoredOffsets]]:
             kept.told.get(event.node, {}).pop(key, None)
             kept.left.setdefault(event.node, {})[key] = set()
         else:
-            kept.step(still.dated(event))
+            kept.step(saving.dated(event))
 
 
 def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
@@ -317,7 +290,8 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 
 @clause(
     "P-OFF-1",
-    "A master answers an offset query with the last commit from a member that it had served.",
+    "A master answers an offset query with the last commit. Two kinds of commit leave the offset open until the next one: that of a "
+    "member which has died, and after a crash or a promotion, that of a member which the master has not yet served from the queue.",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -335,7 +309,8 @@ def the_last_commit_counts(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-2",
-    "A committed offset never passes a message that the group has neither finished nor successfully sent back.",
+    "A committed offset never passes a message that the group has neither finished nor successfully sent back. After a broker has moved a "
+    "member back, the former offset is allowed until 1 s after that member pulls from the new one.",
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
@@ -351,8 +326,9 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-3",
-    "All offsets survive a master's clean stop. A crash or power loss keeps the commits made until 5 s before it. "
-    "A stop that a slow disk cuts short counts as a crash. Once a node's disk has been slow, a crash may lose any later commit there.",
+    "All offsets survive a master's clean stop. A crash or power loss keeps the commits (P-OFF-1) made until 5 s before it, if the master "
+    "returns with its disk. A stop while its disk is slow or refuses writes, a crash within 15 s after that, and a crash during a pause "
+    "count as a crash at the beginning of that fault.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )
@@ -379,24 +355,27 @@ def no_silent_wait(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-5",
-    "After a start no group's offset is beyond the end of a queue, so no group skips a message that is stored later.",
+    "After a start no group's offset is beyond the end of a queue, so no group skips a message that is stored later. Exception: that very "
+    "offset was committed by a slave, or by a member that has outlived a machine's failure in that broker group.",
     source=f"{RECOVERED}; ref:design#D13",
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
 )
 def nobody_starts_behind_the_end(history: History) -> Witnesses:
-    lost, joined = -1.0, dict[str, float]()
-    unsure: set[tuple[str, QueueName]] = set()  # queues with a commit from a member that remembers lost messages
+    joined: dict[str, float] = {}
+    group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
+    lost: dict[str, float] = {}  # broker group → when it may last have lost messages
+    unsure: set[tuple[str, str, QueueName, int]] = set()  # the commits of clients that may remember lost messages
     starts: dict[tuple[str, str, QueueName], int] = {}
     for event, kept in masters(history):
         match event:
             case ConsumerJoined(consumer=consumer):
                 joined[consumer] = event.at
-            case NodeStopped() if event.how not in ("close", "kill"):
-                lost = event.at
-            case OffsetCommitted(client=client) if joined.get(client, lost) <= lost:
-                unsure.add((event.consumer_group, event.queue))
-            case OffsetAnswered() if event.node in kept and (event.consumer_group, event.queue) not in unsure:
+            case NodeStopped(node=node) if node in group_of and event.how not in ("close", "kill"):
+                lost[group_of[node]] = event.at
+            case OffsetCommitted(client=client) if client not in joined or joined[client] <= lost.get(event.group, -inf):
+                unsure.add((event.consumer_group, event.group, event.queue, event.offset))
+            case OffsetAnswered() if event.node in kept and (event.consumer_group, event.group, event.queue, event.offset) not in unsure:
                 starts[event.client, event.node, event.queue] = event.offset
             case PullAnswered() if starts.pop((event.client, event.node, event.queue), None) == event.asked:
                 yield event, event.asked <= event.max_offset
@@ -404,7 +383,9 @@ def nobody_starts_behind_the_end(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-1",
-    "Each group eventually handles every acknowledged message that is still stored, or has it as a dead letter.",
+    "Each group with a member handles every acknowledged message that is still stored, or has it as a dead letter. It has 60 s after the "
+    "message is due and after the last start or stop of a node or member, and 130 s more if a member fell silent. Exception: faults "
+    "destroyed every copy that its last send-back promised (P-LOSS-1).",
     source=f"{RECOVERED}; ref:ha-semantics#P-ALO-1",
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),
@@ -440,7 +421,8 @@ def everything_is_handled(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-2",
-    "A group gets every message of a queue from the first on. None is skipped when another member takes the queue.",
+    "A group gets every message of a queue from the first on. None is skipped when another member takes the queue. If a broker moves the "
+    "group (P-OFF-4), it goes on from there.",
     source=f"{PROCESS_QUEUE}; ref:ha-semantics#P-ALO-2",
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
@@ -465,7 +447,8 @@ def none_is_left_out(history: History) -> Witnesses:
 
 @clause(
     "P-BRD-1",
-    "A broadcasting consumer gets every message. Until it restarts it gets none twice, not even a failed one.",
+    "A broadcasting consumer that has run for 40 s has every stored message that is 60 s old. Until it restarts it gets none twice, not "
+    "even a failed one.",
     source=EACH_FOR_ITSELF,
     kind="eventually",
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),

@@ -28,6 +28,7 @@ from collections.abc import Iterator
 
 from .clause import Witnesses, clause, reachable
 from .delivery import RETRY, GroupQueue
+from .features.delay import RECORDED_S, delivery_is_recorded
 from .history import (
     LATE,
     AnswerReceived,
@@ -36,13 +37,11 @@ from .history import (
     ConsumerLeft,
     DelayRequested,
     Event,
-    FaultBegan,
     FinalRead,
     History,
     LogSnapshot,
     MessageDelivered,
     MessageHandled,
-    NodePaused,
     NodeStopped,
     OffsetAnswered,
     OffsetCommitted,
@@ -54,6 +53,7 @@ from .history import (
     SlaveConnected,
     SlaveDisconnected,
 )
+from .history.faults import CRASHES, Faults
 from .rebalance import ClusterHealth
 
 LOST_ANSWER = "ref:articles#practice"
@@ -152,7 +152,8 @@ def in_two_groups(history: History) -> Iterator[object]:
 
 @clause(
     "P-DUP-3",
-    "A member that took a queue gets no message below the broker's offset, and no message again that it has finished.",
+    "A member that took a queue gets no message below the broker's offset, and no message again that it has finished. Both begin anew "
+    "when a broker moves it.",
     source=CAUSES,
     mutants=("redelivers_consumed", "starts_from_the_beginning"),
 )
@@ -165,21 +166,20 @@ def not_without_a_cause(history: History) -> Witnesses:
 
 
 class UncleanStops:
-    """Model: how often a broker may have stopped without passing its delay progress to all possible successors. After a fault every stop
-    counts. Before a fault, a master's clean stop counts if a slave was not connected, or had only just connected."""
+    """Model: the stops at which a broker may not have passed its delay progress to all possible successors. Soon after a fault in its
+    group every stop counts. Otherwise a master's clean stop counts if a slave was not connected, or had only just connected."""
 
     def __init__(self) -> None:
-        self.count = 0
-        self.faults = False
-        self.group: dict[str, str] = {}
+        self.stops: list[NodeStopped] = []
+        self.faults = Faults()
         self.masters: set[str] = set()
         self.attached: dict[int, SlaveConnected] = {}
         self.ended: dict[int, float] = {}
 
     def step(self, event: Event) -> None:
+        self.faults.step(event)
         match event:
             case BrokerStarted(node=node):
-                self.group[node] = event.group
                 (self.masters.add if event.broker_id == 0 else self.masters.discard)(node)
             case SlaveConnected(session=session):
                 self.attached[session] = event
@@ -188,11 +188,11 @@ class UncleanStops:
                     self.ended[session] = event.at  # the master is stopping
                 else:
                     del self.attached[session]
-            case FaultBegan() | NodePaused():
-                self.faults = True
-            case NodeStopped(node=node, how=how):
-                self.faults |= how != "close"
-                self.count += self.faults or (node in self.masters and not self._handed_over(node, event.at))
+            case NodeStopped(node=node, at=at):
+                recent = self.faults.during(self.faults.group_of(node), at, at, after_s=RECORDED_S)
+                after_a_fault = any(span.hinders or span.why in CRASHES for span in recent)
+                if after_a_fault or (node in self.masters and not self._handed_over(node, at)):
+                    self.stops.append(event)
 
     def _handed_over(self, master: str, at: float) -> bool:
         told = {
@@ -200,46 +200,55 @@ class UncleanStops:
             for session, one in self.attached.items()
             if one.master == master and one.at + SETTLED_S <= at <= self.ended.get(session, at) + MOMENT_S
         }
-        return all(node in told or node == master for node, group in self.group.items() if group == self.group[master])
+        return self.faults.group_of(master) <= {master, *told}
+
+
+def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanStops) -> int:
+    """How often a broker may repeat the delivery of the copy that this request has stored (P-DUP-R4)."""
+    group = unclean.faults.group_of(request.node)
+    later = [stop for stop in unclean.stops if stop.node in group and stop.at >= request.at]
+    return sum(not delivery_is_recorded(request, unclean.faults, stop.at) for stop in later)
 
 
 @clause(
     "P-DUP-4",
-    "A group finds at most one copy of a message per send attempt or send-back, and one more of each for every later crash.",
+    "A group finds at most one copy of a message per send attempt or send-back. A delayed message or a retry may have one more for each "
+    "crash in its broker group, until that group has run for 70 s without a fault since it was due. A clean stop counts as a crash within "
+    "70 s after a fault of the group, and at a master whose slaves have not all been connected for 5 s.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
 def copies_are_counted(history: History) -> Witnesses:
-    tried, deaths, members = Counter[str](), UncleanStops(), set[str]()
-    back, delayed = Counter[tuple[str, str]](), set[str]()
-    again = Counter[tuple[str, str]]()  # (group, or "" for the original; message) → possible extra deliveries
+    tried = Counter[str]()
+    unclean = UncleanStops()
+    members: set[str] = set()
+    waiting: dict[tuple[str, str], list[DelayRequested | SendBackReceived]] = {}  # by (group, or "" for the original; message)
     places: dict[tuple[str, str, bool], set[Place]] = {}
     for event in history.events:
-        before = deaths.count
-        deaths.step(event)
-        if deaths.count > before:  # affects each message that was waiting or had just been delivered
-            again.update(back)
-            again.update({("", id): tried[id] for id in delayed})
+        unclean.step(event)
         match event:
             case ConsumerJoined(consumer=consumer):
                 members.add(consumer)
             case SendAttempted(id=id):
                 tried[id] += 1
             case DelayRequested(id=id):
-                delayed.add(id)
+                waiting.setdefault(("", id), []).append(event)
             case SendBackReceived(id=id, consumer_group=of):
-                back[of, id] += 1
+                waiting.setdefault((of, id), []).append(event)
             case MessageDelivered(id=id, consumer=consumer, consumer_group=of) if consumer in members:
                 retry = event.queue[0] == RETRY + of
                 found = places.setdefault((of, id, retry), set())
                 found.add((line_of(event), event.queue_offset))
-                yield event, len(found) <= (back[of, id] + again[of, id] if retry else tried[id] + again["", id])
+                requests = waiting.get((of if retry else "", id), [])
+                stored = len(requests) if retry else tried[id]
+                yield event, len(found) <= stored + sum(extra_copies(request, unclean) for request in requests)
 
 
 @clause(
     "P-DUP-5",
-    "A member that leaves cleanly commits first, so its finished messages do not come again. This requires that the master was up and the "
-    "member still held the queue.",
+    "A member that leaves cleanly commits first, so its finished messages do not come again. This requires that it still held the queue, "
+    "the master was up, and no pause or lasting fault was active. It ends if a broker of that queue stops, or another member leaves "
+    "without such a commit.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )
@@ -263,8 +272,11 @@ def nothing_is_left_behind(history: History) -> Witnesses:
                 owed |= {
                     line: progress.reached(consumer, line) for line, who in taken.items() if who == consumer and line[1] in with_master
                 }
-            case ConsumerLeft() | NodeStopped():
-                owed.clear()
+            case ConsumerLeft():
+                owed = {line: offset for line, offset in owed.items() if line[0] != event.consumer_group}
+            case NodeStopped():
+                struck = health.faults.group_of(event.node)
+                owed = {line: offset for line, offset in owed.items() if masters[line[1]] not in struck}
             case QueuesAssigned(consumer=consumer, topic=topic):  # messages in progress come again when it gives up their queue
                 for group, number in held.get((consumer, topic), frozenset()) - event.queues:
                     line = (event.consumer_group, group, (topic, number))

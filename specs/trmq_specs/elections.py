@@ -261,7 +261,7 @@ def read_is_kept(history: History) -> Witnesses:
 @clause(
     "P-EL-6",
     "Under a vote, a majority of the brokers has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A"
-    " broker that has just lost data counts as having it.",
+    " broker that has lost data counts as having it until the group is whole. This requires faults that the group survives.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -281,8 +281,8 @@ def a_majority_has_it(history: History) -> Witnesses:
 
 @clause(
     "P-EL-7",
-    "Every member of the controller's SyncStateSet has every acknowledged record, from the moment that it is added. Under SYNC_FLUSH its"
-    " copy is durable. Exception: the member has lost data since the group was whole.",
+    "Every member of the controller's SyncStateSet has every acknowledged record, from the moment that it is added. Under SYNC_FLUSH its "
+    "copy is durable. Exception: the member has lost data since the group was whole. This requires faults that the group survives.",
     source="ref:ha-semantics#P-SSS-2",
     upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
     modes=CONTROLLER,
@@ -379,7 +379,7 @@ def the_group_heals(history: History) -> Witnesses:
 
 @clause(
     "P-EL-11",
-    "A consumer group eventually gets every message that got a success code, if the group of brokers survives all faults.",
+    "A consumer group eventually gets every message that got a success code, if the group of brokers survives the later faults.",
     source="ref:articles#consuming",
     kind="eventually",
     modes=ELECTED,
@@ -388,11 +388,10 @@ def the_group_heals(history: History) -> Witnesses:
     mutants=("a_timeout_is_a_success",),
 )
 def the_consumers_get_everything(history: History) -> Witnesses:
-    if promised_from(history) == -math.inf:
-        handled = {(one.consumer_group, one.id) for one in history.all(MessageHandled)}
-        for drained in history.all(TopicDrained):
-            for ack in history.all(SendAcknowledged):
-                yield ack, (drained.consumer_group, ack.id) in handled
+    handled = {(one.consumer_group, one.id) for one in history.all(MessageHandled)}
+    for drained in history.all(TopicDrained):
+        for ack in promised(history):
+            yield ack, (drained.consumer_group, ack.id) in handled
 
 
 # --- tables

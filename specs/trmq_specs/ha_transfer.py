@@ -32,7 +32,6 @@ from .history import (
     AckSent,
     BrokerStarted,
     History,
-    LogCorrupted,
     LogSent,
     LogSnapshot,
     NodePaused,
@@ -44,6 +43,7 @@ from .history import (
     StreamReplayed,
     TailTruncated,
 )
+from .history.faults import CORRUPTED, Faults
 
 ARTICLE = "ref:articles#master-slave"
 CONNECTION = "org.apache.rocketmq.store.ha.DefaultHAConnection"
@@ -104,7 +104,7 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
     sessions: dict[int, SlaveConnected] = {}
     served: set[int] = set()
     last: dict[str, LogSnapshot] = {}
-    corrupted = {event.node for event in history.all(LogCorrupted)}
+    faults = Faults.of(history)
     for event in history.of(BrokerStarted, SlaveConnected, LogSent, SlaveDisconnected, LogSnapshot):
         match event:
             case BrokerStarted(node=node):
@@ -119,7 +119,7 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
                 last[node] = event
                 for link in [sessions[session] for session in sorted(served)]:
                     one, other = last.get(link.master), last.get(link.slave)
-                    if corrupted.intersection((link.master, link.slave)):
+                    if any(faults.had(end, {CORRUPTED}, event.at, event.at) for end in (link.master, link.slave)):
                         continue  # replication is not to blame for corrupted bytes
                     if node in (link.master, link.slave) and one and other and one.moment == other.moment:
                         yield one, other
@@ -127,7 +127,8 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
 
 @clause(
     "P-HA-1",
-    "While a master serves a slave, the common range of their logs is equal byte for byte.",
+    "While a master serves a slave, the common range of their logs is equal byte for byte. Exception: one of the logs was corrupted on "
+    "disk, until that disk is replaced.",
     source=ARTICLE,
     mutants=("longer_slave_accepted", "slave_serves_other_bytes"),
     upstream="broken after a master lost its tail: the logs differ from there on",
@@ -164,7 +165,8 @@ def pieces_follow(history: History) -> Witnesses:
 
 @clause(
     "P-HA-3",
-    "On one connection a slave's reports never decrease and never exceed its written bytes (under SYNC_FLUSH: its durable bytes).",
+    "On one connection a slave's reports never decrease and never exceed its written bytes (under SYNC_FLUSH: its durable bytes). "
+    "Exception: a slave that speaks only Apache's protocol.",
     source=f"{CLIENT}#reportSlaveMaxOffset",
     mutants=("report_before_write", "report_before_sync"),
     upstream="holds for the page cache; the flushed offset is ignored",
@@ -213,7 +215,8 @@ def liars_are_dropped(history: History) -> Witnesses:
 
 @clause(
     "P-HA-5",
-    "With the link up and no sends, a slave catches up with its master within 10 s, or within 15 s after a reconnect.",
+    "With the link up and no sends, a slave catches up with its master within 10 s, or within 15 s after a reconnect. Exception: one of "
+    "the logs was corrupted on disk, until that disk is replaced.",
     source=CLIENT,
     kind="eventually",
     mutants=("push_stops", "no_reconnect"),
@@ -221,15 +224,17 @@ def liars_are_dropped(history: History) -> Witnesses:
     faults=("cut", "link", "kill"),
 )
 def slaves_catch_up(history: History) -> Witnesses:
-    corrupted = {event.node for event in history.all(LogCorrupted)}
+    faults = Faults.of(history)
     for event in history.all(ReplicasIdle):
-        if not corrupted.intersection(event.ends) and event.seconds >= (CATCH_UP_AGAIN_S if event.again else CATCH_UP_S):
+        corrupted = any(faults.had(node, {CORRUPTED}, event.at, event.at) for node in event.ends)
+        if not corrupted and event.seconds >= (CATCH_UP_AGAIN_S if event.again else CATCH_UP_S):
             yield event, len(set(event.ends.values())) <= 1
 
 
 @clause(
     "P-HA-6",
-    "A peer that is silent for 20 s is disconnected. Both sides send at least every 5 s, so an idle connection stays open.",
+    "A peer that is silent for 20 s is disconnected. Both sides send at least every 5 s, so an idle connection stays open. For a paused "
+    "node, these times begin again when its pause ends.",
     source="org.apache.rocketmq.store.config.MessageStoreConfig, haHousekeepingInterval",
     kind="eventually",
     mutants=("silence_is_borne", "no_heartbeat"),
@@ -269,6 +274,7 @@ def silence_ends_a_connection(history: History) -> Witnesses:
                 if last >= stopped.get(sessions[session].master, 0.0):
                     yield event, event.at - last <= HEARTBEAT_S + SLACK_S
             case NodeStopped(node=node):
+                stopped[node] = min(stopped.get(node, 0.0), event.at)  # a stop ends a pause
                 heard = {number: at for number, at in heard.items() if sessions[number].master != node}
     for session, at in heard.items():
         yield sessions[session], end - at <= SILENT_S + SLACK_S
@@ -328,7 +334,8 @@ def only_filler(data: bytes) -> bool:
 
 @clause(
     "P-HA-9",
-    "An old master that truncates its log to follow the new one saves the tail to a file. The tail never returns to its log.",
+    "An old master that truncates its log to follow the new one saves the tail to a file. The tail never returns to its log. Exception: "
+    "it is only the filler at a segment's end.",
     source="apache/rocketmq #10666; ref:design#D7",
     mutants=("tail_is_dropped", "cut_is_not_durable"),
     upstream="broken: the truncated tail is back after a power loss",
@@ -350,7 +357,8 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
 
 @clause(
     "P-HA-10",
-    "A starting slave of the group is served within 5 s, however many unidentified peers are connected to the replication port.",
+    "A starting slave of the group is served within 5 s, however many unidentified peers are connected to the replication port. "
+    "Exception: it stops or is paused first.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),

@@ -160,6 +160,8 @@ class Copies:
                 self.links.pop(event.node, None)
             elif isinstance(event, LogCorrupted):
                 self.corrupted.add(event.node)
+            elif isinstance(event, NodeStopped) and event.how == "disk":
+                self.corrupted.discard(event.node)
             elif isinstance(event, NodeStopped) and event.node in self.corrupted:  # its next start may truncate at the damage
                 faults.append((self.moment, LogCorrupted(event.node, event.at)))
 
@@ -247,12 +249,36 @@ def promise(debt: Owed, faults: Iterable[tuple[Fault, str]]) -> bool:
     return not after(debt, faults).may_be_lost
 
 
+@dataclass
+class Masters:
+    """Model: the started brokers, and the copies that a master's answer promises."""
+
+    serving: dict[str, BrokerStarted] = field(default_factory=dict)
+    unwaited: set[tuple[str, str]] = field(default_factory=set)
+    copies: Copies = field(default_factory=Copies)
+
+    def step(self, event: object) -> None:
+        match event:
+            case SlaveConnected() | AckSent():
+                self.copies.step(event)
+            case SendReceived(wait=False):
+                self.unwaited.add((event.id, event.node))
+            case BrokerStarted() | NodeStopped() | NodePaused() | NodeResumed() | LogCorrupted():
+                if isinstance(event, BrokerStarted):
+                    self.serving[event.node] = event
+                self.copies.step(event)
+
+    def promised_copies(self, told: SendAnswered, *, waited: bool) -> Owed:
+        master = self.serving[told.node]
+        slaves = [one for one in self.serving.values() if one.group == master.group and one.role == "SLAVE"]
+        return promised_copies(told, master, waited and (told.id, told.node) not in self.unwaited, slaves, self.copies.of(told))
+
+
 def owed(history: History) -> Iterator[tuple[Owed, bool]]:
     """Yields the copies of each message answered with SEND_OK after all faults, and whether the final read found it."""
     serving: dict[str, BrokerStarted] = {}
     unwaited: set[tuple[str, str]] = set()
     debts: list[Owed] = []
-    corrupted: set[str] = set()
     copies = Copies()
     for event in history.of(SlaveConnected, AckSent, SendReceived, SendAnswered, FinalRead, *get_args(Fault)):
         match event:
@@ -269,11 +295,10 @@ def owed(history: History) -> Iterator[tuple[Owed, bool]]:
             ):
                 if isinstance(event, BrokerStarted):
                     serving[node] = event
-                corrupted |= {node} if isinstance(event, LogCorrupted) else set()
                 copies.step(event)
                 for debt in debts if node in serving else ():
                     strike(debt, event, serving[node].group)
-                    if isinstance(event, NodeStopped) and node in corrupted:  # its next start may truncate at the damage
+                    if isinstance(event, NodeStopped) and node in copies.corrupted:  # its next start may truncate at the damage
                         strike(debt, LogCorrupted(node, event.at), serving[node].group)
             case FinalRead():
                 found = set(event.ids)
@@ -288,7 +313,8 @@ def outcomes(history: History) -> list[tuple[SendAnswered, bool, bool]]:
 
 @clause(
     "P-LOSS-1",
-    "A message answered with SEND_OK is readable at the end, unless later faults destroyed every copy that the answer promised.",
+    "A message answered with SEND_OK is readable at the end, unless later faults destroyed every copy that the answer promised. Each stop "
+    "of a broker with a corrupted log may destroy its copy, until its disk is replaced. Retention ends the promise.",
     source=ARTICLE,
     mutants=("ack_before_report", "report_before_write", "longer_slave_accepted", "ack_before_the_flush"),
     upstream="broken in the cases marked in ref:ha-semantics#B",

@@ -80,7 +80,8 @@ def group_windows(history: History) -> dict[str, Window]:
 
 @clause(
     "P-ONCE-1",
-    "If all brokers of a group have a window, a retry within the window adds no copy to its log, also after a restart or a failover.",
+    "If all brokers of a group have a window, a retry within the window adds no copy to its log, also after a restart or a failover. For "
+    "delayed messages, see P-DUP-4.",
     source=SOURCE,
     mutants=("window_is_not_read_from_the_log", "window_forgets_at_once"),
     upstream=NO_WINDOW,
@@ -105,7 +106,7 @@ def stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-2",
-    "A window drops no message: each answer that says stored names a record of that message in the broker's log.",
+    "A window drops no message: each answer that says stored names a record of that message in the broker's log, until that broker stops.",
     source=SOURCE,
     mutants=("window_trusts_its_hash",),
     upstream=NO_WINDOW,

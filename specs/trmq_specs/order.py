@@ -67,7 +67,7 @@ class Turn:
         match event:
             case ConsumerJoined(consumer_group=of, orderly=True):
                 self.groups.add(of)
-            case BrokerStarted(group=group):
+            case BrokerStarted(group=group, broker_id=0):
                 self.forgotten[group] = event.at + LEASE_S
             case ConsumerLeft(consumer=consumer):
                 self.hand = {line: held for line, held in self.hand.items() if held != consumer}
@@ -106,8 +106,8 @@ class Leases:
         match event:
             case BrokerStarted(node=node, group=group):
                 self.group[node] = group
-            case NodeStopped(node=node):
-                self.granted = {key: grant for key, grant in self.granted.items() if key[1] != self.group.get(node)}
+                if event.broker_id == 0:
+                    self.granted = {key: grant for key, grant in self.granted.items() if key[1] != group}
             case QueuesLocked(client=client, consumer_group=of):
                 for queue in event.queues:
                     self.granted[of, self.group[event.node], queue] = (client, event.at)
@@ -120,13 +120,15 @@ class Leases:
 
 @clause(
     "P-ORD-1",
-    "A message sent to a queue after the answer to another message gets a greater offset than that one.",
+    "A message sent to a queue after the answer to another message gets a greater offset than that one. Exceptions: in between, a machine "
+    "of that broker group failed or its master was replaced; or a broker with a window answers a retry.",
     source=TAKEN,
     mutants=("offsets_in_the_order_of_ids",),
 )
 def offsets_ascend(history: History) -> Witnesses:
     """A broker's window answers a retry with the place of the first copy, which may be earlier or in another queue."""
     has_window = {window.node for window in history.all(BrokerRemembers)}
+    group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
     retried: set[str] = set()
     last: dict[tuple[str, str, int], int] = {}
     place: dict[tuple[str, str], tuple[str, str, int]] = {}
@@ -139,8 +141,9 @@ def offsets_ascend(history: History) -> Witnesses:
                 if masters.setdefault(group, node) != node:
                     last = {key: offset for key, offset in last.items() if key[0] != group}
                 masters[group] = node
-            case NodeStopped() if event.how not in ("close", "kill"):
-                last, floor = {}, {}
+            case NodeStopped(node=node) if event.how not in ("close", "kill"):
+                last = {key: offset for key, offset in last.items() if key[0] != group_of.get(node)}
+                floor = {key: offset for key, offset in floor.items() if key[1] != group_of.get(node)}
             case SendAttempted(id=id, group=group):
                 retried |= {id} if (id, group) in place else set()
                 place[id, group] = (group, event.topic, event.queue_id)
@@ -156,7 +159,8 @@ def offsets_ascend(history: History) -> Witnesses:
 
 @clause(
     "P-ORD-2",
-    "In an orderly group no message overtakes an unfinished one, and only one member at a time handles a message of a queue.",
+    "In an orderly group no message overtakes an unfinished one, and only one member at a time handles a message of a queue. A second "
+    "member may begin once the first one's lock is 30 s old, or within 30 s after the start of the queue's master.",
     source=IN_ORDER,
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once"),
 )
@@ -171,7 +175,8 @@ def none_overtakes(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-1",
-    "A broker grants a queue's lock to no other member until the holder releases it or its 60 s have passed.",
+    "A broker grants a queue's lock to no other member until the holder releases it, its 60 s have passed, or a master of the group "
+    "starts.",
     source=LOCKS,
     mutants=("lock_not_checked",),
 )

@@ -55,7 +55,7 @@ def one_leader_per_term(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-2",
-    "A member's term and vote are durable before it sends the vote.",
+    "A member's term and vote are durable before it sends the vote, unless a later term is durable by then.",
     source="ref:ha-semantics#P-RAFT-6",
     upstream="DLedger does not fsync its vote (ref:ha#H26)",
     modes=ELECTED,

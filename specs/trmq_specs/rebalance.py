@@ -35,19 +35,19 @@ from .history import (
     ConsumerJoined,
     ConsumerLeft,
     Event,
-    FaultBegan,
+    FaultEnded,
     FaultsHealed,
     FinalRead,
     History,
     MessageDelivered,
     MessageHandled,
-    NodePaused,
     NodeResumed,
     NodeStopped,
     QueueName,
     QueuesAssigned,
     TopicCreated,
 )
+from .history.faults import Faults
 
 CLUSTERED = "ref:articles#components"
 AVERAGELY = "org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely"
@@ -66,33 +66,24 @@ class ClusterHealth:
 
     def __init__(self) -> None:
         self.serving: dict[str, BrokerStarted] = {}
-        self.still: set[str] = set()
-        self.hindered: set[str] = set()
+        self.faults = Faults()
 
     @property
     def troubled(self) -> bool:
         """Whether a fault is active, so that requests and notifications may be late."""
-        return bool(self.still or self.hindered)
+        return self.faults.calm_since == float("inf")
 
     def groups(self, *, led: bool) -> set[str]:
         """The broker groups with a running member; with `led`, with a running master."""
         return {one.group for one in self.serving.values() if one.broker_id == 0 or not led}
 
     def step(self, event: Event) -> None:
+        self.faults.step(event)
         match event:
             case BrokerStarted(node=node):
                 self.serving[node] = event
             case NodeStopped(node=node):
                 self.serving.pop(node, None)
-                self.still.discard(node)
-            case NodePaused(node=node):
-                self.still.add(node)
-            case NodeResumed(node=node):
-                self.still.discard(node)
-            case FaultBegan(node=node):
-                self.hindered.add(node)
-            case FaultsHealed():
-                self.hindered.clear()
 
 
 class MessagesInProgress:
@@ -147,7 +138,7 @@ class Membership:
                 self.disturb(event.at + missed_s(event, of in self.orderly), of)
             case QueuesAssigned(consumer_group=of) if event.consumer in self.members.get(of, ()):
                 self.members[of][event.consumer] = event.queues
-            case TopicCreated() | BrokerStarted() | NodeStopped() | NodeResumed() | FaultsHealed():
+            case TopicCreated() | BrokerStarted() | NodeStopped() | NodeResumed() | FaultEnded() | FaultsHealed():
                 self.queues |= {(event.group, id) for id in range(event.queues)} if isinstance(event, TopicCreated) else set()
                 self.disturb(event.at + RETURN_S, *self.members)
 
@@ -181,8 +172,9 @@ def shares_fit_together(history: History) -> Witnesses:
 
 @clause(
     "P-REB-2",
-    "Every queue of the topic has exactly one owner 21 s after the last join, leave or crash of a member. In an orderly group the 21 s "
-    "begin when the messages in progress are finished and the locks of dead members have expired.",
+    "While its brokers serve it, every queue has exactly one owner 21 s after the group became stable. It is stable from the last join, "
+    "leave or crash of a member; 130 s after a member fell silent; and 40 s after a new topic, a node's start or stop, or the end of a "
+    "pause or a lasting fault. An orderly group also waits for its messages in progress, and 60 s for a dead member's locks.",
     source=REBALANCE,
     kind="eventually",
     mutants=("nobody_looks_again", "the_dead_stay_members"),

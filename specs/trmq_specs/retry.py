@@ -7,6 +7,9 @@ number of retries (16), the copy becomes a dead letter and is not tried again.
 The copy keeps body, keys and UNIQ_KEY, and names the original message. If the broker does not accept the send-back, the consumer sends the
 message to the retry topic itself. If that also fails, it handles the message again locally after 5 s.
 
+A send-back is *confirmed* when the broker has answered with success, and its copy is as safe as requested. It is *in doubt* if it is not
+confirmed, or if the member or the queue's master was down or had a fault at that time or in the 40 s before.
+
 Other sources: `AbstractSendMessageProcessor#consumerSendMsgBack` and `ConsumeMessageConcurrentlyService` of Apache RocketMQ 5.4.0;
 ref:ha-semantics#P-RTY-1, #P-RTY-2; ref:client#6.
 
@@ -22,26 +25,31 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from math import inf
 
 from .clause import Witnesses, clause
-from .delivery import DEAD, RETRY, GroupQueue, RetryCopies, memberships
+from .delivery import DEAD, QUIET_S, RETRY, GroupQueue, RetryCopies, memberships
+from .duplicates import UncleanStops, extra_copies
 from .features.delay import CLOCK_S, PUNCTUAL_S, due_at
 from .history import (
+    BrokerStarted,
     ConsumerJoined,
     ConsumerLeft,
     CopyDropped,
     CopyStored,
+    Event,
     FinalRead,
     History,
     MessageDelivered,
     MessageHandled,
-    NodeStopped,
     OffsetAnswered,
     OffsetCommitted,
     QueuesAssigned,
     SendBackAnswered,
     SendBackReceived,
 )
+from .history.faults import Faults
+from .rebalance import RETURN_S
 
 NOT_LOST = "ref:articles#reliability"
 SEND_BACK = "org.apache.rocketmq.broker.processor.AbstractSendMessageProcessor#consumerSendMsgBack"
@@ -64,7 +72,42 @@ class Tries:
 
     def due(self, event: MessageDelivered) -> float | None:
         """The earliest allowed time of this delivery. None: the message was not sent back, or only as a dead letter."""
-        return min((due_at(back) for back in self.before(event) if back.level >= 0 and back.times < back.limit), default=None)
+        return min((due_at(back) for back in self.before(event) if not is_final(back)), default=None)
+
+
+class SendBacks:
+    """Model: the send-backs that no broker has confirmed, and the faults that can keep one or its answer from arriving."""
+
+    def __init__(self) -> None:
+        self.unconfirmed: dict[tuple[str, str], list[SendBackReceived]] = {}  # by (consumer group, message)
+        self.master: dict[str, str] = {}  # broker group → node
+        self.replaced: dict[str, float] = {}  # broker group → when another node became its master
+        self.faults = Faults()
+
+    def step(self, event: Event) -> None:
+        self.faults.step(event)
+        match event:
+            case BrokerStarted(broker_id=0, group=group, node=node):
+                if self.master.get(group, node) != node:
+                    self.replaced[group] = event.at
+                self.master[group] = node
+            case SendBackReceived():
+                self.unconfirmed.setdefault((event.consumer_group, event.id), []).append(event)
+            case SendBackAnswered(good=True, late=False):
+                backs = self.unconfirmed.get((event.consumer_group, event.id), [])
+                if asked := [back for back in backs if (back.client, back.node) == (event.client, event.node)]:
+                    backs.remove(asked[-1])
+
+    def in_doubt(self, member: str, copy: MessageDelivered, since: float, until: float) -> bool:
+        """Whether a send-back of this message that the member made in the period is in doubt."""
+        backs = self.unconfirmed.get((copy.consumer_group, copy.id), ())
+        unconfirmed = any(back.client == member and since <= back.at <= until for back in backs)
+        struck = any(self.faults.during({member, self.master.get(copy.group, "")}, since, until, after_s=RETURN_S))
+        return unconfirmed or struck or since <= self.replaced.get(copy.group, -inf) + RETURN_S
+
+
+def is_final(back: SendBackReceived) -> bool:
+    return back.level < 0 or back.times >= back.limit
 
 
 def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None]]:
@@ -93,7 +136,8 @@ def never_before_its_delay(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-2",
-    "If no broker accepts a send-back, the consumer handles the message again within 25 s. No commit passes it before that.",
+    "If no broker accepts a send-back, the consumer handles the message again within 25 s. No commit passes it before that. This ends "
+    "when the consumer leaves or gives up the queue, or another member takes it.",
     source=CONCURRENTLY,
     kind="eventually",
     mutants=("sendback_failure_passes_offset", "sendback_failure_is_forgotten"),
@@ -149,8 +193,8 @@ def again_from_here(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-3",
-    "After an accepted send-back the message arrives within 2 s of its due time or is a dead letter, if brokers are up and the group is "
-    "stable.",
+    "After an accepted send-back the message is a dead letter, or arrives within 2 s once it is due and its group has been stable "
+    "(P-REB-2) for 30 s. Exception: faults destroyed every copy that the answer promised (P-LOSS-1).",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
@@ -167,7 +211,7 @@ def comes_again(history: History) -> Witnesses:
                 asked[event.client, event.node, event.id] = event
             case SendBackAnswered(good=True) if (event.client, event.node, event.id) in asked:
                 back = asked[event.client, event.node, event.id]
-                if back.level >= 0 and back.times < back.limit:
+                if not is_final(back):
                     waits[event.consumer_group, event.id, back.times + 1] = due_at(back)
             case MessageDelivered(consumer_group=of) | CopyDropped(consumer_group=of) if (of, event.id, event.times) in waits:
                 due = max(waits.pop((of, event.id, event.times)), membership.since(of) + SETTLED_S)
@@ -180,52 +224,77 @@ def comes_again(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-4",
-    "After its last try a message is stored as a dead letter, with body, UNIQ_KEY and origin: at most once for each final send-back, "
-    "and perhaps not for an unconfirmed one. No later try follows, except that a member may repeat its own copy after an unconfirmed "
-    "send-back, or after any node has stopped.",
+    "After its last try a message becomes a dead letter, with body, UNIQ_KEY and origin, and no later try follows. Each confirmed final "
+    "send-back stores exactly one, as safely as a send (P-LOSS-1). An unconfirmed one stores at most one, and a stable group makes up for "
+    "it within 60 s. After a send-back in doubt, its member may repeat its own copy once, and the stored copy may still come; so may a "
+    "duplicate of an earlier try (P-DUP-3, P-DUP-4).",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )
 def dead_letters(history: History) -> Witnesses:
-    dead: dict[tuple[str, str], int] = {}
-    lying: dict[tuple[str, str], int] = {}
-    unconfirmed = Counter[tuple[str, str]]()  # the send-backs of a message that no broker has answered with success
     firsts = {copy.own: copy for copy in history.all(CopyStored)}  # a dead letter may be in another broker group than its origin
-    tries = Tries()
-    last: dict[tuple[str, str], int] = {}
-    waited: dict[tuple[str, str], int] = {}
-    handed_out: dict[tuple[str, GroupQueue, int], tuple[str, int]] = {}  # a copy -> the member that had it last, and as which try
-    crashes = 0
-    for event in history.events:
-        tries.step(event)
+    for letter in history.all(CopyStored):
+        if letter.queue[0].startswith(DEAD):
+            first = firsts.get(letter.origin)
+            yield letter, first is not None and (first.id, first.body, first.queue[0]) == (letter.id, letter.body, letter.first_topic)
+    if any(map(is_final, history.all(SendBackReceived))):
+        yield from one_letter_for_each_final_send_back(history)
+        yield from no_try_after_the_last(history)
+
+
+def one_letter_for_each_final_send_back(history: History) -> Witnesses:
+    backs = SendBacks()
+    returned = RetryCopies()
+    finals: dict[tuple[str, str], list[SendBackReceived]] = {}  # by (consumer group, message)
+    letters = Counter[tuple[str, str]]()
+    handled = {(one.consumer_group, one.id) for one in history.all(MessageHandled) if one.good}
+    for event, membership in memberships(history):
+        backs.step(event)
+        returned.step(event)
         match event:
-            case NodeStopped():
-                crashes += 1
-            case SendBackReceived(consumer_group=of):
-                waited.setdefault((of, event.id), crashes)
-                unconfirmed[of, event.id] += 1
-                if event.level < 0 or event.times >= event.limit:
-                    dead[of, event.id] = dead.get((of, event.id), 0) + 1
-                    last[of, event.id] = event.times
-            case SendBackAnswered(consumer_group=of, good=True, late=False):
-                unconfirmed[of, event.id] -= 1
-            case MessageDelivered(consumer_group=of, id=id) if event.queue[0] == RETRY + of:
-                place = (id, (of, event.group, event.queue), event.queue_offset)
-                # After a nack without a confirmation, the member hands its copy out again and counts each time (P-RTY-2). The broker may
-                # have stored a further copy all the same (P-DUP-R5). A stop may also keep a nack from reaching any broker.
-                nack_in_doubt = unconfirmed[of, id] > 0 or crashes > waited.get((of, id), crashes)
-                repeats_locally = nack_in_doubt and handed_out.get(place) == (event.consumer, event.times - 1)
-                if (of, id) in dead and not repeats_locally:
-                    # An earlier try may repeat if its offset (P-DUP-R3, P-SLV-R1) or its delivery (P-DUP-R4) was lost. It has two copies
-                    # if a member sent the message back and died before its commit, and the next member sent it back too (P-DUP-R2).
-                    may_repeat = place in handed_out or nack_in_doubt or len(tries.before(event)) > 1
-                    yield event, event.times <= last[of, id] and may_repeat
-                handed_out[place] = event.consumer, event.times
+            case SendBackReceived() if is_final(event):
+                finals.setdefault((event.consumer_group, event.id), []).append(event)
             case CopyStored(queue=(topic, _)) if topic.startswith(DEAD):
-                key = (topic.removeprefix(DEAD), event.id)
-                lying[key] = lying.get(key, 0) + 1
-                first = firsts.get(event.origin)
-                yield event, first is not None and (first.id, first.body, first.queue[0]) == (event.id, event.body, event.first_topic)
+                letters[topic.removeprefix(DEAD), event.id] += 1
             case FinalRead():
-                # A send-back that was refused, or cut short by a stop, may have stored nothing. Its member tries again (P-RTY-2).
-                yield from ((key, count - unconfirmed[key] <= lying.get(key, 0) <= count) for key, count in dead.items())
+                for key, sent in finals.items():
+                    of, id = key
+                    confirmed = len(sent) - sum(map(is_final, backs.unconfirmed[key]))
+                    can_work = bool(membership.members.get(of)) and membership.served(of)
+                    had_time = can_work and event.at - max(sent[-1].at, membership.since(of)) >= QUIET_S
+                    overdue = had_time and id in event.ids and key not in handled
+                    least = 0 if key in returned.gone else max(confirmed, int(overdue))
+                    yield key, least <= letters[key] <= len(sent)
+
+
+def no_try_after_the_last(history: History) -> Witnesses:
+    backs = SendBacks()
+    tries = Tries()
+    unclean = UncleanStops()
+    last_try: dict[tuple[str, str], int] = {}
+    handed_out: dict[tuple[str, GroupQueue, int], dict[str, MessageDelivered]] = {}  # a copy → its last delivery to each member
+    copies = Counter[tuple[str, str, int]]()  # (group, message, try) → the copies that have come
+    for event in history.events:
+        for model in (backs, tries, unclean):
+            model.step(event)
+        if isinstance(event, SendBackReceived) and is_final(event):
+            last_try[event.consumer_group, event.id] = event.times
+        if not isinstance(event, MessageDelivered) or event.queue[0] != RETRY + event.consumer_group:
+            continue
+        of, id = event.consumer_group, event.id
+        earlier = handed_out.setdefault((id, (of, event.group, event.queue), event.queue_offset), {})
+        is_new_copy = not earlier
+        copies[of, id, event.times] += is_new_copy
+        before = earlier.get(event.consumer)
+        earlier[event.consumer] = event
+        if (of, id) not in last_try:
+            continue
+        if before is not None and event.times == before.times + 1 and backs.in_doubt(event.consumer, event, before.at, event.at):
+            continue  # the member hands its copy out again, and counts each time (P-RTY-2)
+        yield event, event.times <= last_try[of, id]
+        if is_new_copy:  # P-DUP-3 judges the return of a known copy
+            causes = tries.before(event)
+            allowed = sum(1 + extra_copies(back, unclean) for back in causes)
+            # An only copy comes after the dead letter if its member doubted the send-back, and went on with the tries itself.
+            overtaken = any(backs.in_doubt(back.client, event, back.at, back.at + LOCALLY_S) for back in causes)
+            yield event, copies[of, id, event.times] <= allowed and (allowed > 1 or overtaken)

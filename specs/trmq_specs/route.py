@@ -21,26 +21,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from .clause import PAIRS, Witnesses, clause
+from .clause import PAIRS, Witnesses, clause, once_per_history
 from .history import (
     LATE,
     BrokerLinkLost,
     BrokerRegistered,
     BrokerStarted,
     BrokerUnregistered,
-    Event,
-    FaultBegan,
-    FaultsHealed,
     History,
     NameServerStarted,
-    NodePaused,
-    NodeResumed,
     NodeStopped,
     RouteSeen,
     SendAnswered,
     SendFinished,
+    TopicCreated,
     TopicDeleted,
 )
+from .history.faults import Faults
 
 ALIVE = "ref:articles#components"
 WHOLE = "ref:articles#components"
@@ -94,27 +91,6 @@ class Registrations:
         return any(holder.address == address and self.held(holder, now, grace) for holder in holders)
 
 
-class FaultFreeTime:
-    """Model: the time since which no process is paused and no link is faulty. It is infinite while such a fault lasts."""
-
-    def __init__(self) -> None:
-        self.stopped: set[str] = set()
-        self.hindered = False
-        self.since = 0.0
-
-    def step(self, event: Event) -> None:
-        match event:
-            case NodePaused(node=node, at=at):
-                self.stopped.add(node)
-            case NodeResumed(node=node, at=at) | NodeStopped(node=node, at=at) if node in self.stopped:
-                self.stopped.discard(node)
-            case FaultBegan(at=at) | FaultsHealed(at=at):
-                self.hindered = isinstance(event, FaultBegan)
-            case _:
-                return
-        self.since = float("inf") if self.stopped or self.hindered else at
-
-
 def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
     """Yields each route with the registrations at its name server."""
     servers: dict[str, Registrations] = {}
@@ -129,7 +105,8 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
 
 @clause(
     "P-RT-1",
-    "A route names only addresses that are registered now, and no address under two ids.",
+    "A route names only addresses that are registered now, within the times of P-RT-2, and no address under two ids. A slave may stand in "
+    "for a missing master. A registration whose connection ends at once may leave the earlier one in place.",
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )
@@ -144,7 +121,8 @@ def routes_name_the_registered(history: History) -> Witnesses:
 
 @clause(
     "P-RT-2",
-    "A broker leaves the routes within 5 s after its connection ends. A silent broker leaves within its timeout plus 5 s.",
+    "A broker leaves the routes within 5 s after its connection ends. A silent broker leaves within its timeout plus 5 s. Exception: its "
+    "earlier registration is still in place (P-RT-1).",
     source=ALIVE,
     kind="eventually",
     mutants=("lost_links_stay", "nobody_expires"),
@@ -176,16 +154,17 @@ def the_older_does_not_replace(history: History) -> Witnesses:
 
 @clause(
     "P-RT-4",
-    "Within 1 s a name server's route lists every registered member of each group that has a master, independently of other name servers.",
+    "Within 1 s a name server's route lists every registered member of each group that has a master, independently of other name servers. "
+    "This covers a topic that was listed under that master. It excludes one that was deleted there, or whose master has lost its disk, "
+    "until 65 s after it is created again.",
     source=WHOLE,
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),
 )
 def routes_are_whole(history: History) -> Witnesses:
     having: dict[tuple[str, str], str] = {}  # (topic, group) → the master when a route last listed the topic there
-    losses = disks_lost(history)
     for event, names in routes(history):
-        emptied = {group for at, group in losses if at <= event.at} | deleted(history, event)
+        emptied = may_lack_the_topic(history, event)
         for group in event.brokers:
             if (group, 0) in names.live:
                 having[event.topic, group] = names.live[group, 0].address
@@ -197,20 +176,35 @@ def routes_are_whole(history: History) -> Witnesses:
                 yield (event, one), event.brokers.get(group, {}).get(id) == one.address
 
 
-def deleted(history: History, seen: RouteSeen) -> set[str]:
-    """The groups at which the route's topic was deleted earlier. It may have been created again at an unknown time."""
-    return {event.group for event in history.all(TopicDeleted) if event.topic == seen.topic and event.began <= seen.at}
+def may_lack_the_topic(history: History, seen: RouteSeen) -> set[str]:
+    """The groups that have dropped the route's topic, unless it was created there again and has had time to reach all members."""
+    deletions = [(event.began, event.group) for event in history.all(TopicDeleted) if event.topic == seen.topic]
+    created = {event.group: event.at for event in history.all(TopicCreated) if event.topic == seen.topic and event.at + COPIED_S < seen.at}
+    return {group for at, group in (*deletions, *emptied_masters(history)) if created.get(group, at) <= at <= seen.at}
 
 
-def disks_lost(history: History) -> list[tuple[float, str]]:
-    """(time, group) of each lost disk. The broker returns without topics, but a name server may list them for a while."""
-    groups = {event.node: event.group for event in history.all(BrokerStarted)}
-    return [(event.at, groups[event.node]) for event in history.all(NodeStopped) if event.how == "disk" and event.node in groups]
+@once_per_history
+def emptied_masters(history: History) -> list[tuple[float, str]]:
+    """(time, group) at which a master lost its disk, or a broker first became the master after such a loss."""
+    found: list[tuple[float, str]] = []
+    started: dict[str, BrokerStarted] = {}
+    wiped: set[str] = set()
+    for event in history.of(BrokerStarted, NodeStopped):
+        assert isinstance(event, BrokerStarted | NodeStopped)
+        if isinstance(event, BrokerStarted):
+            started[event.node] = event
+        elif event.how == "disk" and event.node in started:
+            wiped.add(event.node)
+        if event.node in wiped and started[event.node].broker_id == 0:
+            wiped.remove(event.node)
+            found.append((event.at, started[event.node].group))
+    return found
 
 
 @clause(
     "P-RT-5",
-    "A broker registers with every name server, and again within 10 s with one that lost its tables.",
+    "A broker registers with every name server, and again within 10 s with one that lost its tables. The time begins when no pause or "
+    "lasting fault is left. This covers the topics of P-RT-4.",
     source=ALL,
     kind="eventually",
     mutants=("registers_at_one_only", "registers_once"),
@@ -222,10 +216,9 @@ def every_name_server_is_told(history: History) -> Witnesses:
     links: dict[str, tuple[str, int, str]] = {}
     nodes: dict[str, tuple[str, int]] = {}
     having: dict[tuple[str, str], str] = {}  # (topic, group) → the master when a route last listed the topic there
-    losses = disks_lost(history)
-    calm = FaultFreeTime()
+    faults = Faults()
     for event in history.events:
-        calm.step(event)
+        faults.step(event)
         match event:
             case NameServerStarted(server=server):
                 up[server] = event.at
@@ -244,18 +237,19 @@ def every_name_server_is_told(history: History) -> Witnesses:
             case BrokerLinkLost(server=server, link=link) if server in up and link in links:
                 since.pop(links[link], None)
             case RouteSeen(server=server) if server in up:
-                emptied = {group for at, group in losses if at <= event.at} | deleted(history, event)
+                emptied = may_lack_the_topic(history, event)
                 masters = {group: address for group, id, address in since if id == 0}
                 having.update(((event.topic, group), masters[group]) for group in event.brokers if group in masters)
                 led = {group for group, address in masters.items() if having.get((event.topic, group)) == address} - emptied
                 for (group, id, address), at in since.items():
-                    if group in led and event.at - max(at, up[server], calm.since) >= AGAIN_S:
+                    if group in led and event.at - max(at, up[server], faults.calm_since) >= AGAIN_S:
                         yield (event, group, id), event.brokers.get(group, {}).get(id) == address
 
 
 @clause(
     "P-RT-6",
-    "Sends succeed while one of several name servers is up, also for a producer that starts during that time.",
+    "Sends succeed while one of several name servers is up, also for a producer that starts during that time. This requires a master, a "
+    "send without a fixed queue, and no pause or lasting fault.",
     source=SOME_DOWN,
     kind="eventually",
     mutants=("one_name_server_is_asked",),
@@ -266,9 +260,9 @@ def one_name_server_is_enough(history: History) -> Witnesses:
     known: set[str] = set()
     down: set[str] = set()
     masters: set[str] = set()
-    calm = FaultFreeTime()
+    faults = Faults()
     for event in history.events:
-        calm.step(event)
+        faults.step(event)
         if isinstance(event, NameServerStarted):
             known.add(event.server)
             down.discard(event.server)
@@ -278,13 +272,14 @@ def one_name_server_is_enough(history: History) -> Witnesses:
             masters.discard(event.node)
         elif isinstance(event, BrokerStarted) and event.broker_id == 0:
             masters.add(event.node)
-        elif isinstance(event, SendFinished) and calm.since <= event.at and down and known - down and masters and not event.chosen:
+        elif isinstance(event, SendFinished) and faults.calm_since <= event.at and down and known - down and masters and not event.chosen:
             yield event, event.status not in ("FAILED", "UNKNOWN")
 
 
 @clause(
     "P-RT-7",
-    "Of two masters of one group, the later one stays. The other stops accepting messages within 10 s after it can learn of this.",
+    "Of two masters of one group, the later one stays. The other stops accepting messages within 10 s, once no pause or lasting fault is "
+    "left.",
     source="org.apache.rocketmq.remoting.protocol.DataVersion#stateVersion; ref:design#D7",
     kind="eventually",
     mutants=("replaced_masters_go_on", "a_new_master_looks_like_the_old"),
@@ -294,27 +289,25 @@ def one_name_server_is_enough(history: History) -> Witnesses:
 )
 def the_older_master_gives_way(history: History) -> Witnesses:
     masters: dict[str, BrokerStarted] = {}  # node → its start as a master
-    hindered: set[str] = set()
-    since = 0.0
+    faults = Faults()
     for event in history.events:
+        faults.step(event)
         match event:
             case BrokerStarted(node=node) | NodeStopped(node=node):
                 masters.pop(node, None)
                 if isinstance(event, BrokerStarted) and event.broker_id == 0:
                     masters[node] = event
-            case FaultBegan(node=node) | NodePaused(node=node):
-                hindered.add(node)
-            case FaultsHealed() | NodeResumed():
-                hindered, since = (set() if isinstance(event, FaultsHealed) else hindered - {event.node}), event.at
-            case SendAnswered(node=node, status=status) if node in masters and not hindered:
+            case SendAnswered(node=node, status=status) if node in masters and faults.calm_since <= event.at:
                 later = [one.at for one in masters.values() if one.group == masters[node].group and one.at > masters[node].at]
                 if later:
-                    yield event, status not in {"OK", *LATE} or event.at - max(since, *later) <= GIVES_WAY_S
+                    yield event, status not in {"OK", *LATE} or event.at - max(faults.calm_since, *later) <= GIVES_WAY_S
 
 
 @clause(
     "P-RT-8",
-    "A master that started while its group had no other master is in the routes after 200 s, whichever broker was the master before.",
+    "A master that started while its group had no other master is in the routes after 200 s, whichever broker was the master before. The "
+    "time begins again after a pause, a lasting fault or a name server's start. This covers a topic that was listed 65 s before the "
+    "master's start, unless P-RT-4 excludes it.",
     source=f"{MANAGER}#registerBroker; ref:design#D7",
     kind="eventually",
     mutants=("masters_give_way_for_good",),
@@ -325,16 +318,15 @@ def a_lone_master_is_found(history: History) -> Witnesses:
     masters: dict[str, BrokerStarted] = {}  # node → its start as a master
     alone: dict[str, float] = {}  # group → the start of its only master
     known: dict[tuple[str, str], float] = {}  # (topic, group) → when a route first listed them
-    losses = disks_lost(history)
-    calm = 0.0
+    faults = Faults()
+    names_started = 0.0
     for event in history.events:
+        faults.step(event)
         match event:
-            case FaultBegan() | NodePaused():
-                calm = float("inf")
-            case FaultsHealed() | NodeResumed() | NameServerStarted():
-                calm = event.at
+            case NameServerStarted():
+                names_started = event.at
             case TopicDeleted():
-                known.clear()
+                known.pop((event.topic, event.group), None)
             case BrokerStarted(node=node) | NodeStopped(node=node):
                 before = masters.pop(node, None)
                 if before is not None:
@@ -348,7 +340,8 @@ def a_lone_master_is_found(history: History) -> Witnesses:
             case RouteSeen(topic=topic):
                 for group in event.brokers:
                     known.setdefault((topic, group), event.at)
-                emptied = {group for at, group in losses if at <= event.at} | deleted(history, event)
+                emptied = may_lack_the_topic(history, event)
+                calm = max(names_started, faults.calm_since)
                 for group, at in alone.items():
                     if event.at - max(at, calm) >= BACK_S and known.get((topic, group), at) + COPIED_S < at and group not in emptied:
                         yield (event, group), 0 in event.brokers.get(group, {})

@@ -22,22 +22,17 @@ Other sources: these two classes of Apache RocketMQ 5.4.0; ref:client#3.
 from __future__ import annotations
 
 from collections.abc import Iterator, Set
+from math import inf
 
 from .clause import Witnesses, clause
-from .history import (
-    BrokerStarted,
-    FaultBegan,
-    FaultsHealed,
-    History,
-    NodePaused,
-    NodeResumed,
-    NodeStopped,
-    ProducerStays,
-    SendAttempted,
-    SendFinished,
-)
+from .history import BrokerStarted, History, NodeStopped, ProducerStays, SendAttempted, SendFinished
+from .history.faults import Faults
 
 OTHERS = "ref:articles#sending"
+UNLISTED_S = 160.0
+"""A name server drops a silent broker within 125 s, and a producer asks for its route every 30 s."""
+HEARTBEAT_S = 35.0
+"""A producer's next heartbeat shows that a connection has not survived a power cut."""
 
 
 class Choice:
@@ -62,6 +57,24 @@ class Choice:
         self.tried.setdefault(event.id, set()).add(event.group)
 
 
+class Silences:
+    """Model: until when a send may wait in vain at each master, because nothing has told the producer that its connection is dead."""
+
+    def __init__(self) -> None:
+        self.until: dict[str, float] = {}
+        self.noticed: dict[str, float] = {}  # node → when producers have replaced their dead connections to it
+
+    def stopped(self, event: NodeStopped) -> None:
+        if event.how not in ("close", "kill") or event.at < self.noticed.get(event.node, -inf):
+            self.until[event.node] = event.at + UNLISTED_S
+            self.noticed[event.node] = inf
+
+    def started(self, event: BrokerStarted) -> None:
+        if event.node in self.until:
+            self.until[event.node] = min(self.until[event.node], event.at)
+            self.noticed[event.node] = min(self.noticed[event.node], event.at + HEARTBEAT_S)
+
+
 def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
     """Yields each attempt for which the producer chose the queue, with the earlier attempts. A retry in the group is no choice."""
     choice, staying = Choice(), {event.producer for event in history.all(ProducerStays)}
@@ -73,7 +86,8 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
 
 @clause(
     "P-Q-1",
-    "A producer uses the writable queues in turn. After a failure it takes another broker, if one is not known to be bad.",
+    "A producer uses the writable queues in turn. After a failure it takes another broker, if one is not known to be bad. That excludes a "
+    "send to a named queue, and a retry that stays in its group (P-ONCE-3).",
     source=OTHERS,
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
@@ -85,7 +99,8 @@ def another_broker_after_a_failure(history: History) -> Witnesses:
 
 @clause(
     "P-Q-2",
-    "A broker known to be unreachable (or slow, if that is enabled) is not the first choice while another broker is good.",
+    "A broker known to be unreachable (or slow, if that is enabled) is not the first choice while another broker is good. That excludes a "
+    "send that had to wait before its first attempt.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("bad_ones_first",),
     modes=("masters",),
@@ -102,8 +117,9 @@ def bad_ones_wait(history: History) -> Witnesses:
 
 @clause(
     "P-Q-3",
-    "If one master is stopped or killed and another group's master is healthy, a send without a fixed queue succeeds. "
-    "A master that has ever fallen silent counts as neither, and a producer that stays with its group may get an unknown outcome.",
+    "If one master is stopped or killed and another group's master runs, a send without a fixed queue succeeds, unless it meets a pause, "
+    "a lasting fault or a silent master. A master is silent after its machine fails, or if it stops within 35 s of its return from that: "
+    "until it starts, and for at most 160 s. A producer that stays with its group may get an unknown outcome.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),
@@ -112,33 +128,25 @@ def bad_ones_wait(history: History) -> Witnesses:
     mutants=("sends_once", "gives_up_without_trying"),
 )
 def sends_get_through(history: History) -> Witnesses:
-    """Counts no master that has once fallen silent, as stopped or as healthy. A producer may keep a dead connection from before that."""
     staying = {event.producer for event in history.all(ProducerStays)}
     stays = {attempt.id for attempt in history.all(SendAttempted) if attempt.producer in staying}  # P-ONCE-3
     masters: dict[str, str] = {}
     down: set[str] = set()
-    fell_silent: set[str] = set()
     without = 0.0  # until then there was no master at all
-    troubles: set[str] = set()
-    calm = 0.0  # since then the running nodes have had no other fault
-    for event in history.of(NodePaused, FaultBegan, NodeResumed, FaultsHealed, BrokerStarted, NodeStopped, SendFinished):
-        if isinstance(event, (NodePaused, FaultBegan)):
-            troubles.add(event.node if isinstance(event, NodePaused) else "")
-        elif isinstance(event, (NodeResumed, FaultsHealed)):
-            troubles.discard(event.node if isinstance(event, NodeResumed) else "")
-            calm = event.at
-        if isinstance(event, BrokerStarted) and event.broker_id == 0:
-            without = without if masters else event.at
-            masters[event.node] = event.group
-            down.discard(event.group)
+    faults = Faults()
+    silences = Silences()
+    for event in history.events:
+        faults.step(event)
+        if isinstance(event, BrokerStarted):
+            silences.started(event)
+            if event.broker_id == 0:
+                without = without if masters else event.at
+                masters[event.node] = event.group
+                down.discard(event.group)
         elif isinstance(event, NodeStopped) and event.node in masters:
-            group = masters.pop(event.node)
-            if event.how in ("close", "kill") and event.node not in fell_silent:
-                down.add(group)
-            else:
-                fell_silent.add(event.node)
-                without = float("inf")  # a send to a silent machine uses up its whole timeout
+            silences.stopped(event)
+            down.add(masters.pop(event.node))
         elif isinstance(event, SendFinished) and not event.chosen:
-            healthy = masters.keys() - fell_silent
-            if down and healthy and not troubles and event.began > max(without, calm):
+            undisturbed = event.began > max(without, faults.calm_since, *silences.until.values())
+            if down and masters and undisturbed:
                 yield event, event.status not in ("FAILED", "UNKNOWN") or (event.status == "UNKNOWN" and event.id in stays)

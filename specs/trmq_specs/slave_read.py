@@ -71,7 +71,8 @@ class Place:
 
 @clause(
     "P-SLV-1",
-    "A slave serves records that equal the master's byte for byte, and never announces more than it has.",
+    "A slave serves records that equal the master's byte for byte, and never announces more than it has. This holds from its first "
+    "connection to a master after its start.",
     source=READ_ONLY,
     mutants=("slave_serves_other_bytes",),
     upstream="broken where the logs differ (P-HA-1)",
@@ -176,7 +177,9 @@ def slaves_do_not_correct(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-6",
-    "If the master is dead, a consumer gets messages from the slave within one route refresh.",
+    "If the master is dead, a consumer gets messages from the slave within one route refresh. An empty answer may take 15 s more. This "
+    "requires a slave that is neither stopped nor paused meanwhile, and a consumer that has read from the group and has released no lock "
+    "there since.",
     source=SWITCHED,
     kind="eventually",
     mutants=("slave_refuses_pulls",),
@@ -199,6 +202,7 @@ def consumers_go_on(history: History) -> Witnesses:
                     yield event, event.at - died.pop(group).at <= GOES_ON_S
             case NodeStopped(node=node) if node in serving:
                 gone = serving.pop(node)
+                stopped.discard(node)
                 died.pop(gone.group, None)  # no member is left, or the master died again
                 awake = [s for s in serving.values() if s.group == gone.group and s.node not in stopped]
                 if gone.broker_id == MASTER and awake and readers.get(gone.group):
@@ -225,7 +229,8 @@ def consumers_go_on(history: History) -> Witnesses:
 
 @clause(
     "P-META-1",
-    "A connected slave shows a change in its master's tables (topics, groups, offsets) within 65 s.",
+    "A connected slave shows a change in its master's tables (topics, groups, offsets) within 65 s. The time begins again when the slave "
+    "restarts.",
     source=SYNC,
     kind="eventually",
     mutants=("tables_are_not_copied",),
@@ -249,7 +254,7 @@ def tables_arrive(history: History) -> Witnesses:
 
 @clause(
     "P-META-2",
-    "A slave's topic table never lacks an entry that the slave has shown before and that its master still has.",
+    "A slave's topic table never lacks an entry that the slave has shown since its start and that its master still has.",
     source=SYNC,
     mutants=("table_is_emptied_first",),
     upstream="broken: it empties the table and then fills it",

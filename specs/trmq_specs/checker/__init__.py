@@ -72,38 +72,43 @@ def rule(name: str) -> Check:
 
 clause(
     "P-HIS-2",
-    "The queue and offset that SEND_OK named hold that message, and no other answer named the same position.",
+    "The queue and offset that SEND_OK named hold that message, and no other answer named the same position. Exception: later faults may "
+    "have destroyed the master's copy (P-LOSS-1).",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))
 clause(
     "P-HIS-3",
-    "Every stored or delivered message was sent before, and its producer did not get a definite failure.",
+    "Every stored or delivered message was sent before, and its producer did not get a definite failure. Exception: an unknown id in a "
+    "broker group whose log was corrupted on disk.",
     source="ref:ha-semantics#P-SEND-1, #D",
     mutants=("slave_renames",),
 )(rule("H3"))
 clause(
     "P-HIS-5",
-    "A message that was read at an offset stays there, unless later faults may have destroyed it.",
+    "A message that was read at an offset stays there, unless later faults may have destroyed it, or corruption has altered its id.",
     source="ref:ha-semantics#P-LOG-3",
     mutants=("slave_renames",),
 )(rule("H5"))
 clause(
     "P-HIS-6",
-    "The offsets of a queue have no gaps in any log, and a consumer group skips none.",
+    "The offsets of a queue have no gaps in any log, and a consumer group skips none. Consumers may skip records in a broker group whose "
+    "log was corrupted on disk.",
     source="ref:ha-semantics#P-LOG-4, #P-ALO-2",
     mutants=("switch_skips",),
 )(rule("H6"))
 clause(
     "P-HIS-7",
-    "A message sent to a queue after the answer to another message is stored and delivered after that one. A "
-    "member may retry a failed message out of order.",
+    "A message sent to a queue after the answer to another message is stored and delivered after that one. A member may retry a failed "
+    "message out of order. An offset may be used again if faults may have destroyed its message.",
     source="ref:ha-semantics#P-ORD-1, #P-ORD-3, #P-RTY-2",
     mutants=("given_in_reverse",),
 )(rule("H7"))
 clause(
     "P-HIS-8",
-    "A group eventually gets every stored message. It gets a message again only after a fault, a rebalance or a lost commit.",
+    "A group eventually gets every stored message, unless the log was corrupted or the group got a lost message at that offset. It gets a "
+    "committed message again only after a rebalance or a fault of that broker group since the commit, or if a broker gave the member an "
+    "older offset.",
     source="ref:ha-semantics#P-ALO-1, #P-DUP-1",
     mutants=("switch_skips",),
     kind="eventually",

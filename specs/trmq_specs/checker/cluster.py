@@ -22,8 +22,7 @@ class Cluster:
         self.faults: dict[str, list[tuple[Fault, str]]] = {}
         self.fault_count = 0
         self.takeovers: set[Fault] = set()  # the starts by which another member became its group's master
-        self.corrupted: set[str] = set()
-        self.corrupted_groups: set[str] = set()
+        self.corrupted_groups: set[str] = set()  # slaves may copy the damage, so it stays while the group has its log
         self.sessions: dict[int, SlaveConnected] = {}
         self.served: set[int] = set()
         self.copies = Copies()
@@ -33,9 +32,8 @@ class Cluster:
         self.faults.setdefault(group, []).append((event, group))
         self.copies.step(event)
         if isinstance(event, LogCorrupted):
-            self.corrupted.add(event.node)
             self.corrupted_groups.add(group)
-        elif isinstance(event, NodeStopped) and event.node in self.corrupted:  # its next start may truncate at the damage
+        elif isinstance(event, NodeStopped) and event.node in self.copies.corrupted:  # its next start may truncate at the damage
             self.faults[group].append((LogCorrupted(event.node, event.at), group))
             self.corrupted_groups.add(group)
         self.fault_count += 1

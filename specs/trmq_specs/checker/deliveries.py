@@ -37,7 +37,7 @@ class Deliveries:
 
     def delivered(self, event: MessageDelivered) -> None:
         queue, offset, who = self.cluster.queues[event.group, event.queue], event.queue_offset, event.consumer_group
-        self.reads.check_sent(event.id, "delivered to {} from {} offset {}", event.consumer, queue, offset)
+        self.reads.check_sent(event.id, event.group, "delivered to {} from {} offset {}", event.consumer, queue, offset)
         self.had.setdefault(who, set()).add(event.id)
         self.reads.check_stable(queue, offset, event.id, self.pulled_before(event))
         line = queue.lines.get(who)

@@ -27,11 +27,12 @@ class Reads:
         self.snapshots: dict[str, LogSnapshot] = {}
         self.found_at_end: FinalRead | None = None
 
-    def check_sent(self, id: str, where: str, *place: object) -> None:
-        """Checks that a message was sent. `where` is a format string for `place`."""
+    def check_sent(self, id: str, group: str | None, where: str, *place: object) -> None:
+        """Checks that a message of this broker group (None: of any) was sent. `where` is a format string for `place`."""
         self.shown.add(id)
         self.witnesses["H3"] += 1
-        if id not in self.sends.attempts and not self.cluster.corrupted_groups:  # a record's CRC covers its body, not its id
+        corrupted = bool(self.cluster.corrupted_groups) if group is None else group in self.cluster.corrupted_groups
+        if id not in self.sends.attempts and not corrupted:  # a record's CRC covers its body, not its id
             self.report.add("H3", f"{id}, {where.format(*place)}, was never sent before")
 
     def check_stable(self, queue: Queue, offset: int, id: str, since: int | None = None) -> None:
@@ -60,13 +61,13 @@ class Reads:
         queue = self.cluster.queues[event.group, event.queue]
         queue.start, queue.final = event.start, dict(enumerate(event.ids, event.start))
         for offset, id in queue.final.items():
-            self.check_sent(id, "read from {} offset {}", queue, offset)
+            self.check_sent(id, event.group, "read from {} offset {}", queue, offset)
             self.check_stable(queue, offset, id)
 
     def final_read(self, event: FinalRead) -> None:
         self.found_at_end = event
         for id in event.ids:
-            self.check_sent(id, "read at the end")
+            self.check_sent(id, None, "read at the end")
 
     def log_snapshot(self, event: LogSnapshot) -> None:
         self.snapshots[event.node] = event
@@ -79,7 +80,7 @@ class Reads:
         self.witnesses["H6"] += len(event.records)
         for record in event.records:
             if not record.queue[0].startswith(SYSTEM_TOPICS):
-                self.check_sent(record.id, "stored by {} at byte {}", event.node, record.phy_offset)
+                self.check_sent(record.id, event.group, "stored by {} at byte {}", event.node, record.phy_offset)
                 copies[record.id] += 1
             expected = ends.get(record.queue, record.queue_offset)
             if record.queue_offset != expected:
@@ -92,7 +93,7 @@ class Reads:
         for link in [self.cluster.sessions[session] for session in sorted(self.cluster.served)]:
             one, other = self.snapshots.get(link.master), self.snapshots.get(link.slave)
             if event.node in (link.master, link.slave) and one and other and one.moment == other.moment:
-                if self.cluster.corrupted.intersection((link.master, link.slave)):
+                if self.cluster.copies.corrupted.intersection((link.master, link.slave)):
                     continue  # replication is not to blame for corrupted bytes
                 self.witnesses["H10"] += 1
                 if not agree(one, other):

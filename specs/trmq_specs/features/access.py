@@ -132,7 +132,8 @@ def no_forgery(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-2",
-    "After a user's right to send was taken away and that was confirmed, every later master refuses its sends, and no consumer gets them.",
+    "After a user's right to send was taken away and that was confirmed, every later master refuses its sends, and no consumer gets them. "
+    "This holds until the next change of that user begins.",
     source=POLICIES,
     mutants=("changed_user_stays_cached", "users_are_not_written"),
     upstream="each broker has its own users, so a new master may have other ones",
@@ -146,7 +147,8 @@ def revoked_stays_revoked(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-3",
-    "After a user's right to send was given and that was confirmed, no later master refuses its sends with NO_PERMISSION.",
+    "After a user's right to send was given and that was confirmed, no later master refuses its sends with NO_PERMISSION. This holds "
+    "until the next change of that user begins.",
     source=POLICIES,
     mutants=("users_are_not_replicated",),
     upstream="each broker has its own users, so a new master may have other ones",
@@ -171,7 +173,8 @@ def passwords_stay_secret(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-5",
-    "After a user's right to consume was taken away and that was confirmed, it gets no later message, also not by a pull that was held.",
+    "After a user's right to consume was taken away and that was confirmed, it gets no later message, also not by a pull that was held. "
+    "This holds until the next change of that user begins.",
     source=POLICIES,
     mutants=("held_pull_outlives_its_right",),
     upstream="a held pull is not checked again",

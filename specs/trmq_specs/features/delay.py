@@ -14,7 +14,7 @@ Other sources: `ScheduleMessageService`; ref:ha-semantics#P-DLY-1 to #P-DLY-3; r
 - An order between messages of different levels.
 - That a message which became due while its broker was down arrives before the consumers have found the broker again.
 - That no message arrives twice after a crash (P-DUP-R4).
-- The delay of a message that waits across a power cut, if the next master can ask only wrong clocks.
+- The delay of a message that waits across a power cut, if most wall clocks of its broker group are wrong.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from trmq_specs.history import (
     DelayRequested,
     Event,
     FaultBegan,
+    FaultEnded,
     FaultsHealed,
     FinalRead,
     History,
@@ -40,6 +41,7 @@ from trmq_specs.history import (
     SendAnswered,
     SendBackReceived,
 )
+from trmq_specs.history.faults import Faults
 from trmq_specs.loss import owed
 from trmq_specs.rebalance import ClusterHealth
 
@@ -49,9 +51,22 @@ LEVELS_S = (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200,
 FIRST_RETRY = 3
 PUNCTUAL_S, FINDS_S = 2.0, 45.0
 """The allowed lateness, and the time that consumers need to find a restarted broker or to take over queues."""
-DISTURBANCES = (ConsumerJoined, ConsumerLeft, QueuesAssigned, BrokerStarted, NodeStopped, NodePaused, NodeResumed, FaultBegan, FaultsHealed)
+DISTURBANCES = (
+    ConsumerJoined,
+    ConsumerLeft,
+    QueuesAssigned,
+    BrokerStarted,
+    NodeStopped,
+    NodePaused,
+    NodeResumed,
+    FaultBegan,
+    FaultEnded,
+    FaultsHealed,
+)
 CLOCK_S = 0.002
 """Wall clocks count milliseconds."""
+RECORDED_S = 70.0
+"""In this time a master saves its progress, and its slaves copy it (P-META-1)."""
 
 
 def delay_s(level: int) -> float:
@@ -63,6 +78,12 @@ def due_at(event: SendBackReceived) -> float:
     return event.at if event.level < 0 else event.at + delay_s(event.level or FIRST_RETRY + event.times)
 
 
+def delivery_is_recorded(request: DelayRequested | SendBackReceived, faults: Faults, now: float) -> bool:
+    """Whether each broker of the group must know by now that the waiting copy was delivered."""
+    due = due_at(request) if isinstance(request, SendBackReceived) else request.at + delay_s(request.level)
+    return faults.longest_calm_s(faults.group_of(request.node), due, now) > RECORDED_S
+
+
 class DelayedMessages:
     """Model: the due time of each delayed message, and the time since which nothing blocks delivery."""
 
@@ -70,29 +91,16 @@ class DelayedMessages:
         self.due: dict[str, float] = {}
         self.smooth = 0.0
         self.health = ClusterHealth()
-        self.wrong_clock: set[str] = set()  # nodes whose wall clock is wrong
-        self.stamped: dict[str, str] = {}  # message → the node that stored it under a wrong time
-        self.doubtful: set[str] = set()  # those whose node has restarted since, and so knows only the wrong time
+        self.requested: dict[str, DelayRequested] = {}
 
     def step(self, event: Event) -> None:
         self.health.step(event)
-        self.clocks(event)
         match event:
             case DelayRequested(id=id):
                 self.due.setdefault(id, event.at + delay_s(event.level))
-                if event.node in self.wrong_clock:
-                    self.stamped[id] = event.node
+                self.requested.setdefault(id, event)
             case _ if isinstance(event, DISTURBANCES):
                 self.smooth = float("inf") if self.health.troubled else event.at + FINDS_S
-
-    def clocks(self, event: Event) -> None:
-        match event:
-            case FaultBegan(why="jump"):
-                self.wrong_clock.add(event.node)
-            case FaultsHealed():
-                self.wrong_clock.clear()
-            case NodeStopped(node=node):
-                self.doubtful |= {id for id, by in self.stamped.items() if by == node}
 
 
 def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessages]]:
@@ -109,21 +117,23 @@ def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessag
 
 @clause(
     "P-DLY-1",
-    "No consumer gets a delayed message before its delay has passed, even if clocks jump. Exception: the broker stored it under a wrong "
-    "time and has restarted since.",
+    "No consumer gets a delayed message before its delay has passed, even if clocks jump. Exception: it waited across a reboot with wrong "
+    "clocks in its broker group (P-TMR-1).",
     source=SCHEDULE,
     mutants=("delay_too_early",),
     upstream="after the clock was set back it delivers at once",
 )
 def never_early(history: History) -> Witnesses:
     for event, waiting in arrivals(history):
-        yield event, event.id in waiting.doubtful or event.at >= waiting.due[event.id] - CLOCK_S
+        request = waiting.requested[event.id]
+        if not waiting.health.faults.may_have_lost_the_time(request.at, event.at, request.node):
+            yield event, event.at >= waiting.due[event.id] - CLOCK_S
 
 
 @clause(
     "P-DLY-2",
-    "A delayed message arrives within 2 s of its time if its broker is up and its consumers are stable. Otherwise it may take until 45 s "
-    "after they are.",
+    "A delayed message arrives within 2 s of its time. That time moves to 45 s after the end of a pause or a lasting fault, after a "
+    "node's start or stop, and after a change of the consumers or their queues.",
     source=SCHEDULE,
     kind="eventually",
     mutants=("delay_too_late",),
@@ -136,7 +146,7 @@ def punctual(history: History) -> Witnesses:
 
 @clause(
     "P-DLY-3",
-    "Every acknowledged delayed message is delivered despite crashes, unless faults destroyed every copy.",
+    "Every acknowledged delayed message is delivered by the time of P-DLY-2 despite crashes, unless faults destroyed every copy.",
     source=NONE_LOST,
     kind="eventually",
     mutants=("delay_progress_runs_ahead",),

@@ -152,7 +152,8 @@ def no_popped_message_is_lost(history: History) -> Witnesses:
 
 @clause(
     "P-POP-2",
-    "While there is no fault, a message does not come again before its invisible time, as last changed, has passed.",
+    "A message does not come again more than half a second before the end of its invisible time, as last changed, unless there was a "
+    "fault since its delivery.",
     source=POP,
     mutants=("a_change_keeps_the_old_deadline",),
     modes=FEATURE_MODES,
@@ -166,7 +167,8 @@ def invisible_for_its_time(history: History) -> Witnesses:
 
 @clause(
     "P-POP-3",
-    "A message whose ack a master has confirmed is not delivered again by a master, also not by a restarted or a new one.",
+    "A message whose ack a master has confirmed is not delivered again by a master, also not by a restarted or a new one. A delivery that "
+    "was under way may arrive within half a second.",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms the ack of a stale handle, and delivers the message again",

@@ -93,7 +93,8 @@ def received(history: History) -> Iterator[LimitedReceived]:
 
 @clause(
     "P-RATE-1",
-    "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover.",
+    "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
+    "This counts from the setting of the limit, with 2 s more for bursts.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no limits",
@@ -118,13 +119,14 @@ def at_most_the_rate(history: History) -> Witnesses:
 def nothing_while_paused(history: History) -> Witnesses:
     for pause in (each for each in history.events if isinstance(each, PauseSet)):
         ends = [each.at for each in history.events if isinstance(each, PauseLifted) and each.group == pause.group]
-        end = min(ends, default=math.inf)
+        end = min((at for at in ends if at >= pause.at), default=math.inf)
         yield pause, not any(each.group == pause.group and pause.at <= each.at < end for each in received(history))
 
 
 @clause(
     "P-RATE-3",
-    "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages.",
+    "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages. This "
+    "counts from the setting of the limit, with 2 s more for bursts.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
     upstream="has no limits",

@@ -86,7 +86,8 @@ def every_message(history: History) -> Witnesses:
 
 @clause(
     "P-SPT-2",
-    "A group that gets such a message gets it in the queue and at the offset that the answer to its send has named.",
+    "A group that gets such a message gets it in the queue and at the offset that the answer to its send has named. Exception: that "
+    "answer named no offset, as during a remapping.",
     source=SPECIAL,
     mutants=("a_send_names_the_physical_offset",),
     modes=FEATURE_MODES,

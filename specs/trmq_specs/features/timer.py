@@ -10,7 +10,7 @@ Sources: ref:features#2.1 to #2.4.
 
 **Not promised**:
 
-- The time of a message that waits across a power cut, if the next master can ask only wrong clocks.
+- The time of a message that waits across a power cut, if most wall clocks of its broker group are wrong.
 - That a successful recall means that there was such a message.
 - An order between timer messages and other messages.
 """
@@ -22,8 +22,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
-from trmq_specs.history import FaultBegan, History, NodeStopped
+from trmq_specs.history import History
 from trmq_specs.history.event import FeatureEvent
+from trmq_specs.history.faults import Faults
 
 DELIVERY, RESTART, RECALL = "ref:features#2.1", "ref:features#2.3", "ref:features#2.4"
 CLOCK_S, PUNCTUAL_S = 0.002, 0.5
@@ -80,26 +81,28 @@ class Timers:
         self.owed: set[str] = set()
         self.recalled: set[str] = set()
         self.consumed: set[str] = set()
-        self.faults: set[str] = set()
+        self.faults = Faults()
+        self.now = 0.0  # the latest time that an event has named
+        self.sent_at: dict[str, float] = {}
 
-    @property
-    def may_have_lost_the_time(self) -> bool:
-        return "jump" in self.faults and not self.faults.isdisjoint(("power", "os", "disk"))
+    def may_be_early(self, id: str) -> bool:
+        return self.faults.may_have_lost_the_time(self.sent_at[id], self.now)
 
     def step(self, event: object) -> None:
+        self.faults.step(event)
+        self.now = max(self.now, getattr(event, "at", 0.0))
         match event:
             case TimerSent(id=id):
                 self.sent[id] = event
+                self.sent_at[id] = self.now
             case TimerAccepted(id=id):
                 self.owed.add(id)
             case RecallSent(id=id):
                 self.owed.discard(id)
-            case RecallAccepted(id=id) if not self.may_have_lost_the_time:
+            case RecallAccepted(id=id) if not self.may_be_early(id):
                 self.recalled.add(id)
             case TimerConsumed(id=id):
                 self.consumed.add(id)
-            case FaultBegan(why=why) | NodeStopped(how=why):
-                self.faults.add(why)
 
 
 def replay(history: History) -> Iterator[tuple[object, Timers]]:
@@ -112,7 +115,8 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 
 @clause(
     "P-TMR-1",
-    "No consumer gets a timer message before its time. Exception: after a power cut, only wrong clocks can tell the time.",
+    "No consumer gets a timer message before its time. Exception: while it waited, its term ended and a machine of its broker group "
+    "rebooted, and most wall clocks of the group were wrong during that wait or in the 35 s before it.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
@@ -122,7 +126,7 @@ def never_early(history: History) -> Witnesses:
     for event, timers in replay(history):
         if isinstance(event, TimerConsumed):
             sent = timers.sent[event.id]
-            if sent.term == event.term or not timers.may_have_lost_the_time:
+            if sent.term == event.term or not timers.may_be_early(event.id):
                 yield event, event.at >= sent.due - CLOCK_S
 
 
@@ -143,7 +147,7 @@ def punctual(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-3",
-    "Every acknowledged timer message that was not recalled is delivered, despite crashes and failovers.",
+    "Every acknowledged timer message is delivered despite crashes and failovers, unless its producer has tried to recall it.",
     source=RESTART,
     kind="eventually",
     modes=FEATURE_MODES,
@@ -158,7 +162,8 @@ def none_is_lost(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-4",
-    "No consumer gets a message whose recall was acknowledged.",
+    "No consumer gets a message whose recall was acknowledged. Exception: a reboot with wrong clocks between its send and its recall "
+    "(P-TMR-1).",
     source=RECALL,
     modes=FEATURE_MODES,
     mutants=("recall_is_not_rolled",),

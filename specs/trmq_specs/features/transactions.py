@@ -22,8 +22,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
-from trmq_specs.history import FaultBegan, FeatureEvent, History
+from trmq_specs.history import FeatureEvent, History
 from trmq_specs.history.event import event
+from trmq_specs.history.faults import Faults
 
 SOURCE = "ref:features#1"
 CLOCK_S = 0.002
@@ -125,7 +126,7 @@ def once(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-4",
-    "The delay of a half message begins no earlier than its commit, unless a wall clock was set.",
+    "The delay of a half message begins no earlier than its commit. Exception: it waited across a reboot with wrong clocks (P-TMR-1).",
     source=SOURCE,
     mutants=("a_commit_drops_the_delay",),
     upstream="loses the message (ref:features#T2)",
@@ -133,7 +134,9 @@ def once(history: History) -> Witnesses:
     visible="client",
 )
 def delayed_from_the_commit(history: History) -> Witnesses:
-    if all(fault.why != "jump" for fault in history.all(FaultBegan)):
-        for one, model in steps(history):
-            if isinstance(one, TransactionDelivered) and (work := model.committed.get(one.id)) is not None and work.delay_s:
+    faults = Faults.of(history)
+    for one, model in steps(history):
+        if isinstance(one, TransactionDelivered):
+            work = model.committed.get(one.id)
+            if work is not None and work.delay_s and not faults.may_have_lost_the_time(work.at, one.at):
                 yield one, one.at >= work.at + work.delay_s - CLOCK_S

@@ -97,7 +97,8 @@ def dispatch_is_idempotent(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-4",
-    "At most 1 s after the last put each queue has an entry for each of its messages.",
+    "At most 1 s after the last put each queue has an entry for each of its messages. After a refused put or a stop, this holds from the "
+    "queue's next put.",
     source="org.apache.rocketmq.store.DefaultMessageStore",
     kind="eventually",
     mutants=("dispatch_stops",),

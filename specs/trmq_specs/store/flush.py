@@ -130,7 +130,8 @@ def mark_only_grows(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-4",
-    "Every put gets exactly one answer within the flush timeout. If fsync stalls, the answer is FLUSH_DISK_TIMEOUT.",
+    "Every put gets exactly one answer within the flush timeout, unless the broker crashes first. If fsync stalls, the answer is "
+    "FLUSH_DISK_TIMEOUT.",
     source="org.apache.rocketmq.store.FlushDiskWatcher",
     kind="eventually",
     mutants=("flush_timeout_forgotten", "late_answer_twice"),

@@ -124,7 +124,8 @@ def only_what_was_asked_for(history: History) -> Witnesses:
 
 @clause(
     "P-IDX-2",
-    "Every acknowledged and retained message is found by each of its keys, also after a stop of any kind.",
+    "Every acknowledged and retained message is found by each of its keys, also after a stop of any kind. A full result may omit older "
+    "messages.",
     source=ARTICLE,
     faults=STOPS,
     mutants=("index_is_not_rebuilt", "one_file_is_asked", "last_key_is_left_out"),

@@ -135,7 +135,7 @@ def queue_offsets_are_dense(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-5",
-    "A refused put uses up no queue offset and leaves nothing in the log.",
+    "A refused put uses up no queue offset and leaves nothing in the log. Exception: the power fails before the next flush.",
     source=COMMITLOG + "#asyncPutMessage",
     mutants=("refused_put_keeps_offset", "no_wipe_after_refusal"),
     faults=("disk-full",),
@@ -166,7 +166,8 @@ def refusal_costs_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-6",
-    "A batch is stored contiguously, in order, with consecutive queue offsets, in one segment. A batch answered OK is complete.",
+    "A batch is stored contiguously, in order, with consecutive queue offsets, in one segment. A batch answered OK is complete. A crash "
+    "may leave a prefix of another one.",
     source=COMMITLOG + "#asyncPutMessages",
     mutants=("batch_split",),
     upstream="broken under DLedger",

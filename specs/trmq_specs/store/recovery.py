@@ -118,7 +118,8 @@ def clean_close_keeps_all(history: History) -> Witnesses:
 
 @clause(
     "P-REC-2",
-    "After a process kill no acknowledged record is missing, in any flush mode.",
+    "After a process kill no acknowledged record is missing, in any flush mode. Exceptions: retention has removed it, or it or an earlier "
+    "record is damaged (P-REC-4).",
     source=f"{NONE_LOST}; {RECOVER}",
     mutants=("recovery_cuts_too_much",),
     faults=("kill",),
@@ -135,7 +136,7 @@ def kill_loses_nothing_acked(history: History) -> Witnesses:
 @clause(
     "P-REC-3",
     "After a power loss the log is a prefix of the written log and ends at a record boundary. It holds every record that an earlier start "
-    "served, and under SYNC_FLUSH every acknowledged record.",
+    "served, and under SYNC_FLUSH every acknowledged record. The exceptions of P-REC-2 and P-LOG-5 apply.",
     source=f"{NONE_LOST}; {RECOVER}",
     mutants=("ack_before_fsync", "no_directory_sync", "no_sync_on_recover", "stale_witness"),
     upstream="the second sentence is broken (ref:store#S15)",
@@ -209,7 +210,8 @@ def no_resurrection(history: History) -> Witnesses:
 
 @clause(
     "P-REC-6",
-    "Recovery is idempotent: it gives the same log and queues when it is repeated, also after a crash during recovery.",
+    "Recovery is idempotent: it gives the same log and queues when it is repeated, also after a crash during recovery. Exceptions: a put, "
+    "damage or retention in between, or a power loss before the recovery from a kill has finished.",
     source=RECOVER,
     mutants=("recovery_cuts_too_much",),
     faults=STOPS,

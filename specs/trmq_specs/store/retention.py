@@ -109,7 +109,7 @@ def takes_from_the_front(history: History) -> Witnesses:
 @clause(
     "P-CLEAN-2",
     "While disk usage is above the limit, the broker refuses puts and serves reads. When there is space again, it accepts puts without a "
-    "restart.",
+    "restart. The usage is that of the last round of retention since the start.",
     source="ref:ha-semantics#P-CLEAN-2; org.apache.rocketmq.store.RunningFlags#isWriteable",
     faults=("disk-full",),
     mutants=("full_disk_ignored", "full_disk_stops_readers", "full_for_good"),

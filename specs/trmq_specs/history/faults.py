@@ -1,0 +1,129 @@
+"""When each fault of a history began and ended. A clause that excuses something "during a fault, and for N seconds after it" asks here."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from dataclasses import dataclass
+from math import inf
+
+from . import History
+from .elections import GroupFormed
+from .nodes import BrokerStarted, FaultBegan, FaultEnded, FaultsHealed, LogCorrupted, NodePaused, NodeResumed, NodeStopped
+from .routes import NameServerStarted
+
+PAUSED, CORRUPTED = "paused", "corrupted"
+REBOOTS = frozenset({"os", "power", "disk"})
+CRASHES = REBOOTS | {"kill", "machine"}
+DOWN = CRASHES | {"close"}
+CORRECTED_S = 35.0
+"""A master compares its group's clock with the wall clocks every 30 s."""
+
+
+@dataclass
+class Span:
+    """One fault of one node. `why` is that of `FaultBegan`, the `how` of a stop, `PAUSED` or `CORRUPTED`."""
+
+    node: str
+    why: str
+    began: float
+    ended: float = inf
+    announced: bool = False
+    """It came from `FaultBegan`."""
+
+    @property
+    def hinders(self) -> bool:
+        """Whether it makes a running node late: a pause, or a fault of a link, a disk or a clock."""
+        return self.announced or self.why == PAUSED
+
+
+class Faults:
+    """The faults so far. A stop lasts until the next start, a pause at most until a stop, and corruption until the disk is replaced."""
+
+    EVENTS = frozenset(
+        {FaultBegan, FaultEnded, FaultsHealed, NodePaused, NodeResumed, NodeStopped, LogCorrupted}
+        | {BrokerStarted, NameServerStarted, GroupFormed}
+    )
+
+    def __init__(self) -> None:
+        self.spans: list[Span] = []
+        self.calm_since = 0.0
+        """When the last span ended that `hinders`. It is infinite while one lasts."""
+        self._groups: dict[str, set[str]] = {}
+
+    @classmethod
+    def of(cls, history: History) -> Faults:
+        faults = cls()
+        for event in history.events:
+            if type(event) in cls.EVENTS:
+                faults.step(event)
+        return faults
+
+    def step(self, event: object) -> None:
+        if type(event) not in self.EVENTS:  # much cheaper than a `match` that fails
+            return
+        match event:
+            case FaultBegan():
+                self.spans.append(Span(event.node, event.why, event.at, announced=True))
+            case FaultEnded():
+                for span in self.lasting(event.node, {event.why})[:1]:  # faults of one kind may overlap, and each has its own end
+                    span.ended = event.at
+            case FaultsHealed():
+                for span in self.spans:
+                    if span.announced:
+                        span.ended = min(span.ended, event.at)
+            case NodePaused():
+                self.spans.append(Span(event.node, PAUSED, event.at))
+            case NodeResumed():
+                self.end(event.node, {PAUSED}, event.at)
+            case LogCorrupted():
+                self.spans.append(Span(event.node, CORRUPTED, event.at))
+            case NodeStopped():
+                self.end(event.node, {PAUSED, CORRUPTED} if event.how == "disk" else {PAUSED}, event.at)
+                self.spans.append(Span(event.node, event.how, event.at))
+            case BrokerStarted():
+                self.end(event.node, DOWN, event.at)
+                self._groups.setdefault(event.group, set()).add(event.node)
+            case NameServerStarted():
+                self.end(event.server, DOWN, event.at)
+            case GroupFormed():
+                self._groups[" ".join(event.brokers)] = set(event.brokers)
+        self.calm_since = max((span.ended for span in self.spans if span.hinders), default=0.0)
+
+    def end(self, node: str, whys: Container[str], at: float) -> None:
+        for span in self.lasting(node, whys):
+            span.ended = at
+
+    def lasting(self, node: str, whys: Container[str]) -> list[Span]:
+        return [span for span in self.spans if span.node == node and span.why in whys and span.ended == inf]
+
+    def group_of(self, node: str) -> set[str]:
+        """The brokers of this node's group. Another kind of node is alone."""
+        return next((nodes for nodes in self._groups.values() if node in nodes), {node})
+
+    def during(self, nodes: Container[str], since: float, until: float, *, after_s: float = 0.0) -> Iterator[Span]:
+        """The faults of these nodes that touch the period, oldest first. Each counts for `after_s` beyond its end."""
+        return (span for span in self.spans if span.node in nodes and span.began <= until and since <= span.ended + after_s)
+
+    def had(self, node: str, whys: Container[str], since: float, until: float, *, after_s: float = 0.0) -> bool:
+        return any(span.why in whys for span in self.during({node}, since, until, after_s=after_s))
+
+    def longest_calm_s(self, nodes: Container[str], since: float, until: float) -> float:
+        """The longest part of the period in which all these nodes ran without a fault."""
+        longest_s = 0.0
+        calm = since
+        for span in self.during(nodes, since, until):
+            longest_s = max(longest_s, span.began - calm)
+            calm = max(calm, span.ended)
+        return max(longest_s, until - calm)
+
+    def may_have_lost_the_time(self, since: float, until: float, node: str | None = None) -> bool:
+        """Whether a broker lost its steady clock in this period, and most wall clocks of its group were wrong in it or just before.
+
+        `node` is a broker of the group in question. None: the history does not say which group has the message.
+        """
+        for group in self._groups.values() if node is None else [self.group_of(node)]:
+            rebooted = any(span.why in REBOOTS and span.began >= since for span in self.during(group, since, until))
+            wrong_clocks = sum(self.had(broker, {"jump"}, since, until, after_s=CORRECTED_S) for broker in group)
+            if rebooted and 2 * wrong_clocks > len(group):
+                return True
+        return False
