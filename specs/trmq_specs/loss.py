@@ -276,33 +276,21 @@ class Masters:
 
 def owed(history: History) -> Iterator[tuple[Owed, bool]]:
     """Yields the copies of each message answered with SEND_OK after all faults, and whether the final read found it."""
-    serving: dict[str, BrokerStarted] = {}
-    unwaited: set[tuple[str, str]] = set()
+    masters = Masters()
     debts: list[Owed] = []
-    copies = Copies()
     for event in history.of(SlaveConnected, AckSent, SendReceived, SendAnswered, FinalRead, *get_args(Fault)):
-        match event:
-            case SlaveConnected() | AckSent():
-                copies.step(event)
-            case SendReceived(wait=False):
-                unwaited.add((event.id, event.node))
-            case SendAnswered(status="OK", node=node) if node in serving:
-                master = serving[node]
-                slaves = [one for one in serving.values() if one.group == master.group and one.role == "SLAVE"]
-                debts.append(promised_copies(event, master, (event.id, node) not in unwaited, slaves, copies.of(event)))
-            case (
-                BrokerStarted(node=node) | NodeStopped(node=node) | NodePaused(node=node) | NodeResumed(node=node) | LogCorrupted(node=node)
-            ):
-                if isinstance(event, BrokerStarted):
-                    serving[node] = event
-                copies.step(event)
-                for debt in debts if node in serving else ():
-                    strike(debt, event, serving[node].group)
-                    if isinstance(event, NodeStopped) and node in copies.corrupted:  # its next start may truncate at the damage
-                        strike(debt, LogCorrupted(node, event.at), serving[node].group)
-            case FinalRead():
-                found = set(event.ids)
-                yield from ((debt, debt.told.id in found) for debt in debts)
+        masters.step(event)
+        if isinstance(event, SendAnswered) and event.status == "OK" and event.node in masters.serving:
+            debts.append(masters.promised_copies(event, waited=True))
+        elif isinstance(event, Fault) and event.node in masters.serving:
+            group = masters.serving[event.node].group
+            for debt in debts:
+                strike(debt, event, group)
+                if isinstance(event, NodeStopped) and event.node in masters.copies.corrupted:  # its next start may truncate at the damage
+                    strike(debt, LogCorrupted(event.node, event.at), group)
+        elif isinstance(event, FinalRead):
+            found = set(event.ids)
+            yield from ((debt, debt.told.id in found) for debt in debts)
 
 
 @once_per_history

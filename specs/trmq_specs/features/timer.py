@@ -116,7 +116,7 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 @clause(
     "P-TMR-1",
     "No consumer gets a timer message before its time. Exception: while it waited, its term ended and a machine of its broker group "
-    "rebooted, and most wall clocks of the group were wrong during that wait or in the 35 s before it.",
+    "rebooted, and most wall clocks of the group were wrong after that reboot, or in the 35 s up to the send.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),

@@ -117,13 +117,16 @@ class Faults:
         return max(longest_s, until - calm)
 
     def may_have_lost_the_time(self, since: float, until: float, node: str | None = None) -> bool:
-        """Whether a broker lost its steady clock in this period, and most wall clocks of its group were wrong in it or just before.
+        """Whether a broker lost its steady clock while a message waited, and its group had the wrong time at the send or after that loss.
 
         `node` is a broker of the group in question. None: the history does not say which group has the message.
         """
         for group in self._groups.values() if node is None else [self.group_of(node)]:
-            rebooted = any(span.why in REBOOTS and span.began >= since for span in self.during(group, since, until))
-            wrong_clocks = sum(self.had(broker, {"jump"}, since, until, after_s=CORRECTED_S) for broker in group)
-            if rebooted and 2 * wrong_clocks > len(group):
+            reboots = [span.began for span in self.during(group, since, until) if span.why in REBOOTS and span.began >= since]
+            if reboots and (self._most_are_wrong(group, since - CORRECTED_S, since) or self._most_are_wrong(group, reboots[0], until)):
                 return True
         return False
+
+    def _most_are_wrong(self, group: set[str], since: float, until: float) -> bool:
+        wrong_clocks = sum(self.had(broker, {"jump"}, since, until) for broker in group)
+        return 2 * wrong_clocks > len(group)
