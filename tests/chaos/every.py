@@ -1,9 +1,7 @@
-"""Imports all modules that register cluster scenarios or seeded bugs. Add a new module here."""
+"""All scenarios of the cluster, and the seeded bugs that they show. Add a new module of scenarios here."""
 
 from __future__ import annotations
 
-from chaos.bugs import consume_mutants, failover_mutants, once_mutants, reading_mutants, rogue_peer_mutants, route_mutants, table_mutants
-from chaos.bugs.mutants import MUTANTS
 from chaos.scenarios import SCENARIOS
 from chaos.stories import (
     arrival_scenarios,
@@ -16,6 +14,7 @@ from chaos.stories import (
     route_scenarios,
     table_scenarios,
 )
+from support.seeded import load_bugs
 
 MODULES = (
     pair_scenarios,
@@ -23,17 +22,11 @@ MODULES = (
     pair_group_scenarios,
     route_scenarios,
     rogue_peer_scenarios,
-    consume_mutants,
-    reading_mutants,
-    route_mutants,
-    rogue_peer_mutants,
-    failover_mutants,
     failover_scenarios,
     table_scenarios,
-    table_mutants,
     arrival_scenarios,
     once_scenarios,
-    once_mutants,
 )
+BUGS = {name: bug for name, bug in load_bugs("chaos.bugs").items() if bug.stories}
 
-__all__ = ["MODULES", "MUTANTS", "SCENARIOS"]
+__all__ = ["BUGS", "MODULES", "SCENARIOS"]

@@ -23,16 +23,14 @@ from typing import Any
 import pytest
 
 from chaos import every
-from chaos.bugs import event_sim_mutants
+from chaos.bugs.event_searches import SEARCHES, Search
 from chaos.features import every as features
-from chaos.store_faults import upkeep, upkeep_mutants
-from chaos.store_faults.mutants import Mutant
+from chaos.store_faults import upkeep
 from simulated.controller import random_requests
-from simulated.failover import healing_bugs, healing_stories, stories
-from simulated.failover import mutants as election_mutants
-from simulated.raft import seeded_bugs
-from simulated.relay import bugs as proxy_bugs
+from simulated.failover import healing_stories, stories
+from simulated.raft import stories as raft_stories
 from simulated.relay import stories as proxy_stories
+from support.seeded import Bug, load_bugs
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
@@ -62,6 +60,17 @@ EXPLAINED: dict[str, str] = {}
 """Survivor -> why it is acceptable. Keep this empty if possible."""
 MUST = tuple(clause.id for one in PAGES for clause in pages.clauses(one) if clause.kind != "may")
 """The clauses that can be broken, in the order of the manual."""
+SUBJECTS = (
+    (load_bugs("chaos.store_faults"), upkeep.SCENARIOS, STORE),
+    (every.BUGS, every.SCENARIOS, CLUSTER),
+    (load_bugs("simulated.failover.mutants"), stories.SCENARIOS, ELECTIONS),
+    (raft_stories.BUGS, raft_stories.SCENARIOS, RAFT),
+    (load_bugs("simulated.controller"), random_requests.SCENARIOS, CONTROLLER),
+    (features.BUGS, features.SCENARIOS, FEATURES),
+    (load_bugs("simulated.failover.healing_bugs"), healing_stories.SCENARIOS, HEALING),
+    (load_bugs("simulated.relay"), proxy_stories.SCENARIOS, PROXY),
+)
+"""The seeded bugs, the stories and the clauses of each subject."""
 Key = tuple[str, str]
 """(level, name) of a seeded bug. Some bugs of the scenarios also run at L2."""
 Row = dict[str, Any]
@@ -70,11 +79,10 @@ Row = dict[str, Any]
 def registered() -> dict[Key, tuple[str, ...]]:
     """Every seeded bug, with the clauses (at L2: or rules) that must catch it."""
     found: dict[Key, tuple[str, ...]] = {}
-    parts = upkeep_mutants, every, election_mutants, healing_bugs, proxy_bugs, seeded_bugs, random_requests, features
-    for name in (name for part in parts for name in part.MUTANTS):
+    for name in (name for bugs, _, _ in SUBJECTS for name in bugs):
         found[STORIES, name] = tuple(sorted(id for id, clause in REGISTRY.items() if name in clause.mutants))
-    for name, mutant in event_sim_mutants.MUTANTS.items():
-        found[CORES, name] = mutant.kills
+    for name, search in SEARCHES.items():
+        found[CORES, name] = search.bug.clauses
     return found
 
 
@@ -106,53 +114,53 @@ def play(
     return verdict, first
 
 
-def row(mutant: Mutant, scenarios: Mapping[str, Any], ids: tuple[str, ...], green: dict[str, bool]) -> Row:
-    for name in mutant.scenarios:
+def row(bug: Bug, scenarios: Mapping[str, Any], ids: tuple[str, ...], green: dict[str, bool]) -> Row:
+    for name in bug.stories:
         if name not in green:
             green[name] = not play((name,), scenarios, ids, set(), False)[0].violations
-    listed = set(registered()[STORIES, mutant.name])
+    listed = set(registered()[STORIES, bug.name])
     with pytest.MonkeyPatch.context() as patch:
-        mutant.seed(patch)
-        verdict, first = play(mutant.scenarios, scenarios, ids, listed, True)
-    is_green = all(green[name] for name in mutant.scenarios)
+        bug.plant(patch)
+        verdict, first = play(bug.stories, scenarios, ids, listed, True)
+    is_green = all(green[name] for name in bug.stories)
     return {
         "level": STORIES,
-        "mutant": mutant.name,
+        "mutant": bug.name,
         "listed_by": sorted(listed),
         "caught_by": {id: first[id] for id in sorted(first)},
         "missed_by": sorted(listed - set(first)),
         "histories": verdict.histories,
-        "scenarios": list(mutant.scenarios),
+        "scenarios": list(bug.stories),
         "green": is_green,
         "killed": listed <= set(first) and is_green,
     }
 
 
-def event_sim_row(mutant: event_sim_mutants.EventSimMutant) -> Row:
+def event_sim_row(name: str, search: Search) -> Row:
     """The first seed at which one of its clauses notices; without the bug all seeds up to that one are green."""
     caught, number = set[str](), 0
     with pytest.MonkeyPatch.context() as patch:
-        mutant.seed(patch)
-        while not caught and number < mutant.seeds:
-            caught = broken(mutant, FIRST + number) & set(mutant.kills)
+        search.bug.plant(patch)
+        while not caught and number < search.seeds:
+            caught = broken(search, FIRST + number) & set(search.bug.clauses)
             number += 1
-    is_green = not any(broken(mutant, FIRST + one) for one in range(number))
+    is_green = not any(broken(search, FIRST + one) for one in range(number))
     return {
         "level": CORES,
-        "mutant": mutant.name,
-        "listed_by": list(mutant.kills),
+        "mutant": name,
+        "listed_by": list(search.bug.clauses),
         "caught_by": dict.fromkeys(sorted(caught), number),
-        "missed_by": [] if caught else list(mutant.kills),
+        "missed_by": [] if caught else list(search.bug.clauses),
         "histories": number,
         "green": is_green,
         "killed": bool(caught) and is_green,
-        "scenarios": [part for part in (mutant.mode, mutant.flush and f"{mutant.flush} flush", *(mutant.faults or ())) if part],
+        "scenarios": [part for part in (search.mode, search.flush and f"{search.flush} flush", *(search.faults or ())) if part],
     }
 
 
-def broken(mutant: event_sim_mutants.EventSimMutant, seed: int) -> set[str]:
+def broken(search: Search, seed: int) -> set[str]:
     """The clauses and checker rules that one seed broke. A rule appears both as "P-HIS-3 (H3)" and as "P-HIS-3"."""
-    run = event_sim.play(atlas.draw(seed, mutant.mode, mutant.flush, mutant.faults))
+    run = event_sim.play(atlas.draw(seed, search.mode, search.flush, search.faults))
     return {part for id, _ in judging.summarize(run).violations for part in (id, id.split()[0])}
 
 
@@ -160,26 +168,16 @@ def rows_of(wanted: Iterable[Key], commit: str) -> list[Row]:
     found, keys = [], set(wanted)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(marks, "REACH_BYTES", SMALL_REACH)
-        parts = (
-            (upkeep_mutants.MUTANTS, upkeep.SCENARIOS, STORE),
-            (every.MUTANTS, every.SCENARIOS, CLUSTER),
-            (election_mutants.MUTANTS, stories.SCENARIOS, ELECTIONS),
-            (seeded_bugs.MUTANTS, seeded_bugs.SCENARIOS, RAFT),
-            (random_requests.MUTANTS, random_requests.SCENARIOS, CONTROLLER),
-            (features.MUTANTS, features.SCENARIOS, FEATURES),
-            (healing_bugs.MUTANTS, healing_stories.SCENARIOS, HEALING),
-            (proxy_bugs.MUTANTS, proxy_stories.SCENARIOS, PROXY),
-        )
-        for mutants, scenarios, ids in parts:
+        for bugs, scenarios, ids in SUBJECTS:
             green: dict[str, bool] = {}
             if ids is FEATURES:
                 patch.undo()  # as in their own tests
-            for mutant in mutants.values():
-                if (STORIES, mutant.name) in keys:
-                    found.append(said(row(mutant, scenarios, ids, green), commit))
-    for other in event_sim_mutants.MUTANTS.values():
-        if (CORES, other.name) in keys:
-            found.append(said(event_sim_row(other), commit))
+            for bug in bugs.values():
+                if (STORIES, bug.name) in keys:
+                    found.append(said(row(bug, scenarios, ids, green), commit))
+    for name, search in SEARCHES.items():
+        if (CORES, name) in keys:
+            found.append(said(event_sim_row(name, search), commit))
     return found
 
 

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from chaos.bugs.event_sim_mutants import MUTANTS, EventSimMutant
+from chaos.bugs.event_searches import SEARCHES, Search
 from trmq_lab import atlas, coverage_goals, judging
 from trmq_lab.campaign import NEVER, Tally, counts
 from trmq_lab.event_sim.play import play
@@ -89,25 +89,25 @@ def test_the_same_seed_is_the_same_run_in_every_process(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", SEARCHES)
 def test_seeded_bugs_are_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One of the bug's clauses must catch it within a limited number of seeds. Those seeds pass without the bug."""
-    mutant = MUTANTS[name]
-    seed = first_broken(mutant, monkeypatch)
+    search = SEARCHES[name]
+    seed = first_broken(search, monkeypatch)
     print(f"{name}: seed {seed}, the {seed - FIRST + 1}th")
-    order = Scenarios("cores", mutant.mode, mutant.flush, mutant.faults)
+    order = Scenarios("cores", search.mode, search.flush, search.faults)
     looked(order, max(FIRST, seed - 100), min(100, seed - FIRST) + 1)
 
 
-def first_broken(mutant: EventSimMutant, monkeypatch: pytest.MonkeyPatch) -> int:
+def first_broken(search: Search, monkeypatch: pytest.MonkeyPatch) -> int:
     with monkeypatch.context() as patch:
-        mutant.seed(patch)
-        for seed in range(FIRST, FIRST + mutant.seeds):
-            run = play(atlas.draw(seed, mutant.mode, mutant.flush, mutant.faults))
+        search.bug.plant(patch)
+        for seed in range(FIRST, FIRST + search.seeds):
+            run = play(atlas.draw(seed, search.mode, search.flush, search.faults))
             broken = {part for id, _ in judging.summarize(run).violations for part in (id, id.split()[0])}
-            if broken.intersection(mutant.kills):
+            if broken.intersection(search.bug.clauses):
                 return seed
-    raise AssertionError(f"{mutant.name} broke none of {mutant.kills} in {mutant.seeds} seeds")
+    raise AssertionError(f"{search.bug.name} broke none of {search.bug.clauses} in {search.seeds} seeds")
 
 
 @pytest.mark.slow

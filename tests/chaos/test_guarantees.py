@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from simulated.failover.mutants import MUTANTS
+from simulated.failover.mutants import half_is_a_majority
 from trmq.errors import ConfigError
 from trmq_lab.atlas import FAULTS
 from trmq_lab.coverage_goals import ENOUGH, never
@@ -62,7 +62,7 @@ def test_a_group_that_elects_has_lost_messages_only_where_its_row_allows_it() ->
 def test_the_run_of_such_a_cell_notices_a_seeded_bug(monkeypatch: pytest.MonkeyPatch) -> None:
     campaign, seed = elected_cells.ElectedCells(), elected_cells.CELLS.index(("vote", "async", "machine")) * elected_cells.SEEDS_A_CELL
     assert campaign.search([seed]).violations == []
-    MUTANTS["half_is_a_majority"].seed(monkeypatch)
+    half_is_a_majority(monkeypatch)
     assert "P-EL-6" in {found["clause"] for found in campaign.search([seed]).violations}
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from chaos.interruptions import ACTIONS, Harmed, interrupt
-from simulated.client.test_seeded_bugs import ask_in_turn, queues_are_taken_in_turn
+from simulated.client.bugs import ask_in_turn, queues_are_taken_in_turn
 from trmq.client.consume import consumer
 
 pytestmark = pytest.mark.slow

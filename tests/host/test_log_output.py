@@ -6,7 +6,6 @@ import json
 import logging
 import os
 import re
-import threading
 from datetime import datetime
 from pathlib import Path
 from typing import Literal
@@ -14,6 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from host.stuck_reader import StuckReader
 from trmq.errors import ConfigError
 from trmq.runtime import log_output
 from trmq.runtime.log_output import BackgroundHandler, RotatingFile, background_log
@@ -23,22 +23,6 @@ from trmq.runtime.log_output import BackgroundHandler, RotatingFile, background_
 def patient_close(monkeypatch: pytest.MonkeyPatch) -> None:
     """A handler that closes must not take a stalled machine for a stuck reader: the tests read the lines afterwards."""
     monkeypatch.setattr(log_output, "CLOSE_S", 60.0)
-
-
-class StuckReader:
-    """A pipe whose reader has stopped: writes block until `reads` is set."""
-
-    patience_s = 60.0
-
-    def __init__(self) -> None:
-        self.reads = threading.Event()
-        self.stuck = threading.Event()
-        self.lines: list[str] = []
-
-    def write(self, data: bytes) -> None:
-        self.stuck.set()
-        assert self.reads.wait(self.patience_s)
-        self.lines.append(data.decode())
 
 
 def record(text: str) -> logging.LogRecord:

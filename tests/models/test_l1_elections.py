@@ -9,10 +9,8 @@ import attrs
 import pytest
 
 from models import runs
-from simulated.controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
-from simulated.failover.mutants import MUTANTS as ELECTION_MUTANTS
-from simulated.failover.window_bugs import ANSWERS_AT_ONCE, STORE_TWICE
-from simulated.raft.seeded_bugs import BUGS as RAFT_BUGS
+from simulated.failover.window_bugs import STORE_TWICE
+from support.seeded import load_bugs
 from trmq_lab.small_scope.controller import GAP, ONE_EPOCH, STALE, ControllerModel
 from trmq_lab.small_scope.logs import LOST, MISLABELLED, TWO_MASTERS
 from trmq_lab.small_scope.retries import TWICE, WRONG_ANSWER, RetryModel
@@ -34,10 +32,6 @@ LOSING = {
     "allAckInSyncStateSet=false": ControllerModel(1, 2, all_ack=False),
     "the floor ends before the flush": VoteModel(1, 1, wipes=1, flushes_floor=False),
 }
-SEEDS = {name: bug.plant for name, bug in RAFT_BUGS.items()} | {
-    name: mutant.seed for name, mutant in (ELECTION_MUTANTS | CONTROLLER_MUTANTS).items()
-}
-SEEDS |= STORE_TWICE | {"a_retry_is_answered_at_once": ANSWERS_AT_ONCE}
 BUGS = {
     "two_votes_in_one_term": (VoteModel(0, 1), TWO_MASTERS),
     "a_vote_is_not_saved": (VoteModel(0, 1), TWO_MASTERS),
@@ -96,7 +90,7 @@ def test_an_unsafe_setting_loses_a_committed_record(name: str) -> None:
 @pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     model, broken = BUGS[name]
-    SEEDS[name](monkeypatch)
+    load_bugs()[name].plant(monkeypatch)
     found = explore(model)
     print(found)
     assert found.broken == broken

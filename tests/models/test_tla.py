@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.bugs.event_sim_mutants import MUTANTS
+from chaos.bugs.event_searches import SEARCHES
 from chaos.cores import SETTINGS, VERBS, Cores, play
 from models import runs, tlc
 from trmq_lab.atlas import FAULTS, KIND, draw
@@ -145,18 +145,18 @@ REJECTED = (
 
 @pytest.mark.parametrize("name", REJECTED)
 def test_the_model_does_not_allow_what_a_seeded_bug_does(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutant = MUTANTS[name]
-    for seed in range(mutant.seeds):
-        scenario = draw(seed, mutant.mode or "sync-pair", mutant.flush, mutant.faults, length=16)
+    search = SEARCHES[name]
+    for seed in range(search.seeds):
+        scenario = draw(seed, search.mode or "sync-pair", search.flush, search.faults, length=16)
         with monkeypatch.context() as patch:
-            mutant.seed(patch)
+            search.bug.plant(patch)
             wrong = event_sim.play(scenario, masters_too=True).history
         found = Twin(rules_of(wrong)).rejected(trace_of(wrong))
         if found is not None:
             print(f"{name}: seed {seed}, the model does not allow event {found}")
             allowed([event_sim.play(scenario, masters_too=True).history])
             return
-    raise AssertionError(f"the model allows what {name} does in {mutant.seeds} runs")
+    raise AssertionError(f"the model allows what {name} does in {search.seeds} runs")
 
 
 def corrupted(acts: list[Act], rules: Rules) -> list[Act]:

@@ -14,14 +14,8 @@ from types import ModuleType
 
 import pytest
 
-from chaos.every import MUTANTS as CLUSTER_MUTANTS
-from chaos.features.every import MUTANTS as FEATURE_MUTANTS
-from chaos.store_faults.upkeep_mutants import MUTANTS as STORE_MUTANTS
-from simulated.controller.random_requests import MUTANTS as CONTROLLER_MUTANTS
-from simulated.failover.healing_bugs import MUTANTS as HEALING_MUTANTS
-from simulated.failover.mutants import MUTANTS as ELECTION_MUTANTS
-from simulated.raft.seeded_bugs import MUTANTS as RAFT_MUTANTS
-from simulated.relay.bugs import MUTANTS as PROXY_MUTANTS
+from chaos.kill_matrix import STORIES, registered
+from support.seeded import load_bugs
 from support.source_tree import ROOT
 from trmq_lab.atlas import FAULTS
 from trmq_lab.spec_manual import judged_by, manual, models
@@ -33,17 +27,7 @@ from trmq_specs.pages import name_of, prose
 TESTS = ROOT / "tests"
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
-PARTS = (
-    STORE_MUTANTS,
-    CLUSTER_MUTANTS,
-    ELECTION_MUTANTS,
-    HEALING_MUTANTS,
-    PROXY_MUTANTS,
-    RAFT_MUTANTS,
-    CONTROLLER_MUTANTS,
-    FEATURE_MUTANTS,
-)
-MUTANTS = {name: mutant for part in PARTS for name, mutant in part.items()}
+BUGS = load_bugs()
 MODEL_LINES = 40
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}
 """Page → the text that replaces its citation."""
@@ -65,14 +49,19 @@ def test_every_clause_names_its_source_and_seeded_bugs_that_exist(id: str) -> No
     assert clause.mutants or clause.kind == "may", f"{id}: no seeded bug shows that it can fail"
     assert clause.kind != "may" or (KEPT / f"{id}.txt").exists(), f"{id}: no history is kept that shows it"
     for name in clause.mutants:
-        assert name in MUTANTS, f"{id} names the seeded bug {name}, which does not exist"
-        assert id in MUTANTS[name].kills, f"{id} says to catch {name}, which does not say so"
+        assert name in BUGS, f"{id} names the seeded bug {name}, which does not exist"
+        assert id in BUGS[name].clauses, f"{id} says to catch {name}, which does not say so"
 
 
-def test_every_seeded_bug_is_listed_by_a_clause() -> None:
-    assert len(MUTANTS) == sum(map(len, PARTS))
+def test_every_seeded_bug_of_a_story_is_listed_by_a_clause() -> None:
     listed = {name for clause in REGISTRY.values() for name in clause.mutants}
-    assert set(MUTANTS) == listed
+    assert {name for level, name in registered() if level == STORIES} == listed
+    assert {name for name, bug in BUGS.items() if bug.stories} <= listed
+
+
+def test_every_seeded_bug_names_clauses_that_exist() -> None:
+    """A bug may name one rule of a clause, as in "P-HIS-3 (H3)"."""
+    assert {id.split()[0] for bug in BUGS.values() for id in bug.clauses} <= set(REGISTRY)
 
 
 def test_specs_use_nothing_of_what_they_judge() -> None:

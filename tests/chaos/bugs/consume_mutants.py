@@ -1,4 +1,4 @@
-"""Seeded bugs of consumption, in the client and in the broker. They join the registry in `mutants.py`."""
+"""Seeded bugs of consumption, in the client and in the broker."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ from typing import Any
 import attrs
 from msgspec.structs import replace
 
-from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from chaos.store_faults.mutants import wrap
-from support.patching import replace_handler
+from support.patching import replace_handler, wrap
+from support.seeded import Patch, bug
 from trmq.broker.clients.locks import QueueLocks as BrokerLocks
 from trmq.broker.clients.registry import Clients
 from trmq.broker.delay.delay_level import Level
@@ -39,13 +38,10 @@ from trmq.route import rebalance
 from trmq.wire import command as wire_command
 from trmq.wire.codes import RequestCode, ResponseCode
 
-__all__ = ["MUTANTS"]
-
-
 # --- queue assignment
 
 
-@mutant("P-REB-1", scenarios=("shares",))
+@bug("P-REB-1", stories=("shares",))
 def allocation_depends_on_who_asks(patch: Patch) -> None:
     """Each member puts itself first."""
 
@@ -55,7 +51,7 @@ def allocation_depends_on_who_asks(patch: Patch) -> None:
     wrap(patch, rebalance, "average", average)
 
 
-@mutant("P-REB-1", scenarios=("shares",))
+@bug("P-REB-1", stories=("shares",))
 def allocation_forgets_the_rest(patch: Patch) -> None:
     """The remainder of the queues is assigned to no member."""
 
@@ -66,13 +62,13 @@ def allocation_forgets_the_rest(patch: Patch) -> None:
     patch.setattr(rebalance, "average", average)
 
 
-@mutant("P-REB-2", scenarios=("members_come_and_go",))
+@bug("P-REB-2", stories=("members_come_and_go",))
 def nobody_looks_again(patch: Patch) -> None:
     patch.setattr(rebalancer, "REBALANCE", 1e9)
     patch.setattr(Assignment, "rebalance_soon", lambda self: None)
 
 
-@mutant("P-REB-2", scenarios=("members_come_and_go",))
+@bug("P-REB-2", stories=("members_come_and_go",))
 def the_dead_stay_members(patch: Patch) -> None:
     patch.setattr(Clients, "drop", lambda self, conn, count_max: [])
     patch.setattr(Clients, "__contains__", lambda self, conn: False)
@@ -81,7 +77,7 @@ def the_dead_stay_members(patch: Patch) -> None:
 # --- consumer offsets
 
 
-@mutant("P-OFF-1", scenarios=("members_come_and_go",))
+@bug("P-OFF-1", stories=("members_come_and_go",))
 def commits_are_forgotten(patch: Patch) -> None:
     """A broker takes only a queue's first commit."""
     wrap(
@@ -94,12 +90,12 @@ def commits_are_forgotten(patch: Patch) -> None:
     )
 
 
-@mutant("P-OFF-2", "P-ALO-2", scenarios=("handlers_fail", "members_come_and_go"))
+@bug("P-OFF-2", "P-ALO-2", stories=("handlers_fail", "members_come_and_go"))
 def commits_max_instead_of_min(patch: Patch) -> None:
     patch.setattr(ProcessQueue, "commit_offset", property(lambda self: self.pull_offset))
 
 
-@mutant("P-OFF-2", "P-RTY-2", scenarios=("handlers_fail",))
+@bug("P-OFF-2", "P-RTY-2", stories=("handlers_fail",))
 def sendback_failure_passes_offset(patch: Patch) -> None:
     """A message whose send-back fails counts as consumed."""
 
@@ -110,12 +106,12 @@ def sendback_failure_passes_offset(patch: Patch) -> None:
     patch.setattr(Redelivery, "give_back", give_back)
 
 
-@mutant("P-OFF-3", scenarios=("brokers_return",))
+@bug("P-OFF-3", stories=("brokers_return",))
 def offsets_not_loaded_after_restart(patch: Patch) -> None:
     patch.setattr(OffsetTable, "load", lambda self, data: None)
 
 
-@mutant("P-OFF-3", scenarios=("brokers_return",))
+@bug("P-OFF-3", stories=("brokers_return",))
 def offsets_not_written_at_a_stop(patch: Patch) -> None:
     """A clean stop does not write the offsets file."""
 
@@ -127,7 +123,7 @@ def offsets_not_written_at_a_stop(patch: Patch) -> None:
     wrap(patch, metadata.Metadata, "write", write)
 
 
-@mutant("P-OFF-4", scenarios=("brokers_return",))
+@bug("P-OFF-4", stories=("brokers_return",))
 def beyond_the_end_waits(patch: Patch) -> None:
     """A pull beyond the queue's end is held like a pull at the end."""
 
@@ -138,7 +134,7 @@ def beyond_the_end_waits(patch: Patch) -> None:
     wrap(patch, pull_handler, "look", look)
 
 
-@mutant("P-ALO-1", "P-ALO-2", scenarios=("members_come_and_go", "in_order"))
+@bug("P-ALO-1", "P-ALO-2", stories=("members_come_and_go", "in_order"))
 def skips_after_rebalance(patch: Patch) -> None:
     """The new owner of a queue starts one message after the group's offset."""
     taken: set[Any] = set()
@@ -152,13 +148,13 @@ def skips_after_rebalance(patch: Patch) -> None:
     wrap(patch, StartOffsets, "find", find)
 
 
-@mutant("P-ALO-1", scenarios=("handlers_fail",))
+@bug("P-ALO-1", stories=("handlers_fail",))
 def gives_up(patch: Patch) -> None:
     """A message that fails is dropped."""
     patch.setattr(Consumer, "nacked", lambda self, message, delay_level: self.acked(message))
 
 
-@mutant("P-BRD-1", scenarios=("each_for_itself",))
+@bug("P-BRD-1", stories=("each_for_itself",))
 def broadcasting_is_shared(patch: Patch) -> None:
     wrap(
         patch,
@@ -168,7 +164,7 @@ def broadcasting_is_shared(patch: Patch) -> None:
     )
 
 
-@mutant("P-BRD-1", scenarios=("each_for_itself",))
+@bug("P-BRD-1", stories=("each_for_itself",))
 def broadcasting_repeats(patch: Patch) -> None:
     """A broadcasting consumer gets a failed message again, as in clustering mode."""
     wrap(patch, Consumer, "nacked", lambda original, self, message, delay_level: self.redelivery.offer_later(message, 1.0))
@@ -177,7 +173,7 @@ def broadcasting_repeats(patch: Patch) -> None:
 # --- order
 
 
-@mutant("P-ORD-1", scenarios=("in_order",))
+@bug("P-ORD-1", stories=("in_order",))
 def offsets_in_the_order_of_ids(patch: Patch) -> None:
     """The answer names another offset than the record's."""
 
@@ -187,7 +183,7 @@ def offsets_in_the_order_of_ids(patch: Patch) -> None:
     wrap(patch, wire_command, "send_ok", send_ok)
 
 
-@mutant("P-ORD-2", scenarios=("in_order",))
+@bug("P-ORD-2", stories=("in_order",))
 def a_failing_message_is_overtaken(patch: Patch) -> None:
     """A failed message moves behind the other messages."""
 
@@ -200,24 +196,24 @@ def a_failing_message_is_overtaken(patch: Patch) -> None:
     patch.setattr(Redelivery, "retry_in_place", retry)
 
 
-@mutant("P-ORD-2", scenarios=("in_order",))
+@bug("P-ORD-2", stories=("in_order",))
 def hands_out_the_next_at_once(patch: Patch) -> None:
     """An orderly consumer delivers the next message before the previous one is finished."""
     patch.setattr(ProcessQueue, "has_next", property(lambda self: bool(self.pending)))
 
 
-@mutant("P-LCK-1", scenarios=("in_order",))
+@bug("P-LCK-1", stories=("in_order",))
 def lock_not_checked(patch: Patch) -> None:
     patch.setattr(BrokerLocks, "_expired", lambda self, held, now_ms: True)
 
 
-@mutant("P-LCK-3", scenarios=("in_order_across_a_swap",))
+@bug("P-LCK-3", stories=("in_order_across_a_swap",))
 def slaves_grant_locks(patch: Patch) -> None:
     """Slaves grant queue locks, as Apache's slaves do."""
     patch.setitem(REQUESTS, RequestCode.LOCK_BATCH_MQ, REQUESTS[RequestCode.LOCK_BATCH_MQ]._replace(role="any"))
 
 
-@mutant("P-LCK-2", scenarios=("in_order",))
+@bug("P-LCK-2", stories=("in_order",))
 def consumes_without_a_lock(patch: Patch) -> None:
     async def take(original: Any, self: QueueLocks, queues: Any) -> Any:
         wanted = list(queues)
@@ -230,12 +226,12 @@ def consumes_without_a_lock(patch: Patch) -> None:
 # --- messages that fail
 
 
-@mutant("P-RTY-1", scenarios=("handlers_fail",))
+@bug("P-RTY-1", stories=("handlers_fail",))
 def retry_level_off_by_one(patch: Patch) -> None:
     patch.setattr(sendback, "FIRST_RETRY_LEVEL", 2)
 
 
-@mutant("P-RTY-3", scenarios=("handlers_fail",))
+@bug("P-RTY-3", stories=("handlers_fail",))
 def retry_waits_a_level_more(patch: Patch) -> None:
     patch.setattr(sendback, "FIRST_RETRY_LEVEL", 4)
 
@@ -258,7 +254,7 @@ def with_put(patch: Patch, change: Any) -> None:
     replace_handler(patch, sendback.send_back, lambda *request: send_back(sendback.send_back, *request))
 
 
-@mutant("P-RTY-1", scenarios=("handlers_fail",))
+@bug("P-RTY-1", stories=("handlers_fail",))
 def retry_keeps_the_count(patch: Patch) -> None:
     def change(put: Any, request: PutRequest) -> Any:
         return put(replace(request, reconsume_times=request.reconsume_times - 1))
@@ -266,19 +262,19 @@ def retry_keeps_the_count(patch: Patch) -> None:
     with_put(patch, change)
 
 
-@mutant("P-RTY-2", scenarios=("handlers_fail",))
+@bug("P-RTY-2", stories=("handlers_fail",))
 def sendback_failure_is_forgotten(patch: Patch) -> None:
     """A message whose send-back fails stays unfinished and is never redelivered."""
     patch.setattr(Redelivery, "offer_later", lambda self, message, delay: None)
 
 
-@mutant("P-RTY-3", scenarios=("handlers_fail",))
+@bug("P-RTY-3", stories=("handlers_fail",))
 def taken_back_and_dropped(patch: Patch) -> None:
     """A send-back is answered with success and not stored."""
     replace_handler(patch, sendback.send_back, lambda broker, conn, command: sendback.encode_response(command, ResponseCode.SUCCESS))
 
 
-@mutant("P-RTY-4", scenarios=("handlers_fail",))
+@bug("P-RTY-4", stories=("handlers_fail",))
 def dlq_loses_key(patch: Patch) -> None:
     def change(put: Any, request: PutRequest) -> Any:
         if request.topic.startswith("%DLQ%"):
@@ -290,7 +286,7 @@ def dlq_loses_key(patch: Patch) -> None:
     with_put(patch, change)
 
 
-@mutant("P-RTY-4", scenarios=("handlers_fail",))
+@bug("P-RTY-4", stories=("handlers_fail",))
 def dlq_loses_origin(patch: Patch) -> None:
     def change(put: Any, request: PutRequest) -> Any:
         if request.topic.startswith("%DLQ%"):
@@ -300,7 +296,7 @@ def dlq_loses_origin(patch: Patch) -> None:
     with_put(patch, change)
 
 
-@mutant("P-RTY-4", scenarios=("handlers_fail",))
+@bug("P-RTY-4", stories=("handlers_fail",))
 def retries_beyond_the_limit(patch: Patch) -> None:
     """The broker ignores the consumer's retry limit."""
     patch.setattr(retries, "VERSION_MAX_RECONSUME_TIMES", 1 << 30)
@@ -309,20 +305,20 @@ def retries_beyond_the_limit(patch: Patch) -> None:
 # --- delays
 
 
-@mutant("P-DLY-1", scenarios=("delayed",))
+@bug("P-DLY-1", stories=("delayed",))
 def delay_too_early(patch: Patch) -> None:
     """Delayed messages arrive 0.1 s early."""
     wrap(patch, dispatch, "delivery_ms", lambda original, properties, store_ms, levels: original(properties, store_ms - 100, levels))
 
 
-@mutant("P-DLY-2", scenarios=("delayed",))
+@bug("P-DLY-2", stories=("delayed",))
 def delay_too_late(patch: Patch) -> None:
     """Delayed messages arrive 3 s late."""
     wrap(patch, dispatch, "delivery_ms", lambda original, properties, store_ms, levels: original(properties, store_ms + 3000, levels))
     patch.setattr(Level, "latest", lambda self: float("inf"))
 
 
-@mutant("P-DLY-3", scenarios=("delayed",))
+@bug("P-DLY-3", stories=("delayed",))
 def delay_progress_runs_ahead(patch: Patch) -> None:
     """After a restart a level starts at its end."""
 
@@ -337,7 +333,7 @@ def delay_progress_runs_ahead(patch: Patch) -> None:
 # --- duplicates
 
 
-@mutant("P-DUP-3", scenarios=("members_come_and_go",))
+@bug("P-DUP-3", stories=("members_come_and_go",))
 def redelivers_consumed(patch: Patch) -> None:
     """A consumed message is sometimes delivered again."""
 
@@ -349,7 +345,7 @@ def redelivers_consumed(patch: Patch) -> None:
     wrap(patch, Consumer, "acked", acked)
 
 
-@mutant("P-DUP-3", scenarios=("brokers_return",))
+@bug("P-DUP-3", stories=("brokers_return",))
 def starts_from_the_beginning(patch: Patch) -> None:
     """The new owner of a queue starts at its first message."""
 
@@ -360,12 +356,16 @@ def starts_from_the_beginning(patch: Patch) -> None:
     wrap(patch, StartOffsets, "find", find)
 
 
-@mutant("P-DUP-4", scenarios=("delayed",))
+@bug("P-DUP-4", stories=("delayed",))
 def delayed_comes_twice(patch: Patch) -> None:
     wrap(patch, DelayService, "handle", lambda original, *args: (original(*args), original(*args))[0])
 
 
-@mutant("P-DUP-4", scenarios=("a_slave_takes_over_under_a_group",))
+@bug(
+    "P-DUP-4",
+    stories=("a_slave_takes_over_under_a_group",),
+    tests=["simulated/broker/replication/test_switchover.py::test_a_master_that_stops_in_order_hands_over"],
+)
 def a_stop_leaves_slaves_behind(patch: Patch) -> None:
     """The promoted slave repeats deliveries of the stopped master."""
 
@@ -374,7 +374,7 @@ def a_stop_leaves_slaves_behind(patch: Patch) -> None:
     patch.setattr(MasterRole, "hand_over", hand_over)
 
 
-@mutant("P-DUP-4", scenarios=("handlers_fail",))
+@bug("P-DUP-4", stories=("handlers_fail",))
 def taken_back_twice(patch: Patch) -> None:
     """A send-back is stored twice."""
 
@@ -385,7 +385,7 @@ def taken_back_twice(patch: Patch) -> None:
     with_put(patch, change)
 
 
-@mutant("P-DUP-5", scenarios=("members_come_and_go",))
+@bug("P-DUP-5", stories=("members_come_and_go",))
 def leaves_without_a_commit(patch: Patch) -> None:
     async def close(self: Consumer) -> None:
         await self.instance.heartbeats.unregister(consumer=self.group)

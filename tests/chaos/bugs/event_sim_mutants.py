@@ -1,16 +1,13 @@
-"""Seeded bugs for the event simulator. Some are shared with the cluster scenarios; others show only at this level."""
+"""Seeded bugs that only the event simulator shows, or that need another patch there. `event_searches.py` says where to look."""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
 from typing import Any
 
-import attrs
-import pytest
-
 from chaos.bugs import mutants
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.client.send import failover
 from trmq.client.values.retry import Verdict
@@ -20,61 +17,10 @@ from trmq.log.durability.durability import Durability
 from trmq.log.recovery.log_end import LogEnd
 from trmq.replica.slave_session import SlaveSession
 from trmq.replica.transfer import encode_report
-from trmq_lab.scenario import Flush, Mode
-
-Patch = pytest.MonkeyPatch
 
 
-@attrs.frozen
-class EventSimMutant:
-    """A seeded bug, where to search for it, and the seed limit. It must break one of the clauses or checker rules in `kills`."""
-
-    name: str
-    kills: tuple[str, ...]
-    seed: Callable[[Patch], None]
-    mode: Mode | None = None
-    flush: Flush | None = None
-    faults: tuple[str, ...] | None = None
-    seeds: int = 300
-
-
-MUTANTS: dict[str, EventSimMutant] = {}
-
-
-def mutant(*kills: str, **where: Any) -> Callable[[Callable[[Patch], None]], Callable[[Patch], None]]:
-    def register(seed: Callable[[Patch], None]) -> Callable[[Patch], None]:
-        MUTANTS[seed.__name__] = EventSimMutant(seed.__name__, kills, seed, **where)
-        return seed
-
-    return register
-
-
-for name, where in {
-    "ack_before_report": {"mode": "sync-pair"},
-    "believes_any_report": {"mode": "sync-pair", "faults": ("rogue-peer",)},
-    "nobody_is_enough": {"mode": "sync-pair"},
-    "waits_for_nobody": {"mode": "sync-pair"},
-    "lowered_to_one": {"mode": "sync-pair"},
-    "gap_ignored": {"mode": "sync-pair", "seeds": 600},
-    "slice_from_wrong_place": {"mode": "sync-pair"},
-    "push_stops": {"mode": "async-pair"},
-    "tail_is_dropped": {"mode": "async-pair", "seeds": 1500},
-    "empty_slave_starts_late": {"mode": "async-pair", "faults": ("disk",)},
-    "stays_with_the_failed": {"mode": "masters", "faults": ("disk-full", "link")},
-    "queue_beyond_writable": {"mode": "masters"},
-    "bad_ones_first": {"mode": "masters", "faults": ("pause", "cut"), "seeds": 600},
-}.items():
-    MUTANTS[name] = EventSimMutant(name, mutants.MUTANTS[name].kills, mutants.MUTANTS[name].seed, **where)  # type: ignore[arg-type]
-
-
-@mutant("P-HA-1", "P-HA-4", "P-LOSS-1", mode="async-pair", faults=("os-crash", "power"), seeds=600)
-def longer_slave_accepted(patch: Patch) -> None:
-    """The master serves a slave whose log is longer than its own (ref:ha#H6)."""
-    mutants.longer_slave_accepted(patch)
-
-
-@mutant("P-HA-3", mode="sync-pair", flush="async")
-def report_before_write(patch: Patch) -> None:
+@bug("P-HA-3")
+def report_before_write_in_a_core(patch: Patch) -> None:
     """A slave reports the bytes that arrived, also those of a record that it has not written yet."""
 
     def report(original: Any, self: SlaveSession, flushed: int, marked: int) -> Any:
@@ -83,19 +29,13 @@ def report_before_write(patch: Patch) -> None:
     wrap(patch, SlaveSession, "report", report)
 
 
-@mutant("P-HA-3", "P-ACK-8", mode="sync-pair", flush="sync")
-def report_before_sync(patch: Patch) -> None:
-    """Under SYNC_FLUSH a slave reports bytes that are only in the page cache (ref:ha#H4)."""
-    mutants.report_before_sync(patch)
-
-
-@mutant("P-LOSS-1", "P-ACK-8", "P-HA-3", flush="sync", faults=("power", "os-crash"))
+@bug("P-LOSS-1", "P-ACK-8", "P-HA-3")
 def flush_lies(patch: Patch) -> None:
     """A flush forgets the files that it should sync."""
     wrap(patch, CommitLog, "take_dirty", lambda original, self: original(self)[:0])
 
 
-@mutant("P-HIS-3 (H3)", "P-HIS-6 (H6)", flush="async", faults=("power",), seeds=1500)
+@bug("P-HIS-3 (H3)", "P-HIS-6 (H6)")
 def recovery_keeps_torn(patch: Patch) -> None:
     """Recovery accepts any record whose lengths add up."""
     original = scan.parse_record
@@ -109,38 +49,38 @@ def recovery_keeps_torn(patch: Patch) -> None:
     patch.setattr(scan.Scan, "_looks_torn", lambda self, record, base: False)
 
 
-@mutant("P-LOSS-1", "P-HA-3", "P-ACK-8", flush="sync", faults=("io-error", "power", "os-crash"), seeds=3000)
+@bug("P-LOSS-1", "P-HA-3", "P-ACK-8")
 def recovery_trusts_the_cache(patch: Patch) -> None:
     """After a failed sync a restart trusts the page cache, and does not write it again (ref:store#S15)."""
     patch.setattr(LogEnd, "rewrite", lambda self, start, end: None)
 
 
-@mutant("P-LOSS-1", "P-ACK-8", "P-HA-3", flush="sync", faults=("power", "os-crash"))
+@bug("P-LOSS-1", "P-ACK-8", "P-HA-3")
 def flush_counts_later_writes(patch: Patch) -> None:
     """A flush calls records durable that were written while it ran."""
     wrap(patch, Durability, "end_flush", lambda original, self, group: original(self, group._replace(end=self.store.max_phy)))
 
 
-@mutant("P-LOSS-1", "P-ACK-8", "P-HA-3", flush="sync", faults=("power", "os-crash"))
+@bug("P-LOSS-1", "P-ACK-8", "P-HA-3")
 def flush_forgets_the_folder(patch: Patch) -> None:
     """A flush does not sync the name of a new segment."""
     wrap(patch, Durability, "sync", lambda original, self, group: original(self, group._replace(new_names=False)))
 
 
-@mutant("P-DUP-1")
-def retries_after_success(patch: Patch) -> None:
+@bug("P-DUP-1")
+def retries_after_success_in_a_core(patch: Patch) -> None:
     """The producer treats every second successful answer as a failure, and sends the message again."""
     verdicts = itertools.cycle((Verdict.STORED, Verdict.TRY_ANOTHER))
     patch.setattr(failover, "judge_send", lambda code: next(verdicts))
 
 
-@mutant("P-Q-3", mode="masters", faults=("kill",), seeds=600)
-def sends_once(patch: Patch) -> None:
+@bug("P-Q-3")
+def sends_once_in_a_core(patch: Patch) -> None:
     wrap(patch, failover.SendTries, "__init__", lambda original, self, retries: original(self, 0))
 
 
-@mutant("P-HA-2", mode="async-pair")
-def piece_crosses_segment(patch: Patch) -> None:
+@bug("P-HA-2")
+def piece_crosses_segment_in_a_core(patch: Patch) -> None:
     """A frame crosses the edge of a segment. The log would refuse that read, so the bug takes this protection away too."""
 
     def read(original: Any, self: CommitLog, phy: int, size: int) -> Any:

@@ -1,11 +1,11 @@
-"""Seeded bugs of failover. They join the registry in `mutants.py`."""
+"""Seeded bugs of failover."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq.broker.handlers.consume import pull as pull_handler
 from trmq.broker.operations import offset_check
 from trmq.broker.roles import slave_role
@@ -18,10 +18,8 @@ from trmq.replica import master_session
 from trmq.replica.quorum import EVERYTHING, Replicas
 from trmq.replica.write_policy import WritePolicy
 
-__all__ = ["MUTANTS"]
 
-
-@mutant("P-ACK-10", scenarios=("dual_write",))
+@bug("P-ACK-10", stories=("dual_write",))
 def alone_skips_the_flush(patch: Patch) -> None:
     """Without a slave a SYNC_MASTER answers at once, though SYNC_FLUSH was asked for too."""
 
@@ -32,39 +30,39 @@ def alone_skips_the_flush(patch: Patch) -> None:
     wrap(patch, PendingAcks, "add", add)
 
 
-@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_switched", "read_on_at_one_that_stood_in"))
+@bug("P-ALO-1", "P-ALO-3", stories=("read_on_then_switched", "read_on_at_one_that_stood_in"))
 def other_histories_are_served(patch: Patch) -> None:
     """The broker does not check which log a consumer's offset comes from."""
     patch.setattr(OffsetGuard, "gave_out", lambda *args: True)
     patch.setattr(pull_handler, "changed_beyond_the_end", lambda broker, header, end: None)
 
 
-@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_emptied",))
+@bug("P-ALO-1", "P-ALO-3", stories=("read_on_then_emptied",))
 def nobody_compares_what_was_read(patch: Patch) -> None:
     """A consumer reports the messages that it has read, but brokers check only the offsets."""
     patch.setattr(offset_check, "read_trail", lambda text: [])
 
 
-@mutant("P-ALO-1", "P-ALO-3", scenarios=("read_on_then_anything",))
+@bug("P-ALO-1", "P-ALO-3", stories=("read_on_then_anything",))
 def slaves_vouch_for_everybody(patch: Patch) -> None:
     """A slave forwards the commits of official consumers to the master, whichever log they had read."""
     patch.setattr(offset_check, "_may_hand_back", lambda *args: True)
     patch.setattr(slave_role, "doubt_as_slave", lambda broker: None)
 
 
-@mutant("P-ALO-3", scenarios=("read_on_then_emptied",))
+@bug("P-ALO-3", stories=("read_on_then_emptied",))
 def empty_masters_are_taken_for_new(patch: Patch) -> None:
     """After a restart, a master forgets that it began with an empty store."""
     patch.setattr(Identity, "may_lack_records", lambda self, host, how: self.succeeds_another_master)
 
 
-@mutant("P-ACK-11", scenarios=("reads_beside_a_slow_slave",))
+@bug("P-ACK-11", stories=("reads_beside_a_slow_slave",))
 def readers_run_ahead(patch: Patch) -> None:
     """Consumers see a stored message before it is replicated."""
     patch.setattr(WritePolicy, "confirm_limit", lambda self: None)
 
 
-@mutant("P-ACK-11", scenarios=("reads_as_a_slave_leaves",))
+@bug("P-ACK-11", stories=("reads_as_a_slave_leaves",))
 def readers_run_ahead_when_a_slave_leaves(patch: Patch) -> None:
     """When one slave leaves, consumers no longer wait for the other slaves."""
     wrap(
@@ -75,19 +73,19 @@ def readers_run_ahead_when_a_slave_leaves(patch: Patch) -> None:
     )
 
 
-@mutant("P-ACK-8", scenarios=("crowd_at_the_replication_port",))
+@bug("P-ACK-8", stories=("crowd_at_the_replication_port",))
 def any_peer_is_a_slave(patch: Patch) -> None:
     """One peer of each address counts, though no slave is registered there."""
     patch.setattr(Replicas, "allow", lambda self, registered: None)
 
 
-@mutant("P-HA-10", scenarios=("crowd_at_the_replication_port",))
+@bug("P-HA-10", stories=("crowd_at_the_replication_port",))
 def strangers_take_all_places(patch: Patch) -> None:
     """The master refuses an admitted slave if other peers have filled the connection limit."""
     patch.setattr(master_session, "LATECOMERS_MAX", 0)
 
 
-@mutant("P-RT-8", scenarios=("masters_fall_in_turn",))
+@bug("P-RT-8", stories=("masters_fall_in_turn",))
 def masters_give_way_for_good(patch: Patch) -> None:
     """A master also yields to a newer master that died before this one started."""
 
@@ -97,12 +95,12 @@ def masters_give_way_for_good(patch: Patch) -> None:
     patch.setattr(MasterRole, "_come_back", stay)
 
 
-@mutant("P-RT-7", scenarios=("two_masters",))
+@bug("P-RT-7", stories=("two_masters",))
 def replaced_masters_go_on(patch: Patch) -> None:
     patch.setattr(MasterRole, "give_way", lambda self, address: None)
 
 
-@mutant("P-RT-7", scenarios=("two_masters",))
+@bug("P-RT-7", stories=("two_masters",))
 def a_new_master_looks_like_the_old(patch: Patch) -> None:
     """A new master does not raise its state version, so name servers choose the master that registered last."""
     patch.setattr(TopicTable, "take_over", lambda self: None)

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 import attrs
-import pytest
 import trio
 
-from chaos.store_faults.mutants import Mutant, Seed, wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.cluster import join_protocol
 from trmq.broker.cluster.replication import Replication
@@ -39,50 +39,38 @@ from trmq.route.selection import RoundRobin
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.command import encode_response
 
-Patch = pytest.MonkeyPatch
-MUTANTS: dict[str, Mutant] = {}
-
-
-def mutant(*kills: str, scenarios: tuple[str, ...]) -> Callable[[Seed], Seed]:
-    def register(seed: Seed) -> Seed:
-        MUTANTS[seed.__name__] = Mutant(seed.__name__, kills, scenarios, seed)
-        return seed
-
-    return register
-
-
 # --- quorum
 
 
-@mutant("P-ACK-1", scenarios=("one_slave_twice",))
+@bug("P-ACK-1", stories=("one_slave_twice",))
 def two_connections_count_twice(patch: Patch) -> None:
     patch.setattr(quorum, "counted", lambda acks, allowed: acks)
 
 
-@mutant("P-ACK-1", "P-ACK-8", "P-LOSS-1", scenarios=("core_runs", "disk_dies_in_flight"))
+@bug("P-ACK-1", "P-ACK-8", "P-LOSS-1", stories=("core_runs", "disk_dies_in_flight"))
 def ack_before_report(patch: Patch) -> None:
     patch.setattr(Replicas, "held", lambda self, need: quorum.EVERYTHING)
 
 
-@mutant("P-ACK-6", scenarios=("core_runs",))
+@bug("P-ACK-6", stories=("core_runs",))
 def lowered_to_one(patch: Patch) -> None:
     """enableAutoInSyncReplicas ignores the minimum and waits for no slave."""
     patch.setattr(quorum, "lowered", lambda need, in_sync, minimum: 1)
 
 
-@mutant("P-ACK-7", scenarios=("core_runs",))
+@bug("P-ACK-7", stories=("core_runs",))
 def gap_ignored(patch: Patch) -> None:
     patch.setattr(Replicas, "in_sync", lambda self, max_phy, gap: 1 + self.present)
 
 
-@mutant("P-ACK-9", scenarios=("core_runs",))
+@bug("P-ACK-9", stories=("core_runs",))
 def nobody_is_enough(patch: Patch) -> None:
     """With no slave connected, the master needs no ack."""
     wrap(patch, Replicas, "held", lambda original, self, need: original(self, need) if self.acks() else quorum.EVERYTHING)
     patch.setattr(Replicas, "connected", property(lambda self: 1))
 
 
-@mutant("P-ACK-9", scenarios=("core_runs",))
+@bug("P-ACK-9", stories=("core_runs",))
 def waits_for_nobody(patch: Patch) -> None:
     """With no slave connected, the master waits for the whole timeout."""
     patch.setattr(Replicas, "connected", property(lambda self: 1))
@@ -102,25 +90,25 @@ def believe(patch: Patch, believed: Callable[[MasterEnd, int, int], bool]) -> No
     wrap(patch, MasterEnd, "_report", report)
 
 
-@mutant("P-HA-4", "P-ACK-1", "P-ACK-8", scenarios=("core_runs",))
+@bug("P-HA-4", "P-ACK-1", "P-ACK-8", stories=("core_runs",))
 def believes_any_report(patch: Patch) -> None:
     """A report beyond the log counts (apache/rocketmq #3015, #1155)."""
     believe(patch, lambda end, offset, max_phy: offset > max_phy)
 
 
-@mutant("P-HA-4", scenarios=("core_runs",))
+@bug("P-HA-4", stories=("core_runs",))
 def falling_report_believed(patch: Patch) -> None:
     believe(patch, lambda end, offset, max_phy: 0 <= offset < end.acked)
 
 
-@mutant("P-HA-1", "P-HA-4", "P-LOSS-1", scenarios=("longer_slave_returns", "longer_slave"))
+@bug("P-HA-1", "P-HA-4", "P-LOSS-1", stories=("longer_slave_returns", "longer_slave"))
 def longer_slave_accepted(patch: Patch) -> None:
     """The master serves a slave whose log is longer than its own (ref:ha#H6)."""
     patch.setattr(join_protocol, "may_follow", lambda log, join: "follow")
     believe(patch, lambda end, offset, max_phy: offset > max_phy and end.requested is None)
 
 
-@mutant("P-HA-2", scenarios=("core_runs",))
+@bug("P-HA-2", stories=("core_runs",))
 def slice_from_wrong_place(patch: Patch) -> None:
     def begin(original: Any, self: MasterEnd, *args: Any, **kwargs: Any) -> int:
         self.next_offset = int(original(self, *args, **kwargs)) // 300 * 300
@@ -129,12 +117,12 @@ def slice_from_wrong_place(patch: Patch) -> None:
     wrap(patch, MasterEnd, "begin", begin)
 
 
-@mutant("P-HA-2", scenarios=("core_runs",))
+@bug("P-HA-2", stories=("core_runs",))
 def piece_crosses_segment(patch: Patch) -> None:
     wrap(patch, MasterEnd, "next_slice", lambda original, self, max_phy, segment: original(self, max_phy, 1 << 40))
 
 
-@mutant("P-HA-2", scenarios=("core_runs",))
+@bug("P-HA-2", stories=("core_runs",))
 def pieces_too_long(patch: Patch) -> None:
     def next_slice(original: Any, self: MasterEnd, max_phy: int, segment: int) -> Any:
         self.batch_bytes = 1 << 30
@@ -143,7 +131,7 @@ def pieces_too_long(patch: Patch) -> None:
     wrap(patch, MasterEnd, "next_slice", next_slice)
 
 
-@mutant("P-HA-7", scenarios=("stream_cut_anywhere",))
+@bug("P-HA-7", stories=("stream_cut_anywhere",))
 def header_must_arrive_whole(patch: Patch) -> None:
     def feed(original: Any, self: SlaveEnd, data: Any) -> Any:
         self._head = b""
@@ -152,7 +140,7 @@ def header_must_arrive_whole(patch: Patch) -> None:
     wrap(patch, SlaveEnd, "feed", feed)
 
 
-@mutant("P-HA-7", scenarios=("stream_cut_anywhere",))
+@bug("P-HA-7", stories=("stream_cut_anywhere",))
 def word_must_arrive_whole(patch: Patch) -> None:
     def receive(original: Any, self: MasterEnd, data: Any, max_phy: int) -> Any:
         self._rest = b""
@@ -161,7 +149,7 @@ def word_must_arrive_whole(patch: Patch) -> None:
     wrap(patch, MasterEnd, "receive", receive)
 
 
-@mutant("P-HA-8", scenarios=("core_runs",))
+@bug("P-HA-8", stories=("core_runs",))
 def empty_slave_starts_late(patch: Patch) -> None:
     """An empty slave gets the last segment only, whatever is configured (ref:ha#H1)."""
 
@@ -174,7 +162,7 @@ def empty_slave_starts_late(patch: Patch) -> None:
 # --- routes and producers
 
 
-@mutant("P-RT-1", scenarios=("registrations",))
+@bug("P-RT-1", stories=("registrations",))
 def unregistered_stays(patch: Patch) -> None:
     def unregister(original: Any, self: Registry, members: Any) -> Any:
         return original(self, [member for member in members if member.broker_id])
@@ -182,7 +170,7 @@ def unregistered_stays(patch: Patch) -> None:
     wrap(patch, Registry, "unregister", unregister)
 
 
-@mutant("P-RT-1", scenarios=("registrations",))
+@bug("P-RT-1", stories=("registrations",))
 def one_address_two_ids(patch: Patch) -> None:
     def register(original: Any, self: Registry, member: Any, *args: Any, **kwargs: Any) -> Any:
         group = self._groups.get(member.broker_name)
@@ -195,22 +183,22 @@ def one_address_two_ids(patch: Patch) -> None:
     wrap(patch, Registry, "register", register)
 
 
-@mutant("P-RT-2", scenarios=("registrations",))
+@bug("P-RT-2", stories=("registrations",))
 def lost_links_stay(patch: Patch) -> None:
     patch.setattr(Registry, "link_lost", lambda self, link: ([], []))
 
 
-@mutant("P-RT-2", scenarios=("registrations",))
+@bug("P-RT-2", stories=("registrations",))
 def nobody_expires(patch: Patch) -> None:
     patch.setattr(Registry, "expire", lambda self, now: ([], []))
 
 
-@mutant("P-RT-3", scenarios=("registrations",))
+@bug("P-RT-3", stories=("registrations",))
 def older_state_replaces(patch: Patch) -> None:
     patch.setattr(Registry, "_fenced", lambda self, member, version: False)
 
 
-@mutant("P-RT-3", scenarios=("registrations",))
+@bug("P-RT-3", stories=("registrations",))
 def slaves_are_writable(patch: Patch) -> None:
     def publish_info(topic: str, route: TopicRouteData) -> selection.PublishInfo:
         return selection.PublishInfo(tuple(MessageQueue(topic, data.broker_name, 0) for data in route.queue_datas))
@@ -218,7 +206,7 @@ def slaves_are_writable(patch: Patch) -> None:
     patch.setattr(selection, "publish_info", publish_info)
 
 
-@mutant("P-Q-1", scenarios=("a_master_dies_and_returns",))
+@bug("P-Q-1", stories=("a_master_dies_and_returns",))
 def stays_with_the_failed(patch: Patch) -> None:
     """A retry goes to the broker that has just failed."""
 
@@ -229,12 +217,12 @@ def stays_with_the_failed(patch: Patch) -> None:
     wrap(patch, RoundRobin, "choose", choose)
 
 
-@mutant("P-Q-3", scenarios=("a_master_dies_and_returns",))
+@bug("P-Q-3", stories=("a_master_dies_and_returns",))
 def sends_once(patch: Patch) -> None:
     wrap(patch, Sender, "__init__", lambda original, self, *args, **kwargs: original(self, *args, **{**kwargs, "retries": 0}))
 
 
-@mutant("P-Q-1", scenarios=("a_master_dies_and_returns",))
+@bug("P-Q-1", stories=("a_master_dies_and_returns",))
 def queue_beyond_writable(patch: Patch) -> None:
     def choose(original: Any, self: RoundRobin, queues: Any, *args: Any) -> Any:
         found = original(self, queues, *args)
@@ -243,12 +231,12 @@ def queue_beyond_writable(patch: Patch) -> None:
     wrap(patch, RoundRobin, "choose", choose)
 
 
-@mutant("P-Q-2", scenarios=("a_master_dies_and_returns",))
+@bug("P-Q-2", stories=("a_master_dies_and_returns",))
 def bad_ones_first(patch: Patch) -> None:
     patch.setattr(LatencyFaults, "available", lambda self, name, now_ms: True)
 
 
-@mutant("P-Q-3", scenarios=("a_master_dies_and_returns",))
+@bug("P-Q-3", stories=("a_master_dies_and_returns",))
 def gives_up_without_trying(patch: Patch) -> None:
     async def choose(original: Any, self: Sender, message: Any, *args: Any) -> Any:
         found = await original(self, message, *args)
@@ -261,14 +249,14 @@ def gives_up_without_trying(patch: Patch) -> None:
     wrap(patch, Sender, "choose", choose)
 
 
-@mutant("P-DUP-1", scenarios=("a_master_dies_and_returns",))
+@bug("P-DUP-1", stories=("a_master_dies_and_returns",))
 def retries_after_success(patch: Patch) -> None:
     """The producer treats every second successful answer as a failure, and sends the message again."""
     verdicts = itertools.cycle((Verdict.STORED, Verdict.TRY_ANOTHER))
     patch.setattr(failover, "judge_send", lambda code: next(verdicts))
 
 
-@mutant("P-ACK-3", scenarios=("unwaited",))
+@bug("P-ACK-3", stories=("unwaited",))
 def unwaited_waits(patch: Patch) -> None:
     wrap(
         patch, send_handler, "SendAnswer", lambda original, request, answer, end, waits, *args: original(request, answer, end, True, *args)
@@ -278,7 +266,7 @@ def unwaited_waits(patch: Patch) -> None:
 # --- the broker around the cores
 
 
-@mutant("P-HA-3", "P-ACK-8", "P-LOSS-1", scenarios=("dual_write", "disk_dies_in_flight"))
+@bug("P-HA-3", "P-ACK-8", "P-LOSS-1", stories=("dual_write", "disk_dies_in_flight"))
 def report_before_write(patch: Patch) -> None:
     """A slave reports received bytes before it writes them."""
     reporters: list[Reporter] = []
@@ -291,18 +279,18 @@ def report_before_write(patch: Patch) -> None:
     wrap(patch, Follower, "append", append)
 
 
-@mutant("P-HA-3", "P-ACK-8", scenarios=("dual_write",))
+@bug("P-HA-3", "P-ACK-8", stories=("dual_write",))
 def report_before_sync(patch: Patch) -> None:
     """Under SYNC_FLUSH a slave reports bytes that are only in the page cache (ref:ha#H4)."""
     pin(patch, SlaveSession, "sync_flush", False)
 
 
-@mutant("P-ACK-4", scenarios=("slow_and_stopped_slaves",))
+@bug("P-ACK-4", stories=("slow_and_stopped_slaves",))
 def slave_timeout_forgotten(patch: Patch) -> None:
     wrap(patch, AckBoard, "add", lambda original, self, end, deadline, item: original(self, end, 1e12, item))
 
 
-@mutant("P-ACK-4", scenarios=("dual_write",))
+@bug("P-ACK-4", stories=("dual_write",))
 def late_record_dropped(patch: Patch) -> None:
     """A message that is answered with SLAVE_NOT_AVAILABLE is not stored."""
 
@@ -314,7 +302,7 @@ def late_record_dropped(patch: Patch) -> None:
     wrap(patch, MainPort, "finish", finish)
 
 
-@mutant("P-ACK-5", scenarios=("not_enough_in_sync",))
+@bug("P-ACK-5", stories=("not_enough_in_sync",))
 def refused_is_stored(patch: Patch) -> None:
     """The master checks the replica count after the append."""
     refused: list[bool] = []
@@ -338,7 +326,7 @@ def refused_is_stored(patch: Patch) -> None:
     wrap(patch, SendAnswer, "late", lambda original, self, code: frames.get(self.unique) or original(self, code))
 
 
-@mutant("P-LOSS-1", scenarios=("power_goes",))
+@bug("P-LOSS-1", stories=("power_goes",))
 def ack_before_the_flush(patch: Patch) -> None:
     patch.setattr(PendingAcks, "add", lambda self, batch: [one.answer for one in batch.answers if one.answer is not None])
 
@@ -348,7 +336,7 @@ def pin(patch: Patch, owner: type, name: str, value: object) -> None:
     patch.setattr(owner, name, property(lambda self: value, lambda self, ignored: None), raising=False)
 
 
-@mutant("P-HA-5", scenarios=("dual_write",))
+@bug("P-HA-5", stories=("dual_write",))
 def push_stops(patch: Patch) -> None:
     def next_slice(original: Any, self: MasterEnd, max_phy: int, segment: int) -> Any:
         return None if self.next_offset > 5000 else original(self, max_phy, segment)
@@ -356,7 +344,7 @@ def push_stops(patch: Patch) -> None:
     wrap(patch, MasterEnd, "next_slice", next_slice)
 
 
-@mutant("P-HA-5", "P-ACK-12", scenarios=("slow_and_stopped_slaves", "a_pair_recovers"))
+@bug("P-HA-5", "P-ACK-12", stories=("slow_and_stopped_slaves", "a_pair_recovers"))
 def no_reconnect(patch: Patch) -> None:
     async def follow(original: Any, self: Slave, master: Any) -> None:
         try:
@@ -367,17 +355,17 @@ def no_reconnect(patch: Patch) -> None:
     wrap(patch, Slave, "_follow", follow)
 
 
-@mutant("P-HA-6", scenarios=("strangers",))
+@bug("P-HA-6", stories=("strangers",))
 def silence_is_borne(patch: Patch) -> None:
     pin(patch, MasterSession, "silence_s", 1e6)
 
 
-@mutant("P-HA-6", scenarios=("strangers",))
+@bug("P-HA-6", stories=("strangers",))
 def no_heartbeat(patch: Patch) -> None:
     pin(patch, MasterSession, "heartbeat_s", 1e6)
 
 
-@mutant("P-INT-1", scenarios=("bare_slave",))
+@bug("P-INT-1", stories=("bare_slave",))
 def token_is_demanded(patch: Patch) -> None:
     def begin(original: Any, self: MasterSession) -> None:
         if self.identity is None:
@@ -387,14 +375,14 @@ def token_is_demanded(patch: Patch) -> None:
     wrap(patch, MasterSession, "begin", begin)
 
 
-@mutant("P-HA-9", scenarios=("switched_by_hand",))
+@bug("P-HA-9", stories=("switched_by_hand",))
 def tail_is_dropped(patch: Patch) -> None:
     async def copy_nothing(*args: Any) -> None: ...
 
     patch.setattr(truncate, "_copy", copy_nothing)
 
 
-@mutant("P-HA-9", scenarios=("switched_by_hand",))
+@bug("P-HA-9", stories=("switched_by_hand",))
 def cut_is_not_durable(patch: Patch) -> None:
     """Truncated records stay intact on the disk (apache/rocketmq #10666)."""
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.dedup import duplicates
 from trmq.broker.handlers.produce import repeats, send
@@ -15,31 +15,30 @@ from trmq.client.send.sender import Sender
 from trmq.common.key_window import KeyWindow
 from trmq.route.master_notices import MasterNotices
 
-__all__ = ["MUTANTS"]
 STAYS = ("answers_are_lost_and_the_producer_stays",)
 EARLY = ("a_retry_comes_before_the_slave_has_the_first_copy",)
 CROSS = ("copies_cross_groups_and_the_consumer_remembers",)
 
 
-@mutant("P-ONCE-1", scenarios=STAYS)
+@bug("P-ONCE-1", stories=STAYS)
 def window_is_not_read_from_the_log(patch: Patch) -> None:
     wrap(patch, duplicates, "read_keys", lambda original, store, window, start, end: original(store, window, end, end))
 
 
-@mutant("P-ONCE-1", scenarios=EARLY)
+@bug("P-ONCE-1", stories=EARLY)
 def window_forgets_at_once(patch: Patch) -> None:
     """The window's time is taken for milliseconds twice."""
     wrap(patch, KeyWindow, "__init__", lambda original, self, size, seconds: original(self, size, seconds / 1000))
 
 
-@mutant("P-ONCE-2", scenarios=EARLY)
+@bug("P-ONCE-2", stories=EARLY)
 def window_trusts_its_hash(patch: Patch) -> None:
     patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(send, "key_hash", lambda key: 1)
     patch.setattr(repeats, "_same", lambda stored, request: True)
 
 
-@mutant("P-ACK-1", scenarios=EARLY)
+@bug("P-ACK-1", stories=EARLY)
 def a_retry_is_answered_at_once(patch: Patch) -> None:
     def answer(original: Any, *arguments: Any, waits: bool) -> Any:
         return original(*arguments, waits=False)
@@ -47,21 +46,21 @@ def a_retry_is_answered_at_once(patch: Patch) -> None:
     wrap(patch, repeats, "_answer", answer)
 
 
-@mutant("P-ONCE-3", scenarios=STAYS)
+@bug("P-ONCE-3", stories=STAYS)
 def leaves_the_group_at_once(patch: Patch) -> None:
     patch.setattr(GroupSender, "_try", Sender._try)
 
 
-@mutant("P-ONCE-4", scenarios=CROSS)
+@bug("P-ONCE-4", stories=CROSS)
 def consumer_forgets_its_acks(patch: Patch) -> None:
     patch.setattr(DedupWindow, "acked", DedupWindow.not_acked)
 
 
-@mutant("P-ONCE-4", scenarios=CROSS)
+@bug("P-ONCE-4", stories=CROSS)
 def failed_counts_as_handled(patch: Patch) -> None:
     patch.setattr(DedupWindow, "not_acked", DedupWindow.acked)
 
 
-@mutant("P-ONCE-5", scenarios=STAYS)
+@bug("P-ONCE-5", stories=STAYS)
 def new_masters_are_not_announced(patch: Patch) -> None:
     patch.setattr(MasterNotices, "tell", lambda self, broker_name, address: None)

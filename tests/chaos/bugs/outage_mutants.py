@@ -5,27 +5,27 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import attrs
-import pytest
 
 from chaos.bugs.failover_mutants import nobody_compares_what_was_read, other_histories_are_served, slaves_vouch_for_everybody
-from simulated.broker.disk.test_disk_trouble import segments_are_renamed_in
-from simulated.broker.replication.test_cutting import tables_speak_of_what_is_cut_off
-from simulated.broker.tables.test_former_incarnations import deletions_reach_behind_the_log
-from simulated.log.seeded_bugs import a_copy_may_reach_as_far_as_an_empty_log, store_time_never_goes_back, time_of_a_refused_record_stays
+from simulated.broker.bugs import tables_speak_of_what_is_cut_off
+from simulated.broker.disk.bugs import segments_are_renamed_in
+from simulated.broker.tables.bugs import deletions_reach_behind_the_log
+from simulated.log.bugs import a_copy_may_reach_as_far_as_an_empty_log, store_time_never_goes_back, time_of_a_refused_record_stays
+from support.seeded import Patch, bug
 from trmq.broker.tables import offsets
 from trmq.broker.tables.metadata import Metadata
 from trmq.client.consume.assignment import Assignment
 from trmq_lab.outages.search import BEHIND, KEY_NOT_FOUND
 
-Patch = pytest.MonkeyPatch
 
-
-def slaves_take_any_commit(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ALO-3")
+def slaves_take_any_commit(patch: Patch) -> None:
     """Neither the trail nor the offset at which the logs part is checked."""
     nobody_compares_what_was_read(patch)
     slaves_vouch_for_everybody(patch)
 
 
+@bug("P-ALO-3")
 def offsets_of_a_former_life_stay_on_the_disk(patch: Patch) -> None:
     """A deleted topic's offsets stay until the next periodic write. Broker and client accept an offset beyond the queue's end."""
     saved = Metadata.saved

@@ -7,8 +7,8 @@ from typing import Any
 import attrs
 import trio
 
-from chaos.bugs.mutants import Patch, mutant
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.cluster.replication import Replication
 from trmq.broker.handlers.consume import pull as pull_handler
@@ -28,7 +28,7 @@ STORE_TIME_AT = 63
 """The position of the last byte of a record's store timestamp. Apache's checksum does not cover it."""
 
 
-@mutant("P-SLV-1", "P-HA-1", scenarios=("slave_is_asked",))
+@bug("P-SLV-1", "P-HA-1", stories=("slave_is_asked",))
 def slave_serves_other_bytes(patch: Patch) -> None:
     """A slave stamps records with its own time."""
 
@@ -40,12 +40,12 @@ def slave_serves_other_bytes(patch: Patch) -> None:
     wrap(patch, Follower, "append", append)
 
 
-@mutant("P-SLV-2", scenarios=("consumer_lags",))
+@bug("P-SLV-2", stories=("consumer_lags",))
 def nobody_is_suggested(patch: Patch) -> None:
     patch.setattr(Replication, "busy_suggestion", lambda self, wanted: 0)
 
 
-@mutant("P-SLV-2", scenarios=("consumer_lags",))
+@bug("P-SLV-2", stories=("consumer_lags",))
 def slave_keeps_consumers(patch: Patch) -> None:
     def suggestion(original: Any, broker: Broker, header: Any, pull: Any) -> int:
         return broker.config.broker_id if broker.is_slave else int(original(broker, header, pull))
@@ -53,7 +53,7 @@ def slave_keeps_consumers(patch: Patch) -> None:
     wrap(patch, pull_handler, "suggestion", suggestion)
 
 
-@mutant("P-SLV-3", "P-HIS-9", scenarios=("slave_is_asked",))
+@bug("P-SLV-3", "P-HIS-9", stories=("slave_is_asked",))
 def slave_accepts_writes(patch: Patch) -> None:
     """Both checks are missing: the broker's and the store's."""
 
@@ -69,7 +69,7 @@ def slave_accepts_writes(patch: Patch) -> None:
     patch.setattr(slave_role, "as_slave", lambda request: request.handler)
 
 
-@mutant("P-SLV-5", scenarios=("slave_is_asked",))
+@bug("P-SLV-5", stories=("slave_is_asked",))
 def slave_corrects_offsets(patch: Patch) -> None:
     def look(broker: Broker, header: Any, subscription: Any, offset: int) -> Any:
         found = pull_handler.read(broker, header, subscription, offset)
@@ -78,7 +78,7 @@ def slave_corrects_offsets(patch: Patch) -> None:
     patch.setattr(pull_handler, "look", look)
 
 
-@mutant("P-SLV-4", "P-HIS-6", "P-HIS-8", scenarios=("consumer_lags", "consumer_switches"))
+@bug("P-SLV-4", "P-HIS-6", "P-HIS-8", stories=("consumer_lags", "consumer_switches"))
 def switch_skips(patch: Patch) -> None:
     """A consumer skips one message when it switches to another replica."""
     last: dict[int, str] = {}
@@ -92,19 +92,19 @@ def switch_skips(patch: Patch) -> None:
     wrap(patch, Puller, "_pull", pull)
 
 
-@mutant("P-SLV-6", scenarios=("consumer_switches",))
+@bug("P-SLV-6", stories=("consumer_switches",))
 def slave_refuses_pulls(patch: Patch) -> None:
     wrap(patch, BrokerState, "use_config", lambda original, self, config: original(self, attrs.evolve(config, slave_read_enable=False)))
 
 
-@mutant("P-META-1", scenarios=("consumer_switches",))
+@bug("P-META-1", stories=("consumer_switches",))
 def tables_are_not_copied(patch: Patch) -> None:
     async def copy(self: SlaveRole, path: str) -> None: ...
 
     patch.setattr(SlaveRole, "copy_table", copy)
 
 
-@mutant("P-META-2", scenarios=("consumer_switches",))
+@bug("P-META-2", stories=("consumer_switches",))
 def table_is_emptied_first(patch: Patch) -> None:
     async def copy(original: Any, self: SlaveRole, path: str) -> None:
         if path == topics.PATH:
@@ -118,7 +118,7 @@ def table_is_emptied_first(patch: Patch) -> None:
 # --- what a client may conclude
 
 
-@mutant("P-HIS-2", scenarios=("a_group_comes_late",))
+@bug("P-HIS-2", stories=("a_group_comes_late",))
 def answers_name_another_place(patch: Patch) -> None:
     """An answer names the offset after the message's."""
 
@@ -128,7 +128,7 @@ def answers_name_another_place(patch: Patch) -> None:
     wrap(patch, wire_command, "send_ok", send_ok)
 
 
-@mutant("P-HIS-3", "P-HIS-5", scenarios=("consumer_lags",))
+@bug("P-HIS-3", "P-HIS-5", stories=("consumer_lags",))
 def slave_renames(patch: Patch) -> None:
     """Messages from the second replica that a consumer reads have other ids (the body's checksum does not cover them)."""
     first: dict[int, str] = {}
@@ -142,7 +142,7 @@ def slave_renames(patch: Patch) -> None:
     wrap(patch, PullSource, "_ask", ask)
 
 
-@mutant("P-HIS-7", scenarios=("a_group_comes_late",))
+@bug("P-HIS-7", stories=("a_group_comes_late",))
 def given_in_reverse(patch: Patch) -> None:
     """The messages of one pull are delivered in reverse order."""
 

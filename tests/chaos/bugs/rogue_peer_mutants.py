@@ -1,4 +1,4 @@
-"""Seeded bugs that let a rogue peer harm more than its own connection. They join the registry in `mutants.py`."""
+"""Seeded bugs that let a rogue peer harm more than its own connection."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any
 import attrs
 import trio
 
-from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from chaos.store_faults.mutants import wrap
 from simulated.remoting.helpers import hub_of
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq.broker.server.ports import MainPort
 from trmq.errors import RemoteProtocolError
 from trmq.remoting.connection import Connection
@@ -17,11 +17,10 @@ from trmq.remoting.hub import Hub
 from trmq.wire.codes import ResponseCode
 from trmq.wire.frame import FrameDecoder
 
-__all__ = ["MUTANTS"]
 STORY = ("garbage_at_every_port",)
 
 
-@mutant("P-STR-1", scenarios=STORY)
+@bug("P-STR-1", stories=STORY)
 def junk_is_skipped(patch: Patch) -> None:
     """The server discards an invalid frame and keeps the connection open."""
 
@@ -33,7 +32,7 @@ def junk_is_skipped(patch: Patch) -> None:
     wrap(patch, FrameDecoder, "feed", feed)
 
 
-@mutant("P-STR-2", scenarios=STORY)
+@bug("P-STR-2", stories=STORY)
 def half_a_frame_is_kept(patch: Patch) -> None:
     wrap(
         patch,
@@ -43,7 +42,7 @@ def half_a_frame_is_kept(patch: Patch) -> None:
     )
 
 
-@mutant("P-STR-3", scenarios=STORY)
+@bug("P-STR-3", stories=STORY)
 def strange_requests_are_dropped(patch: Patch) -> None:
     """A request with an unknown code gets no answer."""
 
@@ -54,7 +53,7 @@ def strange_requests_are_dropped(patch: Patch) -> None:
     wrap(patch, MainPort, "handle", handle)
 
 
-@mutant("P-STR-4", scenarios=STORY)
+@bug("P-STR-4", stories=STORY)
 def junk_ends_the_server(patch: Patch) -> None:
     """An error on one connection stops the server."""
 
@@ -66,7 +65,7 @@ def junk_ends_the_server(patch: Patch) -> None:
     wrap(patch, Connection, "close_soon", close_soon)
 
 
-@mutant("P-STR-4", scenarios=STORY)
+@bug("P-STR-4", stories=STORY)
 def half_a_frame_holds_up_the_others(patch: Patch) -> None:
     """An incomplete frame on one connection blocks the answers on all others."""
 

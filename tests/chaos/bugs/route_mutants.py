@@ -1,4 +1,4 @@
-"""Seeded bugs of name servers, registration and route lookup. They join the registry in `mutants.py`."""
+"""Seeded bugs of name servers, registration and route lookup."""
 
 from __future__ import annotations
 
@@ -6,17 +6,15 @@ from typing import Any
 
 import trio
 
-from chaos.bugs.mutants import MUTANTS, Patch, mutant
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq.broker.cluster.registration import Link, Registration
 from trmq.client.core.instance import Instance
 from trmq.route.registry import Registry
 from trmq.wire.bodies.route import TopicRouteData
 
-__all__ = ["MUTANTS"]
 
-
-@mutant("P-RT-4", scenarios=("registrations",))
+@bug("P-RT-4", stories=("registrations",))
 def slaves_are_left_out(patch: Patch) -> None:
     """A route lists only masters, so consumers cannot switch to a slave."""
 
@@ -29,7 +27,7 @@ def slaves_are_left_out(patch: Patch) -> None:
     wrap(patch, Registry, "route", route)
 
 
-@mutant("P-RT-4", scenarios=("registrations",))
+@bug("P-RT-4", stories=("registrations",))
 def group_hides_another(patch: Patch) -> None:
     """A route lists only the first broker group that registered the topic."""
 
@@ -42,7 +40,7 @@ def group_hides_another(patch: Patch) -> None:
     wrap(patch, Registry, "route", route)
 
 
-@mutant("P-RT-5", scenarios=("name_servers_come_and_go",))
+@bug("P-RT-5", stories=("name_servers_come_and_go",))
 def registers_at_one_only(patch: Patch) -> None:
     """Masters and slaves register at only one name server."""
 
@@ -54,7 +52,7 @@ def registers_at_one_only(patch: Patch) -> None:
     wrap(patch, Registration, "__init__", made)
 
 
-@mutant("P-RT-5", scenarios=("name_servers_come_and_go",))
+@bug("P-RT-5", stories=("name_servers_come_and_go",))
 def registers_once(patch: Patch) -> None:
     """A broker registers only once at each name server."""
 
@@ -66,7 +64,7 @@ def registers_once(patch: Patch) -> None:
     patch.setattr(Link, "run", run)
 
 
-@mutant("P-RT-6", scenarios=("name_servers_come_and_go",))
+@bug("P-RT-6", stories=("name_servers_come_and_go",))
 def one_name_server_is_asked(patch: Patch) -> None:
     def made(original: Any, self: Instance, host: Any, name_servers: Any, *args: Any, **kwargs: Any) -> None:
         original(self, host, name_servers[:1], *args, **kwargs)

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import trio
 
-from chaos.bugs.mutants import MUTANTS, Patch, mutant
+from support.seeded import Patch, bug
 from trmq.broker.roles import loading
 from trmq.broker.roles.manual_reader import ManualReader
 from trmq.broker.tables.metadata import Metadata
 from trmq.log.recovery import recovery
 
-__all__ = ["MUTANTS"]
 
-
-@mutant("P-OFF-5", scenarios=("power_goes_right_after_the_offsets_were_written",))
+@bug("P-OFF-5", stories=("power_goes_right_after_the_offsets_were_written",))
 def tables_are_durable_before_the_log(patch: Patch) -> None:
     async def at_once(self: Metadata) -> None:
         await trio.lowlevel.checkpoint()
@@ -21,7 +19,7 @@ def tables_are_durable_before_the_log(patch: Patch) -> None:
     patch.setattr(Metadata, "_log_is_durable", at_once)
 
 
-@mutant("P-META-3", "P-ALO-4", scenarios=("a_topic_is_deleted", "a_topic_begins_again"))
+@bug("P-META-3", "P-ALO-4", stories=("a_topic_is_deleted", "a_topic_begins_again"))
 def deleted_topics_come_back(patch: Patch) -> None:
     """The broker restores a deleted topic from the records that are still in the log."""
     patch.setattr(loading, "read_deleted_topics", lambda disk: {})

@@ -2,33 +2,31 @@
 
 from __future__ import annotations
 
-import pytest
-
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq.broker.access import guard, seal, users
 from trmq.wire import signature
 from trmq.wire.bodies import decode_body, encode_body
 
 
-@mutant("P-ACC-1")
-def body_is_not_signed(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-1")
+def body_is_not_signed(patch: Patch) -> None:
     original = signature.signature
     for module in (signature, guard):
         patch.setattr(module, "signature", lambda secret, values, body: original(secret, values, b""))
 
 
-@mutant("P-ACC-1")
-def stamp_is_ignored(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-1")
+def stamp_is_ignored(patch: Patch) -> None:
     patch.setattr(guard.Guard, "_stamp_problem", lambda *args: None)
 
 
-@mutant("P-ACC-2")
-def changed_user_stays_cached(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-2")
+def changed_user_stays_cached(patch: Patch) -> None:
     patch.setattr(users.UserTable, "_set", lambda table, name, user: table.table.update({name: user}))
 
 
-@mutant("P-ACC-2", seeds=range(44, 140, 4))
-def users_are_not_written(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-2", seeds=range(44, 140, 4))
+def users_are_not_written(patch: Patch) -> None:
     """Only a new user or a first entry reaches the disk."""
     original = users.UserTable.__init__
 
@@ -38,8 +36,8 @@ def users_are_not_written(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(users.UserTable, "__init__", init)
 
 
-@mutant("P-ACC-3", seeds=range(2, 48, 4))
-def users_are_not_replicated(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-3", seeds=range(2, 48, 4))
+def users_are_not_replicated(patch: Patch) -> None:
     """The log's changes are ignored, and a copy adds only new users."""
     patch.setattr(users.UserEntry, "apply", lambda entry, table: None)
     original = users.UserTable.replace
@@ -50,12 +48,12 @@ def users_are_not_replicated(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(users.UserTable, "replace", replace)
 
 
-@mutant("P-ACC-4")
-def password_is_not_sealed(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-4")
+def password_is_not_sealed(patch: Patch) -> None:
     patch.setattr(seal.Seal, "close", lambda self, password, rights: password)
     patch.setattr(seal.Seal, "open", lambda self, sealed, rights: sealed)
 
 
-@mutant("P-ACC-5")
-def held_pull_outlives_its_right(patch: pytest.MonkeyPatch) -> None:
+@bug("P-ACC-5")
+def held_pull_outlives_its_right(patch: Patch) -> None:
     patch.setattr(guard.Guard, "_disconnect", lambda self, name: None)

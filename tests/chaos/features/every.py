@@ -1,12 +1,34 @@
-"""Imports the seeded bugs of all features."""
+"""The seeded bugs of the features, and the runs that are searched for them. `NAME_bugs.py` has those of `trmq_lab.features.NAME`."""
 
 from __future__ import annotations
 
-from importlib import import_module
-from pathlib import Path
+from collections.abc import Iterator
+from functools import partial
 
-from chaos.features.registry import MUTANTS, SCENARIOS
+import attrs
 
-MODULES = tuple(import_module(f"chaos.features.{path.stem}") for path in sorted(Path(__file__).parent.glob("*_bugs.py")))
+from support.seeded import Bug, load_bugs
+from trmq_lab.features.search import FeatureStory
+from trmq_specs.history import History
 
-__all__ = ["MODULES", "MUTANTS", "SCENARIOS"]
+SEEDS = range(12)
+"""For a bug that names none."""
+
+
+def _feature_of(bug: Bug) -> str:
+    return bug.module.rpartition(".")[2].removesuffix("_bugs")
+
+
+def _with_story(bug: Bug) -> Bug:
+    """Bugs with the same seeds get the same story, so that they share its run without a bug."""
+    seeds = bug.seeds or SEEDS
+    return attrs.evolve(bug, seeds=seeds, stories=(f"{_feature_of(bug)}/{seeds}",))
+
+
+def _histories(bug: Bug, _seed: object, _patient: bool) -> Iterator[History]:
+    story = FeatureStory(_feature_of(bug))
+    return (story.play(story.draw(seed)).history for seed in bug.seeds)
+
+
+BUGS = {name: _with_story(bug) for name, bug in load_bugs("chaos.features").items()}
+SCENARIOS = {bug.stories[0]: partial(_histories, bug) for bug in BUGS.values()}

@@ -5,10 +5,9 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
-import pytest
 from msgspec.structs import replace
 
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.clients import sql_filter, subscription
 from trmq.common.message_filter import Filter
@@ -18,7 +17,7 @@ from trmq.log.reader import StoreReader
 from trmq.sql92 import terms
 
 
-def without_caches(patch: pytest.MonkeyPatch) -> None:
+def without_caches(patch: Patch) -> None:
     """Compiled filters outlive a test. The kernel is off, because these bugs are in the Python code."""
     patch.setattr(kernel, "compiled", False)
     for name in "_short", "_long":
@@ -26,20 +25,20 @@ def without_caches(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(subscription, "_remembered", subscription._read)
 
 
-@mutant("P-FIL-1")
-def unknown_counts_as_false(patch: pytest.MonkeyPatch) -> None:
+@bug("P-FIL-1")
+def unknown_counts_as_false(patch: Patch) -> None:
     without_caches(patch)
     patch.setattr(terms, "negated", lambda term: term._replace(value=lambda properties: not term.value(properties)))
 
 
-@mutant("P-FIL-2")
-def a_fraction_is_no_number(patch: pytest.MonkeyPatch) -> None:
+@bug("P-FIL-2")
+def a_fraction_is_no_number(patch: Patch) -> None:
     without_caches(patch)
     patch.setitem(terms.READERS, int, lambda text: int(text) if text.isdecimal() else None)
 
 
-@mutant("P-FIL-2")
-def a_pull_skips_the_record_at_its_limit(patch: pytest.MonkeyPatch) -> None:
+@bug("P-FIL-2")
+def a_pull_skips_the_record_at_its_limit(patch: Patch) -> None:
     sift = StoreReader._sift
 
     def skipping(*args: Any) -> Pull:
@@ -49,8 +48,8 @@ def a_pull_skips_the_record_at_its_limit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(StoreReader, "_sift", skipping)
 
 
-@mutant("P-FIL-3")
-def a_bad_expression_selects_all(patch: pytest.MonkeyPatch) -> None:
+@bug("P-FIL-3")
+def a_bad_expression_selects_all(patch: Patch) -> None:
     def lenient(kind: str, expression: str) -> Filter | None:
         try:
             return sql_filter.sql_filter(kind, expression)

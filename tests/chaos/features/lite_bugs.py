@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import pytest
-
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq.broker.lite.index import _Search
 from trmq.broker.pop.progress import Progress
 from trmq.client.pop.lite_requests import LiteRequests
 
 
-@mutant("P-LITE-1")
-def a_client_lists_its_lite_topics_only_once(patch: pytest.MonkeyPatch) -> None:
+@bug("P-LITE-1")
+def a_client_lists_its_lite_topics_only_once(patch: Patch) -> None:
     synchronize, listed = LiteRequests.synchronize, set()
 
     async def once(requests: LiteRequests, broker: str) -> None:
@@ -22,13 +20,13 @@ def a_client_lists_its_lite_topics_only_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LiteRequests, "synchronize", once)
 
 
-@mutant("P-LITE-2")
-def a_lite_pop_passes_a_message_without_an_ack(patch: pytest.MonkeyPatch) -> None:
+@bug("P-LITE-2")
+def a_lite_pop_passes_a_message_without_an_ack(patch: Patch) -> None:
     patch.setattr(Progress, "locked", False)
     patch.setattr(Progress, "first_due", lambda progress, count, orderly: [progress.next])
 
 
-@mutant("P-LITE-3")
-def a_master_finds_no_lite_position_in_the_log(patch: pytest.MonkeyPatch) -> None:
+@bug("P-LITE-3")
+def a_master_finds_no_lite_position_in_the_log(patch: Patch) -> None:
     read = _Search._read
     patch.setattr(_Search, "_read", lambda search, phy: None if search._is_position else read(search, phy))

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq.moving import broker_group, dead_letters, order, remains, routes, timers
 
 FIRST = range(0, 48, 4)
@@ -15,18 +13,18 @@ async def nothing(*arguments, **options):
     return []
 
 
-@mutant("P-MOV-1", seeds=FIRST)
-def add_gives_no_offsets(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-1", seeds=FIRST)
+def add_gives_no_offsets(patch: Patch) -> None:
     patch.setattr(routes, "give_offsets", nothing)
 
 
-@mutant("P-MOV-2", seeds=FIRST)
-def drain_ignores_the_lag(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-2", seeds=FIRST)
+def drain_ignores_the_lag(patch: Patch) -> None:
     patch.setattr(remains, "lags_of", nothing)
 
 
-@mutant("P-MOV-2", seeds=FIRST)
-def drain_ignores_open_transactions(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-2", seeds=FIRST)
+def drain_ignores_open_transactions(patch: Patch) -> None:
     original = remains.decode_body
 
     def without_transactions(body, kind):
@@ -37,26 +35,26 @@ def drain_ignores_open_transactions(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(remains, "decode_body", without_transactions)
 
 
-@mutant("P-MOV-2", seeds=FIRST)
-def drain_recalls_without_a_copy(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-2", seeds=FIRST)
+def drain_recalls_without_a_copy(patch: Patch) -> None:
     patch.setattr(timers, "copy_once", nothing)
 
 
-@mutant("P-MOV-2", seeds=FIRST)
-def drain_leaves_the_dead_letters(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-2", seeds=FIRST)
+def drain_leaves_the_dead_letters(patch: Patch) -> None:
     patch.setattr(dead_letters, "copy_once", nothing)
 
 
-@mutant("P-MOV-2", seeds=FIRST)
-def a_moved_timer_is_early(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-2", seeds=FIRST)
+def a_moved_timer_is_early(patch: Patch) -> None:
     patch.setattr(timers, "SLOT_MS", 0)
 
 
-@mutant("P-MOV-3", seeds=FIRST)
-def drain_refuses_sends_at_once(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-3", seeds=FIRST)
+def drain_refuses_sends_at_once(patch: Patch) -> None:
     patch.setattr(broker_group.BrokerGroup, "withdraw_routes", broker_group.BrokerGroup.refuse_sends)
 
 
-@mutant("P-MOV-4", seeds=FIRST)
-def a_pause_waits_for_no_consumer(patch: pytest.MonkeyPatch) -> None:
+@bug("P-MOV-4", seeds=FIRST)
+def a_pause_waits_for_no_consumer(patch: Patch) -> None:
     patch.setattr(order, "lags_of", nothing)

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import pytest
-
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq.broker.clients.throttles import Throttle
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.write.send_limits import SendLimits
 
 
-@mutant("P-RATE-1", "P-RATE-2")
-def a_start_forgets_the_limits(patch: pytest.MonkeyPatch) -> None:
+@bug("P-RATE-1", "P-RATE-2")
+def a_start_forgets_the_limits(patch: Patch) -> None:
     load = GroupTable.load
 
     def silently(table: GroupTable, text: bytes | None) -> None:
@@ -22,11 +20,11 @@ def a_start_forgets_the_limits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(GroupTable, "load", silently)
 
 
-@mutant("P-RATE-3")
-def a_batch_counts_as_one(patch: pytest.MonkeyPatch) -> None:
+@bug("P-RATE-3")
+def a_batch_counts_as_one(patch: Patch) -> None:
     patch.setattr(SendLimits, "count_batch", lambda *_: None)
 
 
-@mutant("P-RATE-4")
-def a_turn_waits_for_the_deadline(patch: pytest.MonkeyPatch) -> None:
+@bug("P-RATE-4")
+def a_turn_waits_for_the_deadline(patch: Patch) -> None:
     patch.setattr(Throttle, "_set_alarm", lambda *_: None)

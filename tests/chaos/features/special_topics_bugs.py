@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from msgspec.structs import replace
 
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq.broker.handlers.consume import static_pull
 from trmq.broker.handlers.consume.static_offsets import LogicalQueue
 from trmq.broker.handlers.produce import static_send
@@ -18,8 +17,8 @@ from trmq.wire.bodies.mapping import Part
 from trmq.wire.command import Command
 
 
-@mutant("P-SPT-1")
-def a_part_ends_one_message_early(patch: pytest.MonkeyPatch) -> None:
+@bug("P-SPT-1")
+def a_part_ends_one_message_early(patch: Patch) -> None:
     async def early(broker: BrokerState, topic: str, part: Part, code: int, fields: dict[str, str]) -> Command:
         answer = await forward(broker, topic, part, code, fields | {"maxMsgNums": "1"})
         if not answer.code and answer.ext["nextBeginOffset"] == answer.ext["maxOffset"]:
@@ -29,19 +28,19 @@ def a_part_ends_one_message_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(static_pull, "forward", early)
 
 
-@mutant("P-SPT-1")
-def a_batch_has_the_tag_of_its_record(patch: pytest.MonkeyPatch) -> None:
+@bug("P-SPT-1")
+def a_batch_has_the_tag_of_its_record(patch: Patch) -> None:
     patch.setattr(unpacking, "selects", lambda wanted, record, code: code in wanted.codes)
 
 
-@mutant("P-SPT-2")
-def a_send_names_the_physical_offset(patch: pytest.MonkeyPatch) -> None:
+@bug("P-SPT-2")
+def a_send_names_the_physical_offset(patch: Patch) -> None:
     logical = static_send._logical
     patch.setattr(static_send, "_logical", lambda mapping, id, part, stored: logical(mapping, id, replace(part, logic_offset=0), stored))
 
 
-@mutant("P-SPT-3")
-def the_oldest_part_has_the_groups_offset(patch: pytest.MonkeyPatch) -> None:
+@bug("P-SPT-3")
+def the_oldest_part_has_the_groups_offset(patch: Patch) -> None:
     committed = LogicalQueue.committed
 
     async def oldest(queue: LogicalQueue, part: Part, *rest: Any) -> int:

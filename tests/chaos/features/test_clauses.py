@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.features.every import MUTANTS, SCENARIOS
+from chaos.features.every import BUGS, SCENARIOS
 from trmq_lab.elections.search import judge
 from trmq_lab.features.plan import draw
 from trmq_lab.features.play import Feature, Run, play
@@ -27,13 +27,13 @@ def test_random_faults_break_no_clause(name: str, profile: str, seed: int) -> No
     assert set(+tally.witnesses) == set(features()[name].clauses)
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test above is the baseline."""
-    mutant, verdict = MUTANTS[name], Verdict()
-    mutant.seed(monkeypatch)
-    histories = SCENARIOS[mutant.scenarios[0]](None, True)
-    assert any(set(verdict.judge(history, mutant.kills).broken()) == set(mutant.kills) for history in histories)
+    bug, verdict = BUGS[name], Verdict()
+    bug.plant(monkeypatch)
+    histories = SCENARIOS[bug.stories[0]](None, True)
+    assert any(set(verdict.judge(history, bug.clauses).broken()) == set(bug.clauses) for history in histories)
 
 
 def test_an_operator_promotes_the_slave_of_a_pair() -> None:

@@ -2,43 +2,41 @@
 
 from __future__ import annotations
 
-import pytest
-
-from chaos.features.registry import mutant
+from support.seeded import Patch, bug
 from trmq.broker.dedup.recent_keys import KeyWindow
 from trmq.broker.timers import eras, pending, progress, service, worker
 from trmq.log.base import timer_code
 from trmq.message import StoredMessage
 
 
-@mutant("P-TMR-1")
-def timer_is_due_in_its_slot(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-1")
+def timer_is_due_in_its_slot(patch: Patch) -> None:
     patch.setattr(timer_code, "SLOT_MS_MAX", 1)
 
 
-@mutant("P-TMR-1", seeds=(200, 360, 372, 32, 212))
-def timer_follows_the_wall_clock(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-1", seeds=(200, 360, 372, 32, 212))
+def timer_follows_the_wall_clock(patch: Patch) -> None:
     patch.setattr(eras.Eras, "now_ms", lambda self, era: self.clock._wall_ms())
 
 
-@mutant("P-TMR-2")
-def timer_worker_sleeps_too_long(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-2")
+def timer_worker_sleeps_too_long(patch: Patch) -> None:
     patch.setattr(service, "TICK_S", 2.0)
 
 
-@mutant("P-TMR-3", seeds=range(0, 48, 4))
-def timer_progress_skips_the_pending(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-3", seeds=range(0, 48, 4))
+def timer_progress_skips_the_pending(patch: Patch) -> None:
     original = pending.Pending.delivered
     patch.setattr(pending.Pending, "delivered", lambda self, era, last: original(self, era, (last[0] + 60_000, 0)))
 
 
-@mutant("P-TMR-3", seeds=range(0, 48, 4))
-def a_recalled_key_stays_in_the_window(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-3", seeds=range(0, 48, 4))
+def a_recalled_key_stays_in_the_window(patch: Patch) -> None:
     patch.setattr(KeyWindow, "remove", lambda self, hashed: None)
 
 
-@mutant("P-TMR-4")
-def recall_is_not_rolled(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-4")
+def recall_is_not_rolled(patch: Patch) -> None:
     original = worker.Worker._put_again
 
     def put_again(self: worker.Worker, message: StoredMessage) -> None:
@@ -48,6 +46,6 @@ def recall_is_not_rolled(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(worker.Worker, "_put_again", put_again)
 
 
-@mutant("P-TMR-5", seeds=range(0, 48, 4))
-def timer_progress_is_forgotten(patch: pytest.MonkeyPatch) -> None:
+@bug("P-TMR-5", seeds=range(0, 48, 4))
+def timer_progress_is_forgotten(patch: Patch) -> None:
     patch.setattr(progress.Progress, "add", lambda self, new: None)

@@ -4,32 +4,29 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
-from chaos.features.registry import mutant
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq.broker.handlers.produce import transaction
 from trmq.broker.transactions import half, recovery
 from trmq.broker.transactions.ledger import Ledger, State
 from trmq.broker.transactions.service import Transactions
 from trmq.message import TRANSACTION_ROLLBACK, StoredMessage
 
-Patch = pytest.MonkeyPatch
 SINGLE = range(0, 48, 4)
 
 
-@mutant("P-TXN-1", seeds=SINGLE)
+@bug("P-TXN-1", seeds=SINGLE)
 def a_rollback_delivers(patch: Patch) -> None:
     patch.setitem(transaction.OUTCOMES, TRANSACTION_ROLLBACK, State.COMMITTED)
     patch.setattr(transaction, "ENDED_AS", {})
 
 
-@mutant("P-TXN-2", seeds=SINGLE)
+@bug("P-TXN-2", seeds=SINGLE)
 def the_half_offset_passes_open_transactions(patch: Patch) -> None:
     wrap(patch, Ledger, "settle", lambda settle, self, log_end: max(settle(self, log_end), self.end))
 
 
-@mutant("P-TXN-3", seeds=SINGLE)
+@bug("P-TXN-3", seeds=SINGLE)
 def a_second_commit_is_stored(patch: Patch) -> None:
     def end(original: Any, self: Transactions, ledger: Ledger, message: StoredMessage, wanted: State) -> Any:
         ledger.mark(message.queue_offset, State.OPEN)
@@ -38,7 +35,7 @@ def a_second_commit_is_stored(patch: Patch) -> None:
     wrap(patch, Transactions, "end", end)
 
 
-@mutant("P-TXN-3", seeds=SINGLE)
+@bug("P-TXN-3", seeds=SINGLE)
 def a_new_master_forgets_the_ends(patch: Patch) -> None:
     """As Apache's broker does when it is killed before it has written its op records."""
 
@@ -49,6 +46,6 @@ def a_new_master_forgets_the_ends(patch: Patch) -> None:
     patch.setattr(recovery, "_state", still_open)
 
 
-@mutant("P-TXN-4", seeds=SINGLE)
+@bug("P-TXN-4", seeds=SINGLE)
 def a_commit_drops_the_delay(patch: Patch) -> None:
     patch.setattr(half, "RELEASED", {})

@@ -1,21 +1,17 @@
-"""Seeded bugs: each takes one protection out of the real store, and some clause must notice.
-
-They patch functions of the store instead of hiding behind switches in it: production code carries nothing of them, and a patch whose target
-is gone fails at once. `Mutant.kills` names the clauses that must be violated by it (any of them); `scenarios` where to look.
-"""
+"""Seeded bugs: each takes one protection out of the real store, and some clause must notice."""
 
 from __future__ import annotations
 
 import copy
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
-import attrs
-import pytest
 import trio
 from msgspec.structs import replace
 
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.write.pending_acks import AckBoard
 from trmq.errors import DiskFailed
@@ -39,39 +35,10 @@ from trmq.log.recovery.recovery import Recovered, Recovery
 from trmq.log.service import StoreService
 from trmq.log.store import Store
 
-Patch = pytest.MonkeyPatch
-Seed = Callable[[Patch], None]
-
-
-@attrs.frozen
-class Mutant:
-    name: str
-    kills: tuple[str, ...]
-    scenarios: tuple[str, ...]
-    seed: Seed
-
-
-MUTANTS: dict[str, Mutant] = {}
-
-
-def mutant(*kills: str, scenarios: tuple[str, ...]) -> Callable[[Seed], Seed]:
-    def register(seed: Seed) -> Seed:
-        MUTANTS[seed.__name__] = Mutant(seed.__name__, kills, scenarios, seed)
-        return seed
-
-    return register
-
-
-def wrap(patch: Patch, owner: Any, name: str, around: Callable[..., Any]) -> None:
-    """Replace `owner.name` by `around(original, ...)`."""
-    original = getattr(owner, name)
-    patch.setattr(owner, name, lambda *args, **kwargs: around(original, *args, **kwargs))
-
-
 # --- flush
 
 
-@mutant("P-FLUSH-1", "P-REC-3", scenarios=("quiet_days", "crash_while_writing", "crash_anywhere"))
+@bug("P-FLUSH-1", "P-REC-3", stories=("quiet_days", "crash_while_writing", "crash_anywhere"))
 def ack_before_fsync(patch: Patch) -> None:
     def schedule(original: Any, self: FlushSchedule, durability: Any, on_written: Any, hurry: Any) -> None:
         original(self, durability, lambda end: (on_written(end), durability.on_flushed(end)), hurry)
@@ -79,7 +46,7 @@ def ack_before_fsync(patch: Patch) -> None:
     wrap(patch, FlushSchedule, "__init__", schedule)
 
 
-@mutant("P-FLUSH-2", scenarios=("stalled_sync", "crash_while_writing"))
+@bug("P-FLUSH-2", stories=("stalled_sync", "crash_while_writing"))
 def dispatch_before_fsync(patch: Patch) -> None:
     def commit(original: Any, self: Store) -> int:
         end: int = original(self)
@@ -89,13 +56,13 @@ def dispatch_before_fsync(patch: Patch) -> None:
     wrap(patch, Store, "commit", commit)
 
 
-@mutant("P-FLUSH-1", "P-FLUSH-3", scenarios=("quiet_days",))
+@bug("P-FLUSH-1", "P-FLUSH-3", stories=("quiet_days",))
 def sync_forgets_segment(patch: Patch) -> None:
     """Only the newest of several segments is synced."""
     wrap(patch, CommitLog, "take_dirty", lambda original, self: original(self)[-1:])
 
 
-@mutant("P-FLUSH-1", "P-REC-3", scenarios=("quiet_days", "crash_anywhere"))
+@bug("P-FLUSH-1", "P-REC-3", stories=("quiet_days", "crash_anywhere"))
 def no_directory_sync(patch: Patch) -> None:
     async def flush(original: Any, self: StoreService) -> int:
         self.store.log.new_names = False
@@ -104,7 +71,7 @@ def no_directory_sync(patch: Patch) -> None:
     wrap(patch, StoreService, "flush", flush)
 
 
-@mutant("P-FLUSH-6", scenarios=("failing_sync",))
+@bug("P-FLUSH-6", stories=("failing_sync",))
 def retry_fsync(patch: Patch) -> None:
     async def flush(original: Any, self: StoreService) -> int:
         try:
@@ -116,12 +83,12 @@ def retry_fsync(patch: Patch) -> None:
     wrap(patch, StoreService, "flush", flush)
 
 
-@mutant("P-FLUSH-4", scenarios=("stalled_sync",))
+@bug("P-FLUSH-4", stories=("stalled_sync",))
 def flush_timeout_forgotten(patch: Patch) -> None:
     wrap(patch, AckBoard, "add", lambda original, self, end, deadline, slot: original(self, end, 1e12, slot))
 
 
-@mutant("P-FLUSH-4", scenarios=("stalled_sync",))
+@bug("P-FLUSH-4", stories=("stalled_sync",))
 def late_answer_twice(patch: Patch) -> None:
     """A send that timed out is answered again when the sync ends."""
     timed_out: dict[AckBoard[Any], list[Any]] = {}
@@ -135,7 +102,7 @@ def late_answer_twice(patch: Patch) -> None:
     wrap(patch, AckBoard, "advance", lambda original, self, mark: timed_out.pop(self, []) + original(self, mark))
 
 
-@mutant("P-FLUSH-5", scenarios=("quiet_days",))
+@bug("P-FLUSH-5", stories=("quiet_days",))
 def async_flush_never(patch: Patch) -> None:
     async def flusher(original: Any, self: StoreService) -> None:
         if self.config.sync_flush:
@@ -147,18 +114,18 @@ def async_flush_never(patch: Patch) -> None:
 # --- the log
 
 
-@mutant("P-LOG-1", scenarios=("quiet_days",))
+@bug("P-LOG-1", stories=("quiet_days",))
 def wrong_phy_offset(patch: Patch) -> None:
     original = store._pack_head
     patch.setattr(store, "_pack_head", lambda *fields: original(*fields[:6], fields[6] + (fields[5] == 2), *fields[7:]))
 
 
-@mutant("P-LOG-2", "P-REC-2", scenarios=("quiet_days", "crash_anywhere"))
+@bug("P-LOG-2", "P-REC-2", stories=("quiet_days", "crash_anywhere"))
 def no_blank(patch: Patch) -> None:
     patch.setattr(commit_log, "blank", lambda remaining: bytes(8))
 
 
-@mutant("P-LOG-3", scenarios=("crash_while_writing", "crash_anywhere"))
+@bug("P-LOG-3", stories=("crash_while_writing", "crash_anywhere"))
 def rewrite_alters(patch: Patch) -> None:
     """Recovery writes back other bytes than it read."""
 
@@ -171,7 +138,7 @@ def rewrite_alters(patch: Patch) -> None:
     wrap(patch, LogEnd, "rewrite", rewrite)
 
 
-@mutant("P-LOG-4", scenarios=("quiet_days",))
+@bug("P-LOG-4", stories=("quiet_days",))
 def queue_offset_skips(patch: Patch) -> None:
     def dispatch(original: Any, self: Store, entries: list[Any]) -> None:
         original(self, entries)
@@ -181,7 +148,7 @@ def queue_offset_skips(patch: Patch) -> None:
     wrap(patch, Store, "_dispatch", dispatch)
 
 
-@mutant("P-LOG-5", scenarios=("quiet_days",))
+@bug("P-LOG-5", stories=("quiet_days",))
 def refused_put_keeps_offset(patch: Patch) -> None:
     def rollback(original: Any, self: Store) -> None:
         kept = {queue: queue.next_offset for queue in self._touched}
@@ -192,13 +159,13 @@ def refused_put_keeps_offset(patch: Patch) -> None:
     wrap(patch, Store, "rollback", rollback)
 
 
-@mutant("P-LOG-5", scenarios=("full_disk",))
+@bug("P-LOG-5", stories=("full_disk",))
 def no_wipe_after_refusal(patch: Patch) -> None:
     patch.setattr(CommitLog, "_try_zero_partial_write", lambda self: None)
     patch.setattr(CommitLog, "_zero_partial_write", lambda self, end: None)
 
 
-@mutant("P-LOG-6", scenarios=("batches_at_an_edge",))
+@bug("P-LOG-6", stories=("batches_at_an_edge",))
 def batch_split(patch: Patch) -> None:
     def append_prepared(original: Any, self: Store, batch: Batch) -> Put:
         puts = []
@@ -212,7 +179,7 @@ def batch_split(patch: Patch) -> None:
     wrap(patch, Store, "append_prepared", append_prepared)
 
 
-@mutant("P-LOG-7", scenarios=("quiet_days",))
+@bug("P-LOG-7", stories=("quiet_days",))
 def answer_names_wrong_place(patch: Patch) -> None:
     """The answer to a message that rolled the segment names the offset it would have had in the old one."""
 
@@ -224,7 +191,7 @@ def answer_names_wrong_place(patch: Patch) -> None:
     wrap(patch, Store, "append", append)
 
 
-@mutant("P-LOG-8", scenarios=("quiet_days",))
+@bug("P-LOG-8", stories=("quiet_days",))
 def no_body_crc(patch: Patch) -> None:
     patch.setattr(store, "_crc32", lambda data, value=0: zlib.crc32(data, value) if value or len(data) > 200 else 0)
 
@@ -232,7 +199,7 @@ def no_body_crc(patch: Patch) -> None:
 # --- recovery
 
 
-@mutant("P-REC-1", scenarios=("quiet_days",))
+@bug("P-REC-1", stories=("quiet_days",))
 def close_forgets_tail(patch: Patch) -> None:
     """Closing claims a clean stop without having synced the tail."""
 
@@ -243,7 +210,7 @@ def close_forgets_tail(patch: Patch) -> None:
     wrap(patch, StoreService, "close", close)
 
 
-@mutant("P-REC-1", scenarios=("quiet_days",))
+@bug("P-REC-1", stories=("quiet_days",))
 def abort_marker_stays(patch: Patch) -> None:
     async def close(original: Any, self: StoreService) -> None:
         await original(self)
@@ -253,7 +220,7 @@ def abort_marker_stays(patch: Patch) -> None:
     wrap(patch, StoreService, "close", close)
 
 
-@mutant("P-REC-2", "P-REC-6", scenarios=("crash_in_recovery", "crash_anywhere"))
+@bug("P-REC-2", "P-REC-6", stories=("crash_in_recovery", "crash_anywhere"))
 def recovery_cuts_too_much(patch: Patch) -> None:
     """Recovery treats the last good record as torn."""
 
@@ -270,7 +237,7 @@ def recovery_cuts_too_much(patch: Patch) -> None:
     patch.setattr(Recovery, "_may_end", lambda self, scan: None)
 
 
-@mutant("P-REC-3", scenarios=("full_disk",))
+@bug("P-REC-3", stories=("full_disk",))
 def no_sync_on_recover(patch: Patch) -> None:
     """A start serves recovered records without making them durable."""
 
@@ -282,31 +249,31 @@ def no_sync_on_recover(patch: Patch) -> None:
     wrap(patch, opening, "begin_use", settle)
 
 
-@mutant("P-FLUSH-2", scenarios=("failing_sync",))
+@bug("P-FLUSH-2", stories=("failing_sync",))
 def no_rewrite(patch: Patch) -> None:
     """After a failed sync, recovery trusts the page cache (ref:store#S15)."""
     patch.setattr(LogEnd, "rewrite", lambda self, start, end: None)
 
 
-@mutant("P-REC-4", scenarios=("damaged_tail",))
+@bug("P-REC-4", stories=("damaged_tail",))
 def no_crc(patch: Patch) -> None:
     original = scan.parse_record
     patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(scan, "parse_record", lambda view, at, room, phy, *, check_body=True: original(view, at, room, phy, check_body=False))
 
 
-@mutant("P-REC-4", scenarios=("damaged_tail",))
+@bug("P-REC-4", stories=("damaged_tail",))
 def no_private_checksum(patch: Patch) -> None:
     patch.setattr(scan, "read_groups", lambda disk, base, position=0: [])
 
 
-@mutant("P-REC-4", scenarios=("damaged_proven",))
+@bug("P-REC-4", stories=("damaged_proven",))
 def cuts_proven(patch: Patch) -> None:
     """Damage below the durable mark is cut away like a torn tail (ref:store#S21)."""
     patch.setattr(Recovery, "_may_end", lambda self, scan: None)
 
 
-@mutant("P-REC-3", scenarios=("old_checksums", "full_disk"))
+@bug("P-REC-3", stories=("old_checksums", "full_disk"))
 def stale_witness(patch: Patch) -> None:
     """Checksum groups that were cut off may come back."""
     patch.setattr(CommitLog, "take_stale_checks", lambda self: ([], []))
@@ -321,12 +288,12 @@ def forget_files(original: Any, self: LogEnd, scan: Scan) -> Any:
     return position
 
 
-@mutant("P-REC-5", scenarios=("stale_tail", "crash_while_writing"))
+@bug("P-REC-5", stories=("stale_tail", "crash_while_writing"))
 def no_zero_after_cut(patch: Patch) -> None:
     patch.setattr(LogEnd, "drop_after", lambda self, end: None)
 
 
-@mutant("P-LOG-5", "P-REC-5", scenarios=("full_disk",))
+@bug("P-LOG-5", "P-REC-5", stories=("full_disk",))
 def zeros_believed(patch: Patch) -> None:
     """Recovery assumes that zeros beyond the log's end in the page cache are also zeros on the disk."""
 
@@ -338,7 +305,7 @@ def zeros_believed(patch: Patch) -> None:
     patch.setattr(LogEnd, "drop_after", drop_after)
 
 
-@mutant("P-REC-1", scenarios=("close_while_flushing",))
+@bug("P-REC-1", stories=("close_while_flushing",))
 def flush_can_be_cancelled(patch: Patch) -> None:
     class Lookalike:
         @staticmethod
@@ -351,19 +318,19 @@ def flush_can_be_cancelled(patch: Patch) -> None:
     patch.setattr(service, "trio", Lookalike())
 
 
-@mutant("P-REC-1", scenarios=("first_messages_lost",))
+@bug("P-REC-1", stories=("first_messages_lost",))
 def old_index_entries_stay(patch: Patch) -> None:
     """The key index of a store whose first segment was lost still lists its messages."""
     wrap(patch, KeyIndex, "truncate", lambda original, self, phy: original(self, phy) if phy else None)
 
 
-@mutant("P-REC-7", scenarios=("crash_while_writing", "crash_anywhere"))
+@bug("P-REC-7", stories=("crash_while_writing", "crash_anywhere"))
 def queue_overhang(patch: Patch) -> None:
     """Units of records that are not durable are written back, and recovery leaves them."""
     wrap(patch, QueueIndex, "write_back", lambda original, self, below=None, units_max=0: original(self))
 
 
-@mutant("P-REC-8", scenarios=("two_processes", "quiet_days"))
+@bug("P-REC-8", stories=("two_processes", "quiet_days"))
 def lock_after_recovery(patch: Patch) -> None:
     async def open_store(host: Any, config: Any) -> StoreService:
         recovered = await opening.recover(Recovery(host.disk, config, host.wall_ms), service.TRIO_SCHEDULING)
@@ -374,7 +341,7 @@ def lock_after_recovery(patch: Patch) -> None:
     patch.setattr(opening, "open_store", open_store)
 
 
-@mutant("P-REC-9", scenarios=("config_replaced",))
+@bug("P-REC-9", stories=("config_replaced",))
 def config_in_place(patch: Patch) -> None:
     async def persist(disk: Disk, path: str, data: bytes) -> None:
         file = disk.open(path)
@@ -390,13 +357,13 @@ def config_in_place(patch: Patch) -> None:
 # --- queues
 
 
-@mutant("P-CQ-1", scenarios=("queues_deleted", "crash_anywhere"))
+@bug("P-CQ-1", stories=("queues_deleted", "crash_anywhere"))
 def wrong_tags(patch: Patch) -> None:
     patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(recovery, "tags_and_keys", lambda *record: (0, tags_and_keys(*record)[1]))
 
 
-@mutant("P-CQ-2", "P-CQ-3", scenarios=("crash_while_writing", "crash_anywhere"))
+@bug("P-CQ-2", "P-CQ-3", stories=("crash_while_writing", "crash_anywhere"))
 def dispatch_twice(patch: Patch) -> None:
     """A queue appends units that it already has."""
     patch.setattr(QueueIndex, "truncate", lambda self, phy, followed=False: None)
@@ -410,7 +377,7 @@ def dispatch_twice(patch: Patch) -> None:
     wrap(patch, QueueIndex, "append", append)
 
 
-@mutant("P-CQ-4", scenarios=("quiet_days",))
+@bug("P-CQ-4", stories=("quiet_days",))
 def dispatch_stops(patch: Patch) -> None:
     def set_confirm(original: Any, self: Store, offset: int, *at_once: int) -> None:
         if offset < 1500:
@@ -419,7 +386,7 @@ def dispatch_stops(patch: Patch) -> None:
     wrap(patch, Store, "set_confirm", set_confirm)
 
 
-@mutant("P-CQ-5", scenarios=("stalled_sync", "crash_while_writing"))
+@bug("P-CQ-5", stories=("stalled_sync", "crash_while_writing"))
 def dispatch_ignores_confirm(patch: Patch) -> None:
     def commit(original: Any, self: Store) -> int:
         end: int = original(self)
@@ -430,7 +397,7 @@ def dispatch_ignores_confirm(patch: Patch) -> None:
     wrap(patch, Store, "commit", commit)
 
 
-@mutant("P-CQ-6", scenarios=("queues_deleted",))
+@bug("P-CQ-6", stories=("queues_deleted",))
 def rebuild_differs(patch: Patch) -> None:
     """Deleted queues are built again from the checkpoint on only."""
 
@@ -441,7 +408,7 @@ def rebuild_differs(patch: Patch) -> None:
     patch.setattr(Recovery, "_indexes_missing", lambda self: False)
 
 
-@mutant("P-CQ-7", scenarios=("quiet_days",))
+@bug("P-CQ-7", stories=("quiet_days",))
 def max_offset_back(patch: Patch) -> None:
     """Consumers get the end of the queue's files as its max offset."""
 

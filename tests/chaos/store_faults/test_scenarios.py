@@ -7,12 +7,13 @@ import pytest
 from chaos.store_faults.judging import holds_and_speaks, judge
 from chaos.store_faults.scenarios import damage
 from chaos.store_faults.upkeep import SCENARIOS
-from chaos.store_faults.upkeep_mutants import MUTANTS
+from support.seeded import load_bugs
 from trmq_specs import STORE
 from trmq_specs.clause import REGISTRY, Verdict, checks
 
 pytestmark = pytest.mark.slow
 
+BUGS = load_bugs("chaos.store_faults")
 SEED = "pinned"
 
 
@@ -21,15 +22,15 @@ def test_every_clause_holds_and_had_something_to_say() -> None:
     holds_and_speaks(SCENARIOS.values(), SEED, STORE, judged=STORE)
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test above is the baseline: the same scenarios and seed are green without the bug."""
-    mutant = MUTANTS[name]
+    bug = BUGS[name]
     listed = {id for id, clause in REGISTRY.items() if name in clause.mutants}
-    assert listed <= set(mutant.kills), f"{name}: {sorted(listed - set(mutant.kills))} list it, but it says to break {mutant.kills}"
-    mutant.seed(monkeypatch)
+    assert listed <= set(bug.clauses), f"{name}: {sorted(listed - set(bug.clauses))} list it, but it says to break {bug.clauses}"
+    bug.plant(monkeypatch)
     verdict = Verdict()
-    for scenario in mutant.scenarios:
+    for scenario in bug.stories:
         for history in SCENARIOS[scenario](SEED, True):
             verdict.judge(history, sorted(listed))
             if listed <= set(verdict.broken()):

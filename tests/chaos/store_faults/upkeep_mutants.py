@@ -1,4 +1,4 @@
-"""Seeded bugs of retention, the key index and the search by time. They join the registry in `mutants.py`."""
+"""Seeded bugs of retention, the key index and the search by time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import Any
 import attrs
 from msgspec.structs import replace
 
-from chaos.store_faults.mutants import MUTANTS, Patch, mutant, wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.log import reader, store
 from trmq.log.base.config import HOUR_MS, StoreConfig
@@ -24,7 +25,7 @@ from trmq.log.reader import StoreReader
 # --- retention
 
 
-@mutant("P-CLEAN-1", scenarios=("days_go_by",))
+@bug("P-CLEAN-1", stories=("days_go_by",))
 def deletes_the_last_segment(patch: Patch) -> None:
     """When all segments have expired, none is kept; the log begins again at the next boundary."""
 
@@ -41,7 +42,7 @@ def deletes_the_last_segment(patch: Patch) -> None:
     wrap(patch, Cleaner, "_clean", clean)
 
 
-@mutant("P-CLEAN-1", scenarios=("days_go_by",))
+@bug("P-CLEAN-1", stories=("days_go_by",))
 def newest_go_first(patch: Patch) -> None:
     """The second segment is deleted instead of the first."""
 
@@ -53,13 +54,13 @@ def newest_go_first(patch: Patch) -> None:
     wrap(patch, CommitLog, "drop_first", drop_first)
 
 
-@mutant("P-CLEAN-1", scenarios=("days_go_by", "disk_fills_up"))
+@bug("P-CLEAN-1", stories=("days_go_by", "disk_fills_up"))
 def min_not_moved(patch: Patch) -> None:
     """A queue's min offset still points to deleted messages."""
     patch.setattr(QueueIndex, "correct_min", lambda self, min_phy: None)
 
 
-@mutant("P-CLEAN-1", scenarios=("days_go_by",))
+@bug("P-CLEAN-1", stories=("days_go_by",))
 def below_the_beginning_is_empty(patch: Patch) -> None:
     """A pull of deleted messages is told to try again."""
 
@@ -70,12 +71,12 @@ def below_the_beginning_is_empty(patch: Patch) -> None:
     wrap(patch, StoreReader, "pull", pull)
 
 
-@mutant("P-CLEAN-2", scenarios=("disk_fills_up",))
+@bug("P-CLEAN-2", stories=("disk_fills_up",))
 def full_disk_ignored(patch: Patch) -> None:
     wrap(patch, cleaner, "pressure", lambda original, *args: attrs.evolve(original(*args), refuse=None))
 
 
-@mutant("P-CLEAN-2", scenarios=("disk_fills_up",))
+@bug("P-CLEAN-2", stories=("disk_fills_up",))
 def full_for_good(patch: Patch) -> None:
     """After the disk was full once, puts are refused until a restart."""
     said: list[str] = []
@@ -88,7 +89,7 @@ def full_for_good(patch: Patch) -> None:
     wrap(patch, cleaner, "pressure", pressure)
 
 
-@mutant("P-CLEAN-2", scenarios=("disk_fills_up",))
+@bug("P-CLEAN-2", stories=("disk_fills_up",))
 def full_disk_stops_readers(patch: Patch) -> None:
     def pull(original: Any, self: store.Store, *args: Any) -> Pull:
         found: Pull = original(self, *args)
@@ -97,7 +98,7 @@ def full_disk_stops_readers(patch: Patch) -> None:
     wrap(patch, StoreReader, "pull", pull)
 
 
-@mutant("P-CLEAN-3", scenarios=("days_go_by",))
+@bug("P-CLEAN-3", stories=("days_go_by",))
 def goes_an_hour_early(patch: Patch) -> None:
     def deletable(original: Any, config: StoreConfig, ages: Sequence[int | None], level: Pressure) -> int:
         return int(original(attrs.evolve(config, reserve_ms=config.reserve_ms - 30 * HOUR_MS), ages, level))
@@ -105,7 +106,7 @@ def goes_an_hour_early(patch: Patch) -> None:
     wrap(patch, cleaner, "deletable", deletable)
 
 
-@mutant("P-CLEAN-3", scenarios=("disk_fills_up",))
+@bug("P-CLEAN-3", stories=("disk_fills_up",))
 def any_pressure_takes_the_oldest(patch: Patch) -> None:
     def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> DiskVerdict:
         found: DiskVerdict = original(config, usage, total)
@@ -114,19 +115,19 @@ def any_pressure_takes_the_oldest(patch: Patch) -> None:
     wrap(patch, cleaner, "pressure", pressure)
 
 
-@mutant("P-CLEAN-4", scenarios=("days_go_by",))
+@bug("P-CLEAN-4", stories=("days_go_by",))
 def nothing_expires(patch: Patch) -> None:
     """The age of a segment is that of its file, which was written a moment ago (ref:store#S23)."""
     wrap(patch, store.Store, "segment_ages", lambda original, self, now_ms: [0 for _ in original(self, now_ms)])
 
 
-@mutant("P-CLEAN-4", scenarios=("disk_fills_up",))
+@bug("P-CLEAN-4", stories=("disk_fills_up",))
 def waits_for_the_hour(patch: Patch) -> None:
     """Retention waits for the deletion hour although the disk fills up."""
     wrap(patch, cleaner, "pressure", lambda original, *args: attrs.evolve(original(*args), level=Pressure.NONE))
 
 
-@mutant("P-CLEAN-4", scenarios=("days_go_by",))
+@bug("P-CLEAN-4", stories=("days_go_by",))
 def any_hour_will_do(patch: Patch) -> None:
     async def clean(original: Any, self: Cleaner, now_ms: int, at_once: bool, due: bool) -> int:
         return int(await original(self, now_ms, at_once, True))
@@ -137,19 +138,19 @@ def any_hour_will_do(patch: Patch) -> None:
 # --- the key index
 
 
-@mutant("P-IDX-1", scenarios=("asked_by_key",))
+@bug("P-IDX-1", stories=("asked_by_key",))
 def index_wrong_topic(patch: Patch) -> None:
     """A query returns a message of another topic if topic and key together have the same hash."""
     wrap(patch, reader, "_has_key", lambda original, record, topic, key: any(original(record, name, key) for name in ("Aa", "BB", "C")))
 
 
-@mutant("P-IDX-1", "P-IDX-3", scenarios=("asked_by_key",))
+@bug("P-IDX-1", "P-IDX-3", stories=("asked_by_key",))
 def collision_is_shown(patch: Patch) -> None:
     """A query returns the index's candidates without checking their records (ref:store#S10)."""
     patch.setattr(reader, "_has_key", lambda record, topic, key: True)
 
 
-@mutant("P-IDX-3", scenarios=("asked_by_key",))
+@bug("P-IDX-3", stories=("asked_by_key",))
 def collision_hides(patch: Patch) -> None:
     """A query applies its count limit before it compares the candidates (ref:store#S10)."""
 
@@ -162,17 +163,17 @@ def collision_hides(patch: Patch) -> None:
     wrap(patch, StoreReader, "query", query)
 
 
-@mutant("P-IDX-1", scenarios=("asked_by_key",))
+@bug("P-IDX-1", stories=("asked_by_key",))
 def time_is_ignored(patch: Patch) -> None:
     wrap(patch, StoreReader, "query", lambda original, self, topic, key, most, begin, end: original(self, topic, key, most, 0, 1 << 60))
 
 
-@mutant("P-IDX-1", scenarios=("asked_by_key",))
+@bug("P-IDX-1", stories=("asked_by_key",))
 def gives_without_end(patch: Patch) -> None:
     patch.setattr(reader, "QUERY_MAX", 1 << 30)
 
 
-@mutant("P-IDX-1", scenarios=("asked_by_key",))
+@bug("P-IDX-1", stories=("asked_by_key",))
 def oldest_come_first(patch: Patch) -> None:
     def candidates(original: Any, self: KeyIndex, *args: Any) -> Iterator[int]:
         return iter(sorted(original(self, *args)))
@@ -180,7 +181,7 @@ def oldest_come_first(patch: Patch) -> None:
     wrap(patch, KeyIndex, "candidates", candidates)
 
 
-@mutant("P-IDX-2", scenarios=("asked_by_key",))
+@bug("P-IDX-2", stories=("asked_by_key",))
 def index_is_not_rebuilt(patch: Patch) -> None:
     """After an unclean stop the files that may be incomplete are deleted but not rebuilt (ref:store#S11)."""
 
@@ -194,7 +195,7 @@ def index_is_not_rebuilt(patch: Patch) -> None:
     wrap(patch, KeyIndex, "load", load)
 
 
-@mutant("P-IDX-2", scenarios=("asked_by_key",))
+@bug("P-IDX-2", stories=("asked_by_key",))
 def one_file_is_asked(patch: Patch) -> None:
     """A query searches only the newest index file."""
 
@@ -207,7 +208,7 @@ def one_file_is_asked(patch: Patch) -> None:
     wrap(patch, KeyIndex, "candidates", candidates)
 
 
-@mutant("P-IDX-2", scenarios=("asked_by_key",))
+@bug("P-IDX-2", stories=("asked_by_key",))
 def last_key_is_left_out(patch: Patch) -> None:
     """Only the first key in KEYS is indexed."""
 
@@ -221,7 +222,7 @@ def last_key_is_left_out(patch: Patch) -> None:
 # --- times
 
 
-@mutant("P-TIME-1", scenarios=("asked_by_key",))
+@bug("P-TIME-1", stories=("asked_by_key",))
 def time_search_off_by_one(patch: Patch) -> None:
     """A search by time skips the messages that were stored exactly at that time."""
 
@@ -231,7 +232,7 @@ def time_search_off_by_one(patch: Patch) -> None:
     wrap(patch, StoreReader, "offset_by_time", offset_by_time)
 
 
-@mutant("P-TIME-1", scenarios=("asked_by_key",))
+@bug("P-TIME-1", stories=("asked_by_key",))
 def upper_is_lower(patch: Patch) -> None:
     wrap(
         patch,
@@ -239,6 +240,3 @@ def upper_is_lower(patch: Patch) -> None:
         "offset_by_time",
         lambda original, self, topic, queue_id, ms, boundary="LOWER": original(self, topic, queue_id, ms),
     )
-
-
-__all__ = ["MUTANTS"]

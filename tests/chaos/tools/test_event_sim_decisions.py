@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
 from trmq.broker.cluster.join_protocol import SlaveJoin
 from trmq.broker.tables.identity import Identity
 from trmq.client.core.lost_brokers import LostBrokers

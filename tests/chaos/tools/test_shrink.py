@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.bugs.mutants import MUTANTS
+from chaos.bugs.mutants import ack_before_report
 from trmq_lab.atlas import draw
 from trmq_lab.judging import CRASH, Level, breaks, judge, player
 from trmq_lab.run import ScenarioRun
@@ -78,7 +78,7 @@ def test_a_seeded_bug_that_a_seed_finds_is_shrunk_and_only_fails_with_the_bug(
     """A master answers before a slave has reported."""
     play = player(level)
     with monkeypatch.context() as patch:
-        MUTANTS["ack_before_report"].seed(patch)
+        ack_before_report(patch)
         found = next(
             judged
             for seed in range(1, 40)

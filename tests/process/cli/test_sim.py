@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.bugs.mutants import MUTANTS
+from chaos.bugs.mutants import ack_before_report
 from trmq.cli import run
 from trmq.cli.base.exit_codes import EXIT_USAGE, EXIT_VIOLATED
 from trmq_lab.scenario import parse
@@ -68,7 +68,7 @@ def test_a_broken_promise_is_shown_shrunk_and_kept(capsys: Captured, tmp_path: P
     monkeypatch.chdir(tmp_path)
     words = ("--seed", "2", "--mode", "sync-pair", "--flush", "async", "--faults", "cut", "--level", "cores", "--shrink")
     with monkeypatch.context() as patch:
-        MUTANTS["ack_before_report"].seed(patch)
+        ack_before_report(patch)
         code, out, err = told(capsys, *words, "--no-story")
         assert (code, err) == (EXIT_VIOLATED, "")
         assert "BROKEN  P-ACK-1" in out
@@ -92,7 +92,7 @@ def test_a_search_prints_and_writes_its_totals(capsys: Captured, tmp_path: Path,
     code, out, _ = told(capsys, *words, "--out", str(tmp_path / "totals.json"))
     assert (code, json.loads((tmp_path / "totals.json").read_text())["seeds"]) == (0, 4)
     assert "no violation" in out
-    MUTANTS["ack_before_report"].seed(monkeypatch)
+    ack_before_report(monkeypatch)
     code, out, _ = told(capsys, *words)
     assert code == EXIT_VIOLATED
     assert "VIOLATION of P-ACK-1 by seed 2" in out

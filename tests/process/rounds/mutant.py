@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
-from chaos.every import MUTANTS
+from support.seeded import load_bugs
 
 if __name__ == "__main__":
     name = sys.argv.pop(1)
-    MUTANTS[name].seed(pytest.MonkeyPatch())
+    load_bugs("chaos.bugs.mutants")[name].plant(pytest.MonkeyPatch())
     from trmq.cli import main
 
     sys.exit(main())

@@ -159,10 +159,9 @@ def main() -> None:
     if bug != "-":
         import pytest
 
-        from chaos.every import MUTANTS as OF_CLUSTERS
-        from chaos.store_faults.mutants import MUTANTS as OF_STORES
+        from support.seeded import load_bugs
 
-        (OF_STORES | OF_CLUSTERS)[bug].seed(pytest.MonkeyPatch())
+        load_bugs("chaos.store_faults", "chaos.bugs.mutants")[bug].plant(pytest.MonkeyPatch())
     from trmq.cli import main as trmq
     from trmq.cli.servers import serve
 

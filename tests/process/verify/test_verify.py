@@ -82,7 +82,7 @@ def test_each_seeded_bug_is_found_by_the_clause_that_names_it(tmp_path: Path) ->
     for bug, judged in found.items():
         print(bug, judged.code, sorted(judged.broken))
     for bug, judged in found.items():
-        clauses, _ = BUGS[bug]
+        clauses = set(BUGS[bug].clauses)
         assert judged.code == 6, f"{bug}: {judged.out}"
         assert clauses <= judged.broken, f"{bug}: {judged.out}"
     example = found["loses"].clause("P-LOSS-1")["examples"][0]

@@ -28,9 +28,9 @@ NOT_THROUGH = {
     },
 }
 """The tests that cannot run through a face, and why."""
-SEARCHES = ("test_consumer_runs.py", "test_seeded_bugs.py")
-"""Random searches, and the tests of the tests. Like the slow tests, they use the two other faces only with `--profile long`."""
-OPENERS = {"connect", "played", "BUGS"}
+SEARCHES = ("test_consumer_runs.py",)
+"""Random searches. Like the slow tests, they use the two other faces only with `--profile long`."""
+OPENERS = {"connect", "played"}
 """Names by which a test opens a client. Functions of this folder that use such a name count too."""
 
 

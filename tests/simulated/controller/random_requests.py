@@ -1,15 +1,11 @@
-"""Random requests to the controller's rules, many of them stale, and the seeded bugs that the clauses P-CTL must catch in them."""
+"""Random requests to the controller's rules, many of them stale."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator
 
-from chaos.store_faults.mutants import Mutant
 from simulated.controller.desk import Desk
-from simulated.raft.seeded_bugs import Bug, mutants_of
-from trmq.controller.decide import Rules
-from trmq.controller.elect import Elector
 from trmq.wire.headers.controller import GetNextBrokerId
 from trmq_specs.history import BrokerHeard, Event, GroupDecided, History, IdClaimed, IdRemoved, SetProposed
 
@@ -62,16 +58,3 @@ def histories(seed: str, _patient: bool) -> Iterator[History]:
 
 
 SCENARIOS = {"random_requests": histories}
-BUGS = {
-    "any_check_code_gets_an_id": Bug(Rules, "apply_id", "group.members[id].check_code != check_code", "False"),
-    "a_removed_id_is_offered_again": Bug(Rules, "next_id", "group.next_id", "max(group.members) + 1"),
-    "any_broker_changes_the_set": Bug(Rules, "alter", "group.master != request.master_broker_id", "False"),
-    "a_former_epoch_changes_the_set": Bug(Rules, "alter", "group.master_epoch != request.master_epoch", "False"),
-    "a_stale_proposal_is_accepted": Bug(Rules, "alter", "group.set_epoch != wanted.sync_state_set_epoch", "False"),
-    "a_change_keeps_the_epoch_of_the_set": Bug(Rules, "alter", "group.set_epoch + 1", "group.set_epoch"),
-    "reported_epochs_are_ignored": Bug(Elector, "led_by", "[group.master_epoch, *reported]", "[group.master_epoch]"),
-    "an_operator_elects_any_broker": Bug(Elector, "may_lead", "id in self._candidates(self.group.in_sync) or", "True or"),
-    "the_longest_log_wins_in_any_epoch": Bug(Elector, "best", "-heard[id].epoch, ", ""),
-    "a_dead_broker_is_elected": Bug(Elector, "_heard", "self.alive(id) and ", ""),
-}
-MUTANTS: dict[str, Mutant] = mutants_of(BUGS, dict.fromkeys(BUGS, "random_requests"))

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from simulated.controller.random_requests import MUTANTS, histories, play
+from simulated.controller.random_requests import histories, play
+from support.seeded import load_bugs
 from trmq_specs import CONTROLLER
 from trmq_specs.clause import Verdict, checks
+
+BUGS = load_bugs("simulated.controller")
 
 
 @checks(*CONTROLLER)
@@ -18,9 +21,9 @@ def test_every_clause_holds_and_has_something_to_say(seed: int, profile: str) ->
     assert set(verdict.witnesses) == set(CONTROLLER)
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test above is the baseline."""
-    mutant = MUTANTS[name]
-    mutant.seed(monkeypatch)
-    assert any(Verdict().judge(history, mutant.kills).violations for history in histories("pinned", True))
+    bug = BUGS[name]
+    bug.plant(monkeypatch)
+    assert any(Verdict().judge(history, bug.clauses).violations for history in histories("pinned", True))

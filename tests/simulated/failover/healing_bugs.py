@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from chaos.store_faults.mutants import Mutant, Seed
-from simulated.failover.mutants import Patch, after, nothing, pin
+from support.patching import after, nothing, pin
+from support.seeded import Patch, bug
 from trmq.broker.cluster.join_protocol import SlaveJoin
 from trmq.broker.cluster.replica_state import ReplicaState
 from trmq.broker.failover.slave import ElectedJoining
@@ -18,16 +16,7 @@ from trmq.replica.slave_session import CannotFollow
 from trmq.survey import cluster
 from trmq.wire.headers.pull import PULL_COMMIT_OFFSET
 
-MUTANTS: dict[str, Mutant] = {}
 DISK_FILLS = "a_disk_fills_while_a_timer_waits_in_the_first_of_two_files"
-
-
-def mutant(*kills: str, story: str) -> Callable[[Seed], Seed]:
-    def register(seed: Seed) -> Seed:
-        MUTANTS[seed.__name__] = Mutant(seed.__name__, kills, (story,), seed)
-        return seed
-
-    return register
 
 
 async def consents(*_: object, **__: object) -> bool:
@@ -38,7 +27,7 @@ async def refuses(*_: object, **__: object) -> None:
     raise CannotFollow("run `trmq store resync`")
 
 
-@mutant("P-HEAL-1", "P-HEAL-2", story="random_failovers")
+@bug("P-HEAL-1", "P-HEAL-2", stories=("random_failovers",))
 def a_new_master_moves_consumers_to_its_epoch(patch: Patch) -> None:
     """Each new master doubts all offsets beyond its log, and only the commit flag limits a move."""
     pin(patch, ReplicaState, "intact", False)
@@ -46,42 +35,42 @@ def a_new_master_moves_consumers_to_its_epoch(patch: Patch) -> None:
     patch.setattr(pull, "finished_by", lambda broker, header: header.commit_offset if header.sys_flag & PULL_COMMIT_OFFSET else None)
 
 
-@mutant("P-HEAL-2", story="a_consumer_returns_two_masters_after_a_loss")
+@bug("P-HEAL-2", stories=("a_consumer_returns_two_masters_after_a_loss",))
 def only_the_first_master_knows_of_a_loss(patch: Patch) -> None:
     patch.setattr(replica, "told_to_slaves", lambda broker: None)
 
 
-@mutant("P-HEAL-3", story="a_slave_restarts_while_it_owes_a_commit")
+@bug("P-HEAL-3", stories=("a_slave_restarts_while_it_owes_a_commit",))
 def a_slave_forgets_what_it_owes(patch: Patch) -> None:
     after(patch, OffsetTable, "load", lambda table: table.owed.clear())
 
 
-@mutant("P-HEAL-4", story="random_nearly_full_slaves")
+@bug("P-HEAL-4", stories=("random_nearly_full_slaves",))
 def a_slave_deletes_by_its_own_disk(patch: Patch) -> None:
     patch.setattr(LogStart, "may_remove", consents)
 
 
-@mutant("P-HEAL-5", story=DISK_FILLS)
+@bug("P-HEAL-5", stories=(DISK_FILLS,))
 def a_file_goes_with_its_timers(patch: Patch) -> None:
     patch.setattr(TimerService, "roll", lambda self, below: None)
     patch.setattr(TimerService, "copied_out", consents)
 
 
-@mutant("P-HEAL-6", story=DISK_FILLS)
+@bug("P-HEAL-6", stories=(DISK_FILLS,))
 def a_forced_deletion_is_silent(patch: Patch) -> None:
     patch.setattr(LogStart, "removed", nothing)
 
 
-@mutant("P-HEAL-7", story="a_broker_outlives_retention")
+@bug("P-HEAL-7", stories=("a_broker_outlives_retention",))
 def an_outlived_log_waits_for_the_operator(patch: Patch) -> None:
     patch.setattr(ElectedJoining, "_outlived", refuses)
 
 
-@mutant("P-HEAL-7", story="a_master_comes_back_empty")
+@bug("P-HEAL-7", stories=("a_master_comes_back_empty",))
 def an_emptied_master_waits_for_the_operator(patch: Patch) -> None:
     patch.setattr(SlaveJoin, "truncation", refuses)
 
 
-@mutant("P-HEAL-8", story="a_name_server_and_a_group_are_down")
+@bug("P-HEAL-8", stories=("a_name_server_and_a_group_are_down",))
 def the_status_ignores_dead_name_servers(patch: Patch) -> None:
     patch.setattr(cluster, "name_server_problems", lambda errors: [])

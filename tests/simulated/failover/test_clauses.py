@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from chaos import kept
-from simulated.failover.mutants import MUTANTS
+from chaos.bugs.once_mutants import window_is_not_read_from_the_log
 from simulated.failover.stories import SCENARIOS, an_answer_is_lost
-from simulated.failover.window_bugs import STORE_TWICE
+from support.seeded import load_bugs
 from trmq_lab.campaign import NEVER, VIOLATED, Tally, search_all
 from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
@@ -18,6 +18,7 @@ from trmq_specs.clause import REGISTRY, Verdict, checks
 
 pytestmark = pytest.mark.slow
 
+BUGS = load_bugs("simulated.failover.mutants")
 SEED = "pinned"
 MAY = {"P-EL-R1": "an_answer_is_lost/vote", "P-EL-R2": "the_power_fails_everywhere/controller"}
 """Clause -> the story that reaches it."""
@@ -37,13 +38,13 @@ def test_every_clause_holds_in_the_stories_and_has_something_to_say() -> None:
     assert set(verdict.witnesses) == set(ELECTIONS)
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in ONE_FOR_EACH_CLAUSE else pytest.mark.long) for name in MUTANTS])
+@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in ONE_FOR_EACH_CLAUSE else pytest.mark.long) for name in BUGS])
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test above is the baseline."""
-    mutant, verdict = MUTANTS[name], Verdict()
-    mutant.seed(monkeypatch)
-    histories = SCENARIOS[mutant.scenarios[0]](SEED, True)
-    assert any(set(verdict.judge(history, mutant.kills).broken()) == set(mutant.kills) for history in histories)
+    bug, verdict = BUGS[name], Verdict()
+    bug.plant(monkeypatch)
+    histories = SCENARIOS[bug.stories[0]](SEED, True)
+    assert any(set(verdict.judge(history, bug.clauses).broken()) == set(bug.clauses) for history in histories)
 
 
 @checks(*ELECTIONS)
@@ -67,7 +68,7 @@ def test_a_new_master_without_the_keys_of_its_log_is_caught(monkeypatch: pytest.
         return [found["clause"] for found in search.judge(play(Plan(1, window=True), an_answer_is_lost)).violations]
 
     assert broken() == []
-    STORE_TWICE["window_is_not_read_from_the_log"](monkeypatch)
+    window_is_not_read_from_the_log(monkeypatch)
     assert broken() == ["P-ONCE-1"]
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from simulated.failover.mutants import MUTANTS
-from simulated.failover.window_bugs import ANSWERS_AT_ONCE, STORE_TWICE
+from simulated.failover.window_bugs import STORE_TWICE
+from support.seeded import load_bugs
 from trmq_lab.campaign import VIOLATED
 from trmq_lab.coverage_goals import ENOUGH, never
 from trmq_lab.election_sim import master, search
@@ -18,6 +18,7 @@ from trmq_lab.reports.merge_runs import join
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import checks
 
+BUGS = load_bugs("simulated.failover.mutants")
 EVENTS = search.ElectionEvents()
 IN_A_TASK = {
     "a_former_master_waits_for_the_operator",
@@ -37,29 +38,27 @@ RARE = {"old_records_are_committed_by_count": 1263, "a_wiped_voter_votes_at_once
 RARE["the_window_ignores_a_truncation"] = 5000
 """Seeded bug -> a seed that shows it. If the runs change, the test goes on with the next seeds, and takes longer."""
 TRIES = 20_000
-WINDOW_BUGS = {name: (plant, {"P-ONCE-1"}) for name, plant in STORE_TWICE.items()} | {
-    "a_retry_is_answered_at_once": (ANSWERS_AT_ONCE, {"P-EL-6", "P-EL-7"})
-}
+WINDOW_BUGS = {name: {"P-ONCE-1"} for name in STORE_TWICE} | {"a_retry_is_answered_at_once": {"P-EL-6", "P-EL-7"}}
 
 
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name not in IN_A_TASK and TABLES.isdisjoint(MUTANTS[name].kills)])
+@pytest.mark.parametrize("name", [name for name in BUGS if name not in IN_A_TASK and TABLES.isdisjoint(BUGS[name].clauses)])
 def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutant, first = MUTANTS[name], RARE.get(name, 0)
-    seeds = (seed for seed in range(first, first + TRIES) if mutant.scenarios[0].endswith(draw(seed).mode))
+    bug, first = BUGS[name], RARE.get(name, 0)
+    seeds = (seed for seed in range(first, first + TRIES) if bug.stories[0].endswith(draw(seed).mode))
     with monkeypatch.context() as patch:
-        mutant.seed(patch)
+        bug.plant(patch)
         if name in ALSO_HERE:
             patch.setattr(*ALSO_HERE[name])
-        found = next((one for seed in seeds for one in EVENTS.search([seed]).violations if one["clause"] in mutant.kills), None)
+        found = next((one for seed in seeds for one in EVENTS.search([seed]).violations if one["clause"] in bug.clauses), None)
     assert found is not None
     assert EVENTS.search([found["seed"]]).violations == []
 
 
 @pytest.mark.parametrize("name", WINDOW_BUGS)
 def test_a_seeded_bug_of_the_window_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    (plant, clauses), first = WINDOW_BUGS[name], RARE.get(name, 0)
+    clauses, first = WINDOW_BUGS[name], RARE.get(name, 0)
     with monkeypatch.context() as patch:
-        plant(patch)
+        load_bugs()[name].plant(patch)
         seeds = filter(limits, range(first, first + TRIES))
         found = next((one for seed in seeds for one in EVENTS.search([seed]).violations if one["clause"] in clauses), None)
     assert found is not None
@@ -97,7 +96,7 @@ def test_the_parts_of_a_search_merge_and_a_violation_names_its_seed(
         assert search.main(["--jobs", "1", "--first", first, "--seeds", "3", "--out", str(tmp_path / first)]) == 0
     whole = join([json.loads((tmp_path / first).read_text()) for first in ("0", "3")])
     assert (whole["seeds"], whole["witnesses"]) == (6, EVENTS.search(range(6)).witnesses)
-    MUTANTS["epochs_are_not_saved"].seed(monkeypatch)
+    BUGS["epochs_are_not_saved"].plant(monkeypatch)
     assert search.main(["--jobs", "1", "--first", "5", "--seeds", "1", "--show"]) == VIOLATED
     printed = capsys.readouterr().out
     assert "VIOLATION of P-EL-2 by seed 5" in printed

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from simulated.failover import mutants
-from simulated.failover.healing_bugs import MUTANTS
 from simulated.failover.healing_stories import SCENARIOS
+from support.seeded import load_bugs
 from trmq_specs import HEALING
 from trmq_specs.clause import Verdict, checks
 
 pytestmark = pytest.mark.slow
+
+BUGS = load_bugs("simulated.failover.healing_bugs")
 SEED = "pinned"
 
 
@@ -28,10 +30,10 @@ def test_every_clause_holds_in_the_stories_and_has_something_to_say() -> None:
     assert set(verdict.witnesses) == set(HEALING)
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    MUTANTS[name].seed(monkeypatch)
-    assert is_caught(MUTANTS[name].scenarios[0], MUTANTS[name].kills)
+    BUGS[name].plant(monkeypatch)
+    assert is_caught(BUGS[name].stories[0], BUGS[name].clauses)
 
 
 def test_the_random_search_finds_a_new_master_without_locks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from chaos.bugs.mutants import Patch
-from chaos.bugs.once_mutants import MUTANTS
-from chaos.store_faults.mutants import wrap
+from support.patching import wrap
+from support.seeded import Patch, bug
 from trmq.broker.dedup.duplicates import Duplicates
 
 
@@ -19,14 +18,17 @@ def _begin_with(patch: Patch, change: Callable[[Duplicates, bool], None]) -> Non
     wrap(patch, Duplicates, "begin", begin)
 
 
+@bug("P-ONCE-1")
 def a_new_master_skips_the_unread_keys(patch: Patch) -> None:
     _begin_with(patch, lambda self, master: setattr(self, "_appends", self._appends or master))
 
 
+@bug("P-ONCE-1")
 def a_start_skips_the_keys_in_its_log(patch: Patch) -> None:
     _begin_with(patch, lambda self, master: setattr(self, "_appends", self._appends or not self._started))
 
 
+@bug("P-ONCE-1")
 def the_window_ignores_a_truncation(patch: Patch) -> None:
     """The records that replace the truncated ones count as read."""
 
@@ -43,7 +45,10 @@ def the_window_ignores_a_truncation(patch: Patch) -> None:
     wrap(patch, Duplicates, "_read", read)
 
 
-STORE_TWICE = {
-    bug.__name__: bug for bug in (a_new_master_skips_the_unread_keys, a_start_skips_the_keys_in_its_log, the_window_ignores_a_truncation)
-} | {"window_is_not_read_from_the_log": MUTANTS["window_is_not_read_from_the_log"].seed}
-ANSWERS_AT_ONCE = MUTANTS["a_retry_is_answered_at_once"].seed
+STORE_TWICE = (
+    "a_new_master_skips_the_unread_keys",
+    "a_start_skips_the_keys_in_its_log",
+    "the_window_ignores_a_truncation",
+    "window_is_not_read_from_the_log",
+)
+"""With each of these bugs, a new master stores a retry again."""

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from simulated.raft.seeded_bugs import Bug
+from support.patching import rewrite
 from trmq.raft.election import Election, Role, Timeouts
 from trmq.raft.messages import Vote
 from trmq.raft.reconfiguration import Reconfiguration, Verdict
@@ -97,16 +97,16 @@ def test_each_term_has_one_leader_and_it_has_all_committed_records(seed, profile
 
 
 BUGS = {
-    "no_wait_for_the_records": (5, Bug(Reconfiguration, "advance", "elif holds_committed and", "elif")),
-    "no_wait_for_the_roster": (2, Bug(Reconfiguration, "advance", ">= election.majority", ">= 0")),
-    "the_roster_has_no_term": (137, Bug(Reconfiguration, "advance", "roster.term != election.term", "False")),
+    "no_wait_for_the_records": (5, "elif holds_committed and", "elif"),
+    "no_wait_for_the_roster": (2, ">= election.majority", ">= 0"),
+    "the_roster_has_no_term": (137, "roster.term != election.term", "False"),
 }
 """Each has a seed that shows it. If the runs change, the test goes on with the next seeds."""
 
 
 @pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_found(name, monkeypatch):
-    first, bug = BUGS[name]
-    bug.plant(monkeypatch)
+    first, right, wrong = BUGS[name]
+    rewrite(monkeypatch, Reconfiguration, "advance", right, wrong)
     with pytest.raises(Violation):
         sum(Run(number).play() for number in range(first, first + 2000))

@@ -2,57 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from chaos.store_faults.mutants import Mutant, Seed
-from simulated.failover.mutants import Patch
+from support.seeded import Patch, bug
 from trmq.relay import links, numbering
 from trmq.relay.directory import Directory, Group, Patience
 from trmq.route.views import MASTER_ID
 
-MUTANTS: dict[str, Mutant] = {}
 RESTARTS = "a_group_is_added_and_servers_restart"
 
 
-def mutant(*kills: str, story: str) -> Callable[[Seed], Seed]:
-    def register(seed: Seed) -> Seed:
-        MUTANTS[seed.__name__] = Mutant(seed.__name__, kills, (story,), seed)
-        return seed
-
-    return register
-
-
-@mutant("P-PXY-1", story="a_master_fails/cut_from_peers")
+@bug("P-PXY-1", stories=("a_master_fails/cut_from_peers",))
 def a_connection_waits_for_no_election(patch: Patch) -> None:
     patch.setattr(Group, "patience", lambda self, broker_id, now: Patience.NONE)
 
 
-@mutant("P-PXY-1", story="a_master_fails/power")
+@bug("P-PXY-1", stories=("a_master_fails/power",))
 def a_link_outlives_its_master(patch: Patch) -> None:
     patch.setattr(links, "LAST_ANSWERS_S", float("inf"))
 
 
-@mutant("P-PXY-1", story="a_master_fails/cut_from_peers")
+@bug("P-PXY-1", stories=("a_master_fails/cut_from_peers",))
 def a_client_reconnects_to_a_deposed_master(patch: Patch) -> None:
     patch.setattr(links.Links, "_doubt", lambda self, destination: None)
 
 
-@mutant("P-PXY-2", story=RESTARTS)
+@bug("P-PXY-2", stories=(RESTARTS,))
 def groups_are_numbered_in_the_order_of_their_names(patch: Patch) -> None:
     patch.setattr(numbering, "assign", lambda names, recorded, in_use: {name: number for number, name in enumerate(sorted(names))})
 
 
-@mutant("P-PXY-2", story="another_group_gets_the_addresses_of_a_dead_one")
+@bug("P-PXY-2", stories=("another_group_gets_the_addresses_of_a_dead_one",))
 def a_port_follows_its_address_into_another_group(patch: Patch) -> None:
     patch.setattr(Directory, "is_of_another_group", lambda self, name, address: False)
 
 
-@mutant("P-PXY-3", story=RESTARTS)
+@bug("P-PXY-3", stories=(RESTARTS,))
 def a_proxy_ignores_the_recorded_numbers(patch: Patch) -> None:
     assign = numbering.assign
     patch.setattr(numbering, "assign", lambda names, recorded, in_use: assign(names, {}, in_use))
 
 
-@mutant("P-PXY-4", story="a_manual_master_dies")
+@bug("P-PXY-4", stories=("a_manual_master_dies",))
 def no_slave_stands_in(patch: Patch) -> None:
     patch.setattr(Group, "addresses", lambda self, now: {MASTER_ID: self.master, **self.slaves})

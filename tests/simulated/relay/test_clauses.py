@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from simulated.relay.bugs import MUTANTS
 from simulated.relay.stories import FAULTS, SCENARIOS, failover
+from support.seeded import load_bugs
 from trmq_lab.campaign import search_all
 from trmq_lab.elections import search
 from trmq_specs import PROXY
@@ -14,6 +14,8 @@ from trmq_specs.history import MessageHandled
 from trmq_specs.proxy import SendEnded
 
 pytestmark = pytest.mark.slow
+
+BUGS = load_bugs("simulated.relay")
 SEED = "pinned"
 
 
@@ -26,12 +28,12 @@ def test_every_clause_holds_in_the_stories_and_has_something_to_say(profile: str
     assert set(verdict.witnesses) == {*PROXY, "P-ONCE-1"}
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutant, verdict = MUTANTS[name], Verdict()
-    mutant.seed(monkeypatch)
-    histories = SCENARIOS[mutant.scenarios[0]](SEED, True)
-    assert any(set(verdict.judge(history, mutant.kills).broken()) == set(mutant.kills) for history in histories)
+    bug, verdict = BUGS[name], Verdict()
+    bug.plant(monkeypatch)
+    histories = SCENARIOS[bug.stories[0]](SEED, True)
+    assert any(set(verdict.judge(history, bug.clauses).broken()) == set(bug.clauses) for history in histories)
 
 
 @pytest.mark.parametrize("fault", [pytest.param(name, marks=() if name == "kill" else pytest.mark.long) for name in FAULTS])

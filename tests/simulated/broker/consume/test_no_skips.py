@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from simulated.broker import popping
-from simulated.broker.features import test_compaction as compacted
+from simulated.broker.features import compacting
 from simulated.broker.harness import numbers
 from simulated.broker.pair import Pair, pair, put
 from simulated.client import lab as cluster
@@ -126,14 +126,14 @@ async def test_a_wiped_master_learns_from_its_slave_that_offsets_are_of_another_
 
 @pytest.mark.parametrize("offset", [2, 4])
 async def test_a_consumer_of_another_history_gets_the_keys_that_only_a_snapshot_has(autojump_clock, offset):
-    async with pair(slaves=0, broker_role="ASYNC_MASTER", **compacted.SMALL) as one:
-        await compacted.create(client := await one.client())
-        await compacted.send(client, "abcd")
+    async with pair(slaves=0, broker_role="ASYNC_MASTER", **compacting.SMALL) as one:
+        await compacting.create(client := await one.client())
+        await compacting.send(client, "abcd")
         await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "S"})
-        await compacted.create(client)
-        await compacted.send(client, "uvw")
-        await compacted.expire(client, one.lab.brokers["a"])
-        await compacted.send(client, "xyz")
+        await compacting.create(client)
+        await compacting.send(client, "uvw")
+        await compacting.expire(client, one.lab.brokers["a"])
+        await compacting.send(client, "xyz")
         await client.heartbeat(topics={"S": "*"}, version=1)
         answer = await client.pull("S", offset, sys_flag=4 | 2 | 1, commit_offset=offset)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 0)

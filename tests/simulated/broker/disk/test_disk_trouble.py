@@ -7,7 +7,6 @@ import errno
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 import pytest
 import trio
@@ -15,13 +14,8 @@ from trio.testing import MockClock
 
 from simulated.broker.harness import bodies, running
 from simulated.broker.stopping import does_not_serve, stops
-from support.patching import replace_handler
-from trmq.broker.handlers.consume import pull
-from trmq.broker.tables.metadata import Metadata
-from trmq.errors import ConnectionLost, DiskFull
-from trmq.log.commitlog.commit_log import CommitLog
+from trmq.errors import ConnectionLost
 from trmq.log.commitlog.segment import segment_name
-from trmq.log.index.index_file import IndexFile
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import QueryMessage
@@ -296,56 +290,3 @@ CHECKS: tuple[Check, ...] = (
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 async def test_trouble(check: Check, autojump_clock: MockClock) -> None:
     await check()
-
-
-# --- seeded bugs
-
-
-def index_file_made_in_the_commit(patch: pytest.MonkeyPatch) -> None:
-    """Putting an entry opens the file."""
-    patch.setattr(IndexFile, "_page_bytes", lambda self, number: bytes(self._file().read_at(40 + number * 4096, min(4096, self.slots * 4))))
-
-
-def first_full_table_ends_the_stop(patch: pytest.MonkeyPatch) -> None:
-    async def write(self: Metadata, *, everything: bool = False) -> None:
-        for path in list(self._encoders) if everything else list(self._dirty):
-            self._dirty.pop(path, None)
-            try:
-                await self._write(path)
-            except DiskFull:
-                self._dirty[path] = None
-                raise
-
-    patch.setattr(Metadata, "write", write)
-
-
-def pulls_wait_on_the_loop(patch: pytest.MonkeyPatch) -> None:
-    replace_handler(patch, pull.pull_message, pull.try_pull)
-
-
-def segments_are_renamed_in(patch: pytest.MonkeyPatch) -> None:
-    original = CommitLog._new_segment
-
-    def new_segment(self: CommitLog, base: int) -> Any:
-        self.disk.open("trmq/next", self.segment_size).close()
-        self.disk.rename("trmq/next", f"{self.folder}/{segment_name(base)}")
-        return original(self, base)
-
-    patch.setattr(CommitLog, "_new_segment", new_segment)
-
-
-BUGS = (
-    (index_file_made_in_the_commit, no_file_can_be_made),
-    (first_full_table_ends_the_stop, a_stop_without_room_for_a_table),
-    (pulls_wait_on_the_loop, a_cold_pull_delays_nobody),
-    (segments_are_renamed_in, commit_log_on_another_disk),
-)
-
-
-@pytest.mark.parametrize(("seed_bug", "check"), BUGS, ids=lambda each: each.__name__)
-async def test_a_seeded_bug_is_noticed(
-    seed_bug: Callable[[pytest.MonkeyPatch], None], check: Check, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
-    seed_bug(monkeypatch)
-    with pytest.raises((AssertionError, BaseExceptionGroup, OSError)):
-        await check()

@@ -7,7 +7,6 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import BrokerRig, bodies, running
-from trmq.broker.roles import truncation
 from trmq.config import updates
 from trmq.replica.slave_session import TruncationNeeded
 from trmq.sim.disk import Call, Crash
@@ -59,14 +58,8 @@ async def work(lab: BrokerRig) -> int:
     return at
 
 
-def tables_speak_of_what_is_cut_off(patch: pytest.MonkeyPatch) -> None:
-    async def nothing(*_: object) -> None:
-        return
-
-    patch.setattr(truncation, "end_tables", nothing)
-
-
-async def die_while_it_is_cut() -> None:
+@checks("P-DLY-2", "P-OFF-5")
+async def test_no_table_speaks_of_what_is_cut_off(autojump_clock: MockClock) -> None:
     """The machine crashes in any disk call of a truncation, or just after it, and restarts as the master. It must deliver the delayed
     messages and skip no new message."""
     fatal, died = 1, True
@@ -90,15 +83,3 @@ async def die_while_it_is_cut() -> None:
                 assert (offsets.query("g", "T", queue_id) or 0) <= end, f"call {fatal}"
         fatal += 1
     assert fatal > 20
-
-
-@checks("P-DLY-2", "P-OFF-5")
-async def test_no_table_speaks_of_what_is_cut_off(autojump_clock: MockClock) -> None:
-    await die_while_it_is_cut()
-
-
-async def test_a_crash_shows_tables_that_were_left_as_they_are(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
-    tables_speak_of_what_is_cut_off(monkeypatch)
-    with pytest.raises(BaseExceptionGroup) as caught:
-        await die_while_it_is_cut()
-    assert caught.group_contains(AssertionError, match="call")

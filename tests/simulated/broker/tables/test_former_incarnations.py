@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import pytest
@@ -15,20 +15,10 @@ from simulated.broker.admin_requests import consumed, delete
 from simulated.broker.delayed import give_back
 from simulated.broker.harness import BrokerRig, bodies, numbers, running
 from simulated.broker.pair import OK, Pair, pair
-from trmq.broker.handlers.admin import topic
-from trmq.broker.handlers.consume import pull
-from trmq.broker.operations import topic_removal
-from trmq.broker.roles import loading, slave_role
-from trmq.broker.roles.topic_copy import TopicCopy
-from trmq.broker.service import Broker
-from trmq.broker.tables.deletion import PATH, DeletedTopics
-from trmq.broker.tables.offset_keys import of_any
-from trmq.broker.write import put_hooks as detours
+from trmq.broker.tables.deletion import PATH
 from trmq.common.record import decode_records
-from trmq.replica.dispatcher import Dispatcher
 from trmq.sim.disk import SimDisk
 from trmq.sim.world import World
-from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
@@ -355,95 +345,3 @@ CHECKS = (
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 async def test_what_is_past_hides_nothing(check: Check, autojump_clock: MockClock) -> None:
     await check()
-
-
-# --- seeded bugs
-
-
-def deletions_reach_behind_the_log(patch: pytest.MonkeyPatch) -> None:
-    async def end_with_log(broker: Broker) -> None: ...
-
-    for module in (loading, slave_role):
-        patch.setattr(module, "end_with_log", end_with_log)
-
-
-def the_last_word_on_a_deletion_counts(patch: pytest.MonkeyPatch) -> None:
-    """The master's deletion record always replaces the slave's."""
-    original = TopicCopy.forget
-
-    async def forget(self: TopicCopy, deleted: dict[str, int]) -> bool:
-        self._broker.deleted.table.update(deleted)
-        return await original(self, deleted)
-
-    patch.setattr(TopicCopy, "forget", forget)
-
-
-def a_slave_writes_offsets_later(patch: pytest.MonkeyPatch) -> None:
-    """The slave removes the offsets only from memory before it saves the deletion."""
-
-    async def forget(self: TopicCopy, deleted: dict[str, int]) -> bool:
-        for name, end in deleted.items():
-            self._broker.deleted.note(name, end)
-            fastjson.run(self._broker.offsets.removal(of_any({name})))()
-        return False
-
-    patch.setattr(TopicCopy, "forget", forget)
-
-
-def a_damaged_queue_ends_the_slave(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Dispatcher, "_repair", lambda self, error: error)
-
-
-class Forgetful(dict[str, int]):
-    def __setitem__(self, key: str, value: int) -> None: ...
-
-
-def offsets_of_a_former_life_are_believed(patch: pytest.MonkeyPatch) -> None:
-    original = topic_removal.delete_topics
-
-    async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = False) -> None:
-        broker.deleted.seen = Forgetful()
-        await original(broker, names, unused=unused)
-
-    patch.setattr(topic, "delete_topics", delete_topics)
-
-
-def retries_outlive_their_topic(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(detours, "RETRY_TOPIC", "")
-
-
-def slaves_are_believed_to_know_of_every_deletion(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(DeletedTopics, "knows", lambda self, said, topic, group: True)
-
-
-def retries_that_lie_ready_are_given(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pull, "without_deleted", lambda found, deleted: found)
-
-
-def a_slave_serves_every_life(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pull, "was_served", lambda *args: True)
-
-
-BUGS = (
-    (retries_that_lie_ready_are_given, retries_that_lie_ready),
-    (a_slave_serves_every_life, a_reader_of_a_slave),
-    (deletions_reach_behind_the_log, a_deletion_that_lies_ahead_of_the_log),
-    (deletions_reach_behind_the_log, a_deletion_at_the_former_master),
-    (deletions_reach_behind_the_log, a_slave_that_follows_another_master),
-    (the_last_word_on_a_deletion_counts, a_later_deletion_than_the_masters),
-    (a_slave_writes_offsets_later, both_are_killed_after_a_deletion),
-    (a_damaged_queue_ends_the_slave, a_damaged_queue),
-    (offsets_of_a_former_life_are_believed, pulls_of_a_topic_that_is_made_again),
-    (offsets_of_a_former_life_are_believed, a_commit_of_a_topic_that_was_made_again),
-    (retries_outlive_their_topic, a_message_that_is_given_back),
-    (slaves_are_believed_to_know_of_every_deletion, a_commit_that_a_slave_hands_back),
-)
-
-
-@pytest.mark.parametrize(("seed_bug", "check"), BUGS, ids=lambda each: each.__name__)
-async def test_a_seeded_bug_is_noticed(
-    seed_bug: Callable[[pytest.MonkeyPatch], None], check: Check, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
-    seed_bug(monkeypatch)
-    with pytest.raises((AssertionError, BaseExceptionGroup)):
-        await check()

@@ -7,7 +7,7 @@ import errno
 import pytest
 import trio
 
-from simulated.broker.features import test_compaction as compaction
+from simulated.broker.features import compacting
 from simulated.broker.timed import later, messages
 from simulated.failover.group import MODES, OK, Group, group, until
 from trmq.broker.roles import change_reader
@@ -142,8 +142,8 @@ async def test_equal_disks_at_the_ratio_do_not_move_the_role_with_each_file(auto
 
 async def test_full_disks_with_a_compaction_topic_elect_a_master_after_a_restart(autojump_clock, mode, seed):
     async with group(mode, seed=seed, mapped_file_size_commit_log=SEGMENT) as made:
-        await compaction.create(client := await made.client(await made.master()))
-        await compaction.send(client, "ab")
+        await compacting.create(client := await made.client(await made.master()))
+        await compacting.send(client, "ab")
         await with_backlog(made)
         for name in made.names:
             made.crash(name)
@@ -152,7 +152,7 @@ async def test_full_disks_with_a_compaction_topic_elect_a_master_after_a_restart
             await made.start(name)
         await trio.sleep(90)
         master = await made.master()
-        assert await compaction.read(await made.client(master)) == "0a 1b"
+        assert await compacting.read(await made.client(master)) == "0a 1b"
         assert await made.send(master, b"x") == [OK]
 
 
@@ -167,7 +167,7 @@ async def test_a_position_that_found_no_room_skips_no_change_after_a_kill(autoju
         await made.start(slave)
         await trio.sleep(3)
         disk.fail("create", errno.ENOSPC, path="config/*", times=1000)
-        await compaction.create(await made.client(master))
+        await compacting.create(await made.client(master))
         await trio.sleep(1)
         assert made[slave].store.max_phy > end
         for name in made.names:

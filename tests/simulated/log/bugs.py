@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
-import pytest
-
-from simulated.log import test_clock, test_follower, test_retention, test_store
-from simulated.log.recovery import test_slices
+from support.seeded import Patch, bug
 from trmq.log import opening, reader, service, store
 from trmq.log.base import retention
 from trmq.log.base.clock import GroupClock
@@ -19,19 +15,14 @@ from trmq.log.durability.durability import Durability
 from trmq.log.durability.slices import Slices
 from trmq.log.store import Store
 
-Patch = pytest.MonkeyPatch
-BUGS: dict[str, tuple[Callable[[Patch], None], Callable[..., Any]]] = {}
+CLOCK = "simulated/log/test_clock.py"
+FOLLOWER = "simulated/log/test_follower.py"
+RETENTION = "simulated/log/test_retention.py"
+SLICES = "simulated/log/recovery/test_slices.py"
+STORE = "simulated/log/test_store.py"
 
 
-def bug(test: Callable[..., Any]) -> Callable[[Callable[[Patch], None]], Callable[[Patch], None]]:
-    def register(patch: Callable[[Patch], None]) -> Callable[[Patch], None]:
-        BUGS[patch.__name__] = (patch, test)
-        return patch
-
-    return register
-
-
-@bug(test_clock.test_a_refused_record_leaves_no_time_behind)
+@bug(tests=[f"{CLOCK}::test_a_refused_record_leaves_no_time_behind"])
 def time_of_a_refused_record_stays(patch: Patch) -> None:
     begin = Store._begin_group
 
@@ -43,27 +34,27 @@ def time_of_a_refused_record_stays(patch: Patch) -> None:
     patch.setattr(Store, "_begin_group", begin_group)
 
 
-@bug(test_clock.test_one_message_from_the_future_stamps_no_later_one)
+@bug(tests=[f"{CLOCK}::test_one_message_from_the_future_stamps_no_later_one"])
 def store_time_never_goes_back(patch: Patch) -> None:
     patch.setattr(store, "stamp_ms", max)
 
 
-@bug(test_clock.test_an_index_begun_in_the_future_still_finds_what_came_after_it)
+@bug(tests=[f"{CLOCK}::test_an_index_begun_in_the_future_still_finds_what_came_after_it"])
 def index_file_counts_from_the_future(patch: Patch) -> None:
     patch.setattr("trmq.log.index.key_index.SECOND_MS", 1 << 60)
 
 
-@bug(test_clock.test_a_clock_that_is_ahead_for_a_while_deletes_nothing)
+@bug(tests=[f"{CLOCK}::test_a_clock_that_is_ahead_for_a_while_deletes_nothing[15]"])
 def ages_by_the_wall_clock(patch: Patch) -> None:
     patch.setattr(GroupClock, "now_ms", lambda self: self._wall_ms())
 
 
-@bug(test_clock.test_a_restart_under_a_wrong_clock_deletes_nothing_either)
+@bug(tests=[f"{CLOCK}::test_a_restart_under_a_wrong_clock_deletes_nothing_either[True]"])
 def a_start_believes_the_wall_clock(patch: Patch) -> None:
     patch.setattr(GroupClock, "ages_from", lambda self, phy, stored_ms: stored_ms)
 
 
-@bug(test_follower.test_retention_leaves_what_is_copied_but_not_indexed)
+@bug(tests=[f"{FOLLOWER}::test_retention_leaves_what_is_copied_but_not_indexed"])
 def retention_overtakes_the_indexes(patch: Patch) -> None:
     def segment_ages(self: Store, now_ms: int) -> list[int | None]:
         bases = [segment.base for segment in self.log.segments if segment.base <= self.flushed]
@@ -72,14 +63,14 @@ def retention_overtakes_the_indexes(patch: Patch) -> None:
     patch.setattr(Store, "segment_ages", segment_ages)
 
 
-@bug(test_follower.test_a_copy_that_begins_far_above_zero_keeps_what_it_flushed)
+@bug(tests=[f"{FOLLOWER}::test_a_copy_that_begins_far_above_zero_keeps_what_it_flushed"])
 def no_mark_says_where_a_copy_begins(patch: Patch) -> None:
     async def nothing(self: Durability) -> None: ...
 
     patch.setattr(Durability, "save_log_start", nothing)
 
 
-@bug(test_follower.test_a_copy_that_begins_far_above_zero_keeps_what_it_flushed)
+@bug(tests=[f"{FOLLOWER}::test_a_copy_that_begins_far_above_zero_keeps_what_it_flushed"])
 def a_copy_may_reach_as_far_as_an_empty_log(patch: Patch) -> None:
     def begin_at(self: CommitLog, base: int) -> None:
         self.min_phy = self.max_phy = base
@@ -88,7 +79,7 @@ def a_copy_may_reach_as_far_as_an_empty_log(patch: Patch) -> None:
     patch.setattr(CommitLog, "begin_at", begin_at)
 
 
-@bug(test_retention.test_retention_leaves_what_a_slave_is_about_to_copy_unless_the_disk_is_full)
+@bug(tests=[f"{RETENTION}::test_retention_leaves_what_a_slave_is_about_to_copy_unless_the_disk_is_full"])
 def retention_overtakes_a_slave(patch: Patch) -> None:
     async def all_of_them(self: cleaner.Cleaner) -> int:
         return 1 << 60
@@ -96,37 +87,37 @@ def retention_overtakes_a_slave(patch: Patch) -> None:
     patch.setattr(cleaner.Cleaner, "_unneeded", all_of_them)
 
 
-@bug(test_retention.test_a_full_disk_takes_no_more_unexpired_segments_than_make_room)
+@bug(tests=[f"{RETENTION}::test_a_full_disk_takes_no_more_unexpired_segments_than_make_room"])
 def a_full_disk_takes_ten_at_once(patch: Patch) -> None:
     patch.setattr(cleaner, "pressure", lambda config, usage: retention.DiskVerdict(retention.Pressure.FORCE, None))
 
 
-@bug(test_store.test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue)
+@bug(tests=[f"{STORE}::test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue"])
 def a_deleted_topic_is_written_to(patch: Patch) -> None:
     patch.setattr(store, "without", lambda queues, entries: entries)
 
 
-@bug(test_store.test_a_query_walks_a_long_chain_in_steps)
+@bug(tests=[f"{STORE}::test_a_query_walks_a_long_chain_in_steps"])
 def a_query_reads_all_in_one_step(patch: Patch) -> None:
     patch.setattr(reader, "CANDIDATES_MAX", 1 << 30)
 
 
-@bug(test_slices.test_a_start_can_be_given_up_anywhere)
+@bug(tests=[f"{SLICES}::test_a_start_can_be_given_up_anywhere[lost0]"])
 def indexes_are_written_while_the_marks_call_them_whole(patch: Patch) -> None:
     patch.setattr(Slices, "rebuilds", lambda self, index_from: None)
 
 
-@bug(test_slices.test_little_is_gathered_and_others_have_their_turn)
+@bug(tests=[f"{SLICES}::test_little_is_gathered_and_others_have_their_turn"])
 def a_start_looks_through_the_log_in_one_step(patch: Patch) -> None:
     patch.setattr(Slices, "between", lambda self, record: ())
 
 
-@bug(test_slices.test_a_start_after_a_kill_writes_no_queue_and_holds_none_open)
+@bug(tests=[f"{SLICES}::test_a_start_after_a_kill_writes_no_queue_and_holds_none_open"])
 def a_start_writes_every_queue_first(patch: Patch) -> None:
     patch.setattr(opening, "start_from", lambda durability, marks: durability.checkpoint())
 
 
-@bug(test_slices.test_a_start_after_a_kill_writes_no_queue_and_holds_none_open)
+@bug(tests=[f"{SLICES}::test_a_start_after_a_kill_writes_no_queue_and_holds_none_open"])
 def a_start_holds_a_file_open_for_each_queue(patch: Patch) -> None:
     recover = QueueIndex.recover
 
@@ -137,6 +128,6 @@ def a_start_holds_a_file_open_for_each_queue(patch: Patch) -> None:
     patch.setattr(QueueIndex, "recover", recover_and_cut)
 
 
-@bug(test_store.test_closing_has_time_while_it_gets_on)
+@bug(tests=[f"{STORE}::test_closing_has_time_while_it_gets_on"])
 def a_long_stop_becomes_a_crash(patch: Patch) -> None:
     patch.setattr(service, "STEP_GRACE_S", 0.0)

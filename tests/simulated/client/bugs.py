@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
 from typing import Any
 
-import pytest
 import trio
 import trio.testing
 
+from support.seeded import Patch, bug
 from trmq.client.consume import assignment, group_members, local_offsets, puller, queue_locks, rebalancer, start_offsets
 from trmq.client.consume.assignment import Assignment
 from trmq.client.consume.consumer import Consumer
@@ -21,26 +20,15 @@ from trmq.client.send.publish_routes import PublishRoutes
 from trmq.client.values import process_queue
 from trmq.errors import TrmqError
 
-from . import test_admin as tools
-from .consume import test_consumer_faults as faults
-from .consume import test_local_offsets as files
-from .consume import test_orderly_faults, test_starting_offsets
-from .consume import test_reader as reading
-from .consume import test_standstill as still
-from .send import test_sending as restarts
-from .send import test_window as sending
-
-Patch = pytest.MonkeyPatch
-Test = Callable[[Any], Awaitable[None]]
-BUGS: dict[str, tuple[Callable[[Patch], None], Test]] = {}
-
-
-def caught_by(test: Test) -> Callable[[Callable[[Patch], None]], Callable[[Patch], None]]:
-    def register(seed: Callable[[Patch], None]) -> Callable[[Patch], None]:
-        BUGS[seed.__name__] = (seed, test)
-        return seed
-
-    return register
+ADMIN = "simulated/client/test_admin.py"
+CONSUMER_FAULTS = "simulated/client/consume/test_consumer_faults.py"
+LOCAL_OFFSETS = "simulated/client/consume/test_local_offsets.py"
+ORDERLY_FAULTS = "simulated/client/consume/test_orderly_faults.py"
+READER = "simulated/client/consume/test_reader.py"
+SENDING = "simulated/client/send/test_sending.py"
+STANDSTILL = "simulated/client/consume/test_standstill.py"
+STARTING_OFFSETS = "simulated/client/consume/test_starting_offsets.py"
+WINDOW = "simulated/client/send/test_window.py"
 
 
 async def ask_in_turn(keys: Iterable[Any], ask: Callable[[Any], Awaitable[Any]], **options: Any) -> tuple[dict[Any, Any], dict[Any, Any]]:
@@ -53,7 +41,7 @@ async def ask_in_turn(keys: Iterable[Any], ask: Callable[[Any], Awaitable[Any]],
     return answers, failures
 
 
-@caught_by(reading.test_what_a_time_limit_cut_off_is_read_again)
+@bug(tests=[f"{READER}::test_what_a_time_limit_cut_off_is_read_again"])
 def positions_move_before_messages_are_returned(patch: Patch) -> None:
     init = batch.Batch.__init__
 
@@ -64,31 +52,31 @@ def positions_move_before_messages_are_returned(patch: Patch) -> None:
     patch.setattr(batch.Batch, "__init__", write_through)
 
 
-@caught_by(reading.test_what_a_time_limit_cut_off_is_read_again)
+@bug(tests=[f"{READER}::test_what_a_time_limit_cut_off_is_read_again"])
 def a_reader_asks_brokers_in_turn(patch: Patch) -> None:
     patch.setattr(batch_fetch, "ask_each", ask_in_turn)
     patch.setattr(reader.Reader, "_rotated", lambda self, queues: sorted(queues, reverse=True))
 
 
-@caught_by(reading.test_queues_that_a_topic_gets_later_are_read)
+@bug(tests=[f"{READER}::test_queues_that_a_topic_gets_later_are_read"])
 def a_reader_keeps_to_the_queues_it_began_with(patch: Patch) -> None:
     patch.setattr(Positions, "added", lambda self: [])
 
 
-@caught_by(faults.test_a_silent_broker_delays_nobodys_start)
+@bug(tests=[f"{CONSUMER_FAULTS}::test_a_silent_broker_delays_nobodys_start"])
 def queues_are_taken_in_turn(patch: Patch) -> None:
     patch.setattr(rebalancer, "ask_each", ask_in_turn)
     patch.setattr(Assignment, "can_ask", lambda self, topic, name: True)
 
 
-@caught_by(test_orderly_faults.test_a_lock_that_was_not_renewed_once_changes_nothing)
+@bug(tests=[f"{ORDERLY_FAULTS}::test_a_lock_that_was_not_renewed_once_changes_nothing"])
 def a_renewal_without_an_answer_ends_the_lease(patch: Patch) -> None:
     patch.setattr(Assignment, "lock_not_renewed", lambda self, cache: setattr(cache, "lease", process_queue.Lease()))
     patch.setattr(Assignment, "_lost", lambda self, cache: trio.sleep(0))
     patch.setattr(Assignment, "can_ask", lambda self, topic, name: not self.leaving.clear())
 
 
-@caught_by(test_orderly_faults.test_a_queue_changes_hands_when_its_handler_is_done)
+@bug(tests=[f"{ORDERLY_FAULTS}::test_a_queue_changes_hands_when_its_handler_is_done"])
 def a_queue_is_given_up_with_its_message_in_hand(patch: Patch) -> None:
     async def idle(cache: object) -> None:
         await trio.sleep(20)
@@ -96,83 +84,70 @@ def a_queue_is_given_up_with_its_message_in_hand(patch: Patch) -> None:
     patch.setattr(assignment, "_idle", idle)
 
 
-@caught_by(test_orderly_faults.test_whoever_leaves_while_it_takes_its_queues_keeps_no_lock)
+@bug(tests=[f"{ORDERLY_FAULTS}::test_whoever_leaves_while_it_takes_its_queues_keeps_no_lock"])
 def only_begun_queues_are_unlocked(patch: Patch) -> None:
     patch.setattr(queue_locks.QueueLocks, "asked", [])
 
 
-@caught_by(faults.test_a_new_slave_changes_nobodys_queues)
+@bug(tests=[f"{CONSUMER_FAULTS}::test_a_new_slave_changes_nobodys_queues"])
 def the_newest_member_of_a_broker_group_is_believed(patch: Patch) -> None:
     patch.setattr(group_members, "MASTER", -1)
     patch.setattr(group_members, "ask_each", lambda keys, ask: ask_in_turn(list(keys)[-1:], ask))
 
 
-@caught_by(faults.test_a_message_whose_generator_was_closed_comes_again)
+@bug(tests=[f"{CONSUMER_FAULTS}::test_a_message_whose_generator_was_closed_comes_again"])
 def what_ends_a_body_leaves_its_message_to_nobody(patch: Patch) -> None:
     patch.setattr(Consumer, "abandoned", lambda self, message: None)
 
 
-async def a_loss(clock: Any) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        await faults.test_what_a_broker_stores_after_it_lost_messages_is_read("everything", "Apache", clock, patch)
-
-
-@caught_by(a_loss)
+@bug(tests=[f"{CONSUMER_FAULTS}::test_what_a_broker_stores_after_it_lost_messages_is_read[Apache-everything]"])
 def after_a_loss_reading_goes_on_at_the_end(patch: Patch) -> None:
     patch.setattr(Assignment, "resume_after_loss", Assignment.resume_at)
 
 
-def inside(broadcasting: bool) -> Test:
-    async def test(clock: Any) -> None:
-        with pytest.MonkeyPatch.context() as patch:
-            await test_starting_offsets.test_whoever_is_inside_misses_nothing(broadcasting, clock, patch)
-
-    return test
-
-
-@caught_by(inside(True))
+@bug(tests=[f"{STARTING_OFFSETS}::test_whoever_is_inside_misses_nothing[True]"])
 def a_consumer_opens_before_it_knows_where_it_begins(patch: Patch) -> None:
     patch.setattr(rebalancer.Rebalancer, "begin", lambda self: trio.sleep(0))
 
 
-@caught_by(inside(False))
+@bug(tests=[f"{STARTING_OFFSETS}::test_whoever_is_inside_misses_nothing[False]"])
 def late_queues_begin_at_their_end(patch: Patch) -> None:
     patch.setattr(start_offsets, "CLOCKS_APART_MS", -1_000_000)
 
 
-@caught_by(faults.test_the_filter_of_a_pull_is_its_own)
+@bug(tests=[f"{CONSUMER_FAULTS}::test_the_filter_of_a_pull_is_its_own"])
 def the_broker_remembers_the_filter(patch: Patch) -> None:
     patch.setattr(puller, "PULL_SUBSCRIPTION", 0)
 
 
-@caught_by(faults.test_lost_queues_are_not_remembered)
+@bug(tests=[f"{CONSUMER_FAULTS}::test_lost_queues_are_not_remembered"])
 def lost_queues_keep_their_messages(patch: Patch) -> None:
     patch.setattr(process_queue.ProcessQueue, "drop", lambda self: setattr(self, "dropped", True))
 
 
-@caught_by(files.test_the_slower_of_two_misses_nothing_after_a_restart)
+@bug(tests=[f"{LOCAL_OFFSETS}::test_the_slower_of_two_misses_nothing_after_a_restart"])
 def members_of_a_host_share_a_progress_file(patch: Patch) -> None:
     patch.setattr(local_offsets.LocalOffsets, "_lock", lambda self, number: True)
     patch.setattr(local_offsets.LocalOffsets, "_numbers", lambda self: [1])
 
 
-@caught_by(still.test_a_reset_skips_what_was_fetched_already)
+@bug(tests=[f"{STANDSTILL}::test_a_reset_skips_what_was_fetched_already"])
 def a_reset_keeps_what_is_unfinished(patch: Patch) -> None:
     moved = Consumer.moved
     patch.setattr(Consumer, "moved", lambda self, cache, to, reset: None if reset else moved(self, cache, to, reset=False))
 
 
-@caught_by(still.test_who_stood_still_does_nothing_again)
+@bug(tests=[f"{STANDSTILL}::test_who_stood_still_does_nothing_again"])
 def what_was_ours_is_ours(patch: Patch) -> None:
     patch.setattr(Assignment, "is_ours", lambda self, cache: True)
 
 
-@caught_by(files.test_a_member_that_stays_alone_gets_nothing_again)
+@bug(tests=[f"{LOCAL_OFFSETS}::test_a_member_that_stays_alone_gets_nothing_again"])
 def nobody_is_ever_gone(patch: Patch) -> None:
     patch.setattr(local_offsets, "last_seen", lambda found: local_offsets.Progress())
 
 
-@caught_by(sending.test_nobody_waits_at_a_window_with_room)
+@bug(tests=[f"{WINDOW}::test_nobody_waits_at_a_window_with_room"])
 def sends_wait_for_a_full_broker_beside_an_idle_one(patch: Patch) -> None:
     enter = Windows.enter
 
@@ -182,12 +157,12 @@ def sends_wait_for_a_full_broker_beside_an_idle_one(patch: Patch) -> None:
     patch.setattr(Windows, "enter", enter_first)
 
 
-@caught_by(tools.test_no_change_is_half_done)
+@bug(tests=[f"{ADMIN}::test_no_change_is_half_done"])
 def a_change_reaches_the_masters_that_are_there(patch: Patch) -> None:
     patch.setattr(BrokerGroups, "every_master", lambda self, groups: self.masters(groups)[0])
 
 
-@caught_by(tools.test_nobody_says_that_a_message_did_not_arrive_while_its_broker_is_away)
+@bug(tests=[f"{ADMIN}::test_nobody_says_that_a_message_did_not_arrive_while_its_broker_is_away"])
 def brokers_that_left_the_route_never_were(patch: Patch) -> None:
     async def none(self: BrokerGroups, route: object = None) -> list[str]:
         return []
@@ -195,23 +170,9 @@ def brokers_that_left_the_route_never_were(patch: Patch) -> None:
     patch.setattr(BrokerGroups, "gone", none)
 
 
-@caught_by(partial(restarts.test_a_send_outlives_the_restart_of_a_lone_broker, False))
+@bug(tests=[f"{SENDING}::test_a_send_outlives_the_restart_of_a_lone_broker[False]"])
 def a_send_waits_for_nobody(patch: Patch) -> None:
     async def fail_at_once(*_: object, definite: bool) -> bool:
         return False
 
     patch.setattr(PublishRoutes, "master_is_back", fail_at_once)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-async def test_a_seeded_bug_is_noticed(name: str, monkeypatch: Patch, autojump_clock: trio.testing.MockClock) -> None:
-    """The tests themselves are the baseline: they are green without the bug."""
-    seed, test = BUGS[name]
-    seed(monkeypatch)
-    with pytest.raises((AssertionError, ExceptionGroup, trio.TooSlowError)) as found, trio.fail_after(5000):
-        await test(autojump_clock)
-    noticed = found.value
-    while isinstance(noticed, BaseExceptionGroup):
-        (noticed,) = noticed.exceptions
-    assert isinstance(noticed, AssertionError | trio.TooSlowError), noticed

@@ -1,0 +1,102 @@
+"""Seeded bugs of Raft. The story `storm/N` is the storm with the seed N: after a change of the timing, search for a new seed.
+
+The bugs that name a test did no harm in 250 random storms.
+"""
+
+from __future__ import annotations
+
+from support.patching import rewrite
+from support.seeded import Patch, bug
+from trmq.raft.core import Raft
+from trmq.raft.election import Election
+
+CORE = "simulated/raft/test_core.py"
+
+
+@bug("P-RAFT-1", stories=("storm/227",))
+def two_votes_in_one_term(patch: Patch) -> None:
+    rewrite(patch, Election, "_may_vote", "self._voted_for in (None, request.sender)", "True")
+
+
+@bug("P-RAFT-2", stories=("storm/0",), tests=[f"{CORE}::test_a_member_votes_once_in_a_term_also_after_a_restart"])
+def a_vote_is_not_saved(patch: Patch) -> None:
+    rewrite(patch, Election, "ready", "Vote(self.term, self._voted_for,", "Vote(self.term, None,")
+
+
+@bug("P-RAFT-4", stories=("storm/1",))
+def a_vote_for_a_shorter_log(patch: Patch) -> None:
+    rewrite(patch, Election, "_on_vote_request", "request.position >= self._best_position()", "True")
+
+
+@bug("P-RAFT-1", stories=("storm/0",))
+def an_old_answer_counts_as_a_vote(patch: Patch) -> None:
+    rewrite(patch, Election, "step", "message.granted and message.token == self._token", "message.granted")
+
+
+@bug("P-RAFT-1", stories=("storm/2",))
+def half_of_the_members_are_a_majority(patch: Patch) -> None:
+    rewrite(patch, Election, "_count", "< self.majority", "< len(self.members) / 2")
+
+
+@bug(tests=[f"{CORE}::test_a_wiped_member_takes_no_entries_from_a_leader_that_it_may_have_voted_out"])
+def an_old_leader_is_followed(patch: Patch) -> None:
+    rewrite(patch, Election, "see_term", "term == self.term and", "")
+
+
+@bug("P-RAFT-4", stories=("storm/3",))
+def a_wiped_member_has_no_floor(patch: Patch) -> None:
+    rewrite(patch, Election, "_best_position", "self._floor is None", "True")
+
+
+@bug(tests=[f"{CORE}::test_a_wiped_member_takes_no_entries_from_a_leader_that_it_may_have_voted_out"])
+def a_wiped_member_forgets_the_term(patch: Patch) -> None:
+    rewrite(patch, Election, "_finish_survey", "answer.term for", "0 for")
+
+
+@bug("P-RAFT-4", stories=("storm/7",))
+def a_wiped_member_asks_only_one_other(patch: Patch) -> None:
+    rewrite(patch, Election, "_finish_survey", "if any(", "if self._others and all(")
+
+
+@bug(
+    "P-RAFT-6",
+    stories=("storm/single_entries",),
+    tests=[f"{CORE}::test_a_majority_commits_an_earlier_term_only_with_an_entry_of_the_leaders_term"],
+)
+def an_earlier_term_is_committed_by_count(patch: Patch) -> None:
+    rewrite(patch, Raft, "_raise_commit", "self.log.term_at(index) == self.election.term", "True")
+
+
+@bug("P-RAFT-3", stories=("storm/8",))
+def entries_are_appended_to_any_log(patch: Patch) -> None:
+    rewrite(patch, Raft, "_on_append", "self.log.term_at(after) != message.after.last_term", "after > self.log.last")
+
+
+@bug("P-RAFT-4", stories=("storm/44",))
+def a_late_message_truncates(patch: Patch) -> None:
+    rewrite(patch, Raft, "_on_append", "!= entry.term), None)", "!= entry.term), len(entries))")
+
+
+@bug(tests=[f"{CORE}::test_a_follower_commits_only_entries_that_it_has_compared"])
+def a_follower_commits_its_own_tail(patch: Patch) -> None:
+    rewrite(patch, Raft, "_on_append", "after + len(entries)))", "self.log.last))")
+
+
+@bug("P-RAFT-3", stories=("storm/3",))
+def a_truncation_is_not_saved(patch: Patch) -> None:
+    rewrite(patch, Raft, "_changed_after", "min(self._taken, index)", "min(self._taken, self.log.last)")
+
+
+@bug("P-RAFT-5", stories=("storm/0",))
+def an_old_snapshot_is_installed(patch: Patch) -> None:
+    rewrite(patch, Raft, "_on_install", "snapshot.index > self.commit", "True")
+
+
+@bug("P-RAFT-4", stories=("storm/52",))
+def two_changes_of_the_members_at_once(patch: Patch) -> None:
+    rewrite(patch, Raft, "change_members", "self.change_is_open", "False")
+
+
+@bug("P-RAFT-7", stories=("storm/0",))
+def lost_entries_are_not_sent_again(patch: Patch) -> None:
+    rewrite(patch, Raft, "step", "now >= progress.again", "False")
