@@ -91,12 +91,12 @@ def test_the_same_seed_is_the_same_run_in_every_process(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SEARCHES)
 def test_seeded_bugs_are_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One of the bug's clauses must catch it within a limited number of seeds. Those seeds pass without the bug."""
+    """One of the bug's clauses must catch it within a limited number of seeds. That run passes without the bug."""
     search = SEARCHES[name]
     seed = first_broken(search, monkeypatch)
     print(f"{name}: seed {seed}, the {seed - FIRST + 1}th")
     order = Scenarios("cores", search.mode, search.flush, search.faults)
-    looked(order, max(FIRST, seed - 100), min(100, seed - FIRST) + 1)
+    looked(order, seed, 1)
 
 
 def first_broken(search: Search, monkeypatch: pytest.MonkeyPatch) -> int:

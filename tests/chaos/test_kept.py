@@ -50,10 +50,6 @@ def test_every_sentence_about_what_can_happen_has_its_story() -> None:
 @pytest.mark.parametrize("id", MAY)
 def test_it_is_seen_in_the_kept_history_and_again_today(id: str) -> None:
     assert any(True for _ in REGISTRY[id].check(load(id)))
-    again: list[object] = []
-    for number in range(10):  # the scenario is the same each time, the order of tasks is not
-        again += [witness for history in SCENARIOS[MAY[id]](f"pinned {number}", False) for witness, _ in REGISTRY[id].check(history)]
-        if again:
-            break
-    assert again, f"{id} is not reachable any more: {REGISTRY[id].says}"
-    print(f"{id}: seen {len(again)} times, first: {again[0]}")
+    seeds = (f"pinned {number}" for number in range(10))  # the scenario is the same each time, the order of tasks is not
+    histories = (history for seed in seeds for history in SCENARIOS[MAY[id]](seed, False))
+    assert any(True for history in histories for _ in REGISTRY[id].check(history)), f"{id} is not reachable any more: {REGISTRY[id].says}"

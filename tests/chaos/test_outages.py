@@ -51,9 +51,10 @@ def test_a_run_that_once_went_wrong(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("known", KNOWN, ids=lambda known: known.bug.__name__)
-def test_a_seeded_bug_is_found(known: PinnedBug, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same run passes without the bug."""
-    assert OUTAGES.search([known.seed]).violations == []
+def test_a_seeded_bug_is_found(known: PinnedBug, profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The same run passes without the bug. The first test of this file has shown that for the low seeds."""
+    if profile == "long" or known.seed not in outages.seeds_with(CI_CUTS, 0):
+        assert OUTAGES.search([known.seed]).violations == []
     known.bug(monkeypatch)
     assert known.clause in {violation["clause"] for violation in OUTAGES.search([known.seed]).violations}
 
