@@ -1,116 +1,216 @@
-"""Random runs of a group of brokers, judged by every clause of the cluster; and runs that once went wrong.
-
-A failure prints the call that replays the run.
-"""
+"""Random runs of a broker group without elections, and runs that once went wrong. `state.teardown()` judges a run by all clauses."""
 
 from __future__ import annotations
 
 import logging
-import re
-from collections.abc import Iterator
 
 import pytest
 import trio
 
-from chaos.random_runs import Step, drawn, play
+from chaos.any_master import AnyMaster
+from property.machine import search
+from property.parked_run import ParkedRun
 from trmq.sim.determinism import run_seeded
 from trmq_lab.cluster import running
 from trmq_specs import CLUSTER
-from trmq_specs.clause import Verdict, checks
+from trmq_specs.clause import checks
 
-RUNS, LONG_RUNS = 40, 2000
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
-def quiet() -> Iterator[None]:
+def simulation(seed):
     logging.disable(logging.CRITICAL)
     yield
-    logging.disable(logging.NOTSET)
+    ParkedRun.close_current()
 
 
-def judge(seed: object, steps: list[Step], setting: int, verdict: Verdict | None = None) -> Verdict:
-    verdict = Verdict() if verdict is None else verdict
-    verdict.judge(play(seed, steps, setting), CLUSTER)
-    assert not verdict.violations, "\n".join(f"{id} {origin}: {witness}" for id, witness, origin in verdict.violations[:5])
-    return verdict
-
-
-@pytest.mark.slow
 @checks(*CLUSTER)
-def test_fresh_runs(seed: int, profile: str) -> None:
-    """A failure prints the call that replays the run."""
-    verdict = Verdict()
-    for number in range(LONG_RUNS if profile == "long" else RUNS):
-        judge(seed + number, drawn(seed + number), number, verdict)
-    print(f"{verdict.histories} runs from seed {seed}: {dict(sorted(verdict.witnesses.items()))}")
+def test_fresh_runs(seed, profile):
+    assert search(AnyMaster, seed, 2000 if profile == "long" else 40)["P-LOSS-1"]
 
 
-PAST: dict[str, tuple[int, list[Step], int]] = {
-    "the slave that had a message leaves as it is read": (
-        220297224,
-        [("send", 5), ("send", 1), ("reset", 2), ("liar", 1), ("wait", 2)],
-        39,
-    ),
-    "what was read while no slave was in sync": (1075, [("slow", 3), ("send_some", 5)], 30),
-    "a report while earlier ones are still being sent": (587, [("send", 4), ("pause", 1), ("send", 1), ("wait", 5)], 3),
-    "a flush that waited for one that failed": (764, [("no_sync", 1), ("slow_disk", 1), ("no_sync", 0), ("send", 2)], 4),
-    "the same, with the master dead": (692, [("slow_disk", 2), ("send_some", 3), ("die", 0), ("no_sync", 5), ("wait", 4)], 4),
-    "an old master fenced by one that lost its power": (
-        1992977073,
-        [("die", 0), ("promote", 5), ("room", 2), ("die", 1), ("promote", 5)],
-        39,
-    ),
-    "a master that lost its power takes over again from the slave that has everything": (
-        1541727049,
-        [("send", 1), ("die", 2), ("promote", 5), ("die", 3), ("promote", 3)],
-        30,
-    ),
-    "one slave's process stands still for two minutes, and another one goes on": (
-        50340,
-        [
-            ("close", 4),
-            ("send_some", 1),
-            ("start", 4),
-            ("pause", 0),
-            ("slow_disk", 2),
-            ("pause", 4),
-            ("close", 2),
-            ("start", 5),
-            ("wait", 5),
-            ("die", 3),
-            ("promote", 1),
-            ("send", 5),
-        ],
-        340,
-    ),
-    "the system keeps a write waiting, and no slave is there": (
-        777000224,
-        [("slow_disk", 5), ("die", 0), ("promote", 5), ("send_some", 4)],
-        224,
-    ),
-    "a broker is stopped whose log cannot be flushed: it keeps older offsets": (50091, drawn(50091), 3),
-    "a master with a slow disk is killed seven seconds after a commit": (871232403, drawn(871232403), 2403),
-    "a slave dies right after its master and is promoted without a topic that was just made": (
-        1011,
-        [("close", 2), ("die", 5), ("promote", 5)],
-        11,
-    ),
-}
+def test_the_slave_that_had_a_message_leaves_as_it_is_read():
+    state = AnyMaster()
+    state.start(seed=220297224, deployment="two of three, never alone", flush="SYNC_FLUSH", consumer=True)
+    state.send_from(producer="p1", count=1, size=201, wait=False)
+    state.send_from(producer="p1", count=1, size=41, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.reset(link=("a2", "a0"))
+    state.report_beyond_the_log()
+    state.let_time_pass(seconds=0.02)
+    state.let_time_pass(seconds=0.5)
+    state.teardown()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", PAST)
-def test_a_run_that_once_went_wrong(name: str) -> None:
-    judge(*PAST[name])
+def test_what_was_read_while_no_slave_was_in_sync():
+    state = AnyMaster()
+    state.start(seed=1075, deployment="a pair, never alone", flush="ASYNC_FLUSH", consumer=True)
+    state.delay(link=("a1", "a0"), seconds=0.05)
+    state.let_time_pass(seconds=0.02)
+    state.send_from(producer="p1", count=6, size=201, wait=False)
+    state.teardown()
 
 
-@pytest.mark.slow
-def test_a_failure_says_how_to_play_it_again() -> None:
-    history = play(7, [("send", 1)], 0)
-    call = re.search(r"chaos\.random_runs\.play\((.*)\)$", history.origin)
-    assert call is not None
-    again = play(*eval(f"({call[1]})"))
-    assert [repr(event) for event in again.events] == [repr(event) for event in history.events], "one seed, one history"
+def test_a_report_while_earlier_ones_are_still_being_sent():
+    state = AnyMaster()
+    state.start(seed=587, deployment="an asynchronous pair", flush="SYNC_FLUSH", consumer=True)
+    state.send_from(producer="p0", count=1, size=161, wait=True)
+    state.hinder(node="a1", how="pause")
+    state.send_from(producer="p1", count=1, size=41, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.let_time_pass(seconds=25)
+    state.let_time_pass(seconds=0.02)
+    state.teardown()
+
+
+def test_a_flush_that_waited_for_one_that_failed():
+    state = AnyMaster()
+    state.start(seed=764, deployment="two of three", flush="SYNC_FLUSH", consumer=False)
+    state.hinder(node="a1", how="sync-fails")
+    state.stall_the_disk(node="a1", seconds=0.2)
+    state.hinder(node="a0", how="sync-fails")
+    state.let_time_pass(seconds=0.02)
+    state.send_from(producer="p0", count=1, size=81, wait=True)
+    state.teardown()
+
+
+def test_a_flush_that_waited_for_one_that_failed_with_the_master_dead():
+    state = AnyMaster()
+    state.start(seed=692, deployment="two of three", flush="SYNC_FLUSH", consumer=False)
+    state.stall_the_disk(node="a2", seconds=4.0)
+    state.send_from(producer="p1", count=4, size=121, wait=True)
+    state.crash(node="a0", during_a_send=False)
+    state.hinder(node="a2", how="sync-fails")
+    state.let_time_pass(seconds=6)
+    state.teardown()
+
+
+def test_an_old_master_fenced_by_one_that_lost_its_power():
+    state = AnyMaster()
+    state.start(seed=1992977073, deployment="two of three, never alone", flush="SYNC_FLUSH", consumer=True)
+    state.crash(node="a0", during_a_send=False)
+    state.promote()
+    state.let_time_pass(seconds=0.02)
+    state.cut_the_power(node="a1", during_a_send=False)
+    state.promote()
+    state.teardown()
+
+
+def test_a_master_that_lost_its_power_takes_over_again_from_the_slave_that_has_everything():
+    state = AnyMaster()
+    state.start(seed=1541727049, deployment="a pair, never alone", flush="ASYNC_FLUSH", consumer=True)
+    state.send_from(producer="p1", count=1, size=41, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.crash_the_system(node="a0")
+    state.promote()
+    state.crash(node="a1", during_a_send=False)
+    state.let_time_pass(seconds=0.02)
+    state.promote()
+    state.let_time_pass(seconds=0.02)
+    state.teardown()
+
+
+def test_one_slaves_process_stands_still_for_two_minutes_and_another_one_goes_on():
+    state = AnyMaster()
+    state.start(seed=50340, deployment="two of three", flush="SYNC_FLUSH", consumer=False)
+    state.stop(node="a1")
+    state.send_from(producer="p1", count=2, size=41, wait=True)
+    state.restart(node="a1")
+    state.hinder(node="a0", how="pause")
+    state.let_time_pass(seconds=0.02)
+    state.stall_the_disk(node="a2", seconds=4.0)
+    state.hinder(node="a1", how="pause")
+    state.stop(node="a2")
+    state.restart(node="a2")
+    state.let_time_pass(seconds=0.02)
+    state.let_time_pass(seconds=25)
+    state.crash(node="a0", during_a_send=False)
+    state.promote()
+    state.send_from(producer="p1", count=1, size=201, wait=False)
+    state.teardown()
+
+
+def test_the_system_keeps_a_write_waiting_and_no_slave_is_there():
+    state = AnyMaster()
+    state.start(seed=777000224, deployment="a pair", flush="ASYNC_FLUSH", consumer=False)
+    state.stall_the_disk(node="a1", seconds=4.0)
+    state.crash(node="a0", during_a_send=False)
+    state.let_time_pass(seconds=0.02)
+    state.promote()
+    state.send_from(producer="p0", count=5, size=161, wait=True)
+    state.teardown()
+
+
+def test_a_broker_is_stopped_whose_log_cannot_be_flushed_it_keeps_older_offsets():
+    state = AnyMaster()
+    state.start(seed=50091, deployment="an asynchronous pair", flush="SYNC_FLUSH", consumer=True)
+    state.pull_from_a_slave(offset=8, queue_id=0)
+    state.send_from(producer="p1", count=6, size=201, wait=False)
+    state.toggle_split_streams()
+    state.send_from(producer="p1", count=1, size=41, wait=True)
+    state.hinder(node="a1", how="write-fails")
+    state.stop(node="a1")
+    state.hinder(node="a0", how="write-fails")
+    state.let_time_pass(seconds=0.02)
+    state.delay(link=("a1", "a0"), seconds=0.05)
+    state.stall_the_disk(node="a0", seconds=0.2)
+    state.let_time_pass(seconds=0.05)
+    state.send_from(producer="p0", count=3, size=81, wait=True)
+    state.let_time_pass(seconds=2)
+    state.restart(node="a1")
+    state.let_time_pass(seconds=0.02)
+    state.send_from(producer="p0", count=1, size=1, wait=True)
+    state.send_from(producer="p0", count=3, size=81, wait=True)
+    state.stop(node="a1")
+    state.hinder(node="a0", how="sync-fails")
+    state.let_time_pass(seconds=0.02)
+    state.stop(node="a0")
+    state.let_time_pass(seconds=0.002)
+    state.toggle_split_streams()
+    state.teardown()
+
+
+def test_a_master_with_a_slow_disk_is_killed_seven_seconds_after_a_commit():
+    state = AnyMaster()
+    state.start(seed=871232403, deployment="an asynchronous pair", flush="SYNC_FLUSH", consumer=True)
+    state.send_from(producer="p0", count=1, size=1, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.send_from(producer="p1", count=4, size=121, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.stall_the_disk(node="a1", seconds=4.0)
+    state.hinder(node="a1", how="write-fails")
+    state.send_from(producer="p0", count=5, size=161, wait=True)
+    state.toggle_split_streams()
+    state.report_beyond_the_log()
+    state.crash(node="a0", during_a_send=False)
+    state.send_from(producer="p0", count=1, size=1, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.promote()
+    state.let_time_pass(seconds=0.02)
+    state.send_from(producer="p0", count=5, size=161, wait=True)
+    state.let_time_pass(seconds=0.02)
+    state.report_beyond_the_log()
+    state.let_time_pass(seconds=0.02)
+    state.reset(link=("a1", "a0"))
+    state.let_time_pass(seconds=25)
+    state.let_time_pass(seconds=0.02)
+    state.crash(node="a1", during_a_send=False)
+    state.send_from(producer="p1", count=6, size=201, wait=False)
+    state.partition(link=("a0", "a1"), how="cut")
+    state.delay(link=("a1", "a0"), seconds=0.5)
+    state.teardown()
+
+
+def test_a_slave_dies_right_after_its_master_and_is_promoted_without_a_topic_that_was_just_made():
+    state = AnyMaster()
+    state.start(seed=1011, deployment="an asynchronous pair", flush="SYNC_FLUSH", consumer=False)
+    state.stop(node="a0")
+    state.let_time_pass(seconds=0.02)
+    state.crash(node="a1", during_a_send=False)
+    state.let_time_pass(seconds=0.02)
+    state.promote()
+    state.teardown()
 
 
 def test_a_master_that_stood_back_for_one_that_is_gone_is_the_master_again() -> None:
