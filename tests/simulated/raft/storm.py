@@ -6,13 +6,11 @@ A write takes time, and messages arrive meanwhile.
 
 from __future__ import annotations
 
-import heapq
 import math
-import random
 from collections import Counter
-from itertools import count
 from unittest import mock
 
+from simulated.raft.network import Network
 from trmq.raft import core
 from trmq.raft.core import Change, Raft, Ready, merged
 from trmq.raft.election import Timeouts
@@ -31,27 +29,24 @@ class Member:
         self.writing: Ready | None = None
 
 
-class Storm:
+class Storm(Network):
     """A run either changes the members or wipes disks: a wiped member would need the current list.
 
     With a small `entries_max`, a follower gets a new leader's old entries without its first own one.
     """
 
     def __init__(self, seed: int, entries_max: int = core.ENTRIES_MAX) -> None:
+        super().__init__(seed)
         self._entries_max = entries_max
-        self.seed, self.dice, self.now = seed, random.Random(seed), 0.0
+        self.seed = seed
         self.first = "abcde"[: self.dice.choice((2, 3, 3, 3, 4, 5))]
         self.changing = self.dice.random() < 0.35
         self.names = "abcde" if self.changing else self.first
         self.loss = self.dice.choice((0.0, 0.05, 0.2))
         self.disks: dict[str, Change | None] = dict.fromkeys(self.names)
-        self.up: dict[str, Member] = {}
-        self.cuts: set[tuple[str, str]] = set()
         self._recorded: list[Event] = []
         self._campaigns: set[int] = set()  # the tokens of real votes
         self.seen: Counter[str] = Counter()
-        self._events: list = []
-        self._order = count()
         for name in self.names:
             self._start(name)
 
@@ -148,27 +143,11 @@ class Storm:
 
     # --- the shell
 
-    def _later(self, delay: float, *call) -> None:
-        heapq.heappush(self._events, (self.now + delay, next(self._order), call))
+    def _core(self, name: str) -> Raft:
+        return self.up[name].raft
 
-    def _pass(self, seconds: float) -> None:
-        end = self.now + seconds
-        while self.now < end:
-            timers = [(member.raft.election.deadline, name) for name, member in self.up.items()]
-            deadline, name = min(timers, default=(end, ""))
-            event = self._events[0][0] if self._events else end
-            self.now = max(self.now, min(deadline, event, end))
-            if self._events and event <= self.now:
-                function, *arguments = heapq.heappop(self._events)[2]
-                function(*arguments)
-            elif name and deadline <= self.now:
-                self.up[name].raft.tick(self.now)
-                self._work(name)
-
-    def _deliver(self, message) -> None:
-        if message.to in self.up and (message.sender, message.to) not in self.cuts:
-            self.up[message.to].raft.step(message, self.now)
-            self._work(message.to)
+    def _deadline(self, name: str) -> float:
+        return self.up[name].raft.election.deadline
 
     def _work(self, name: str) -> None:
         member = self.up[name]

@@ -1,27 +1,23 @@
-"""A group of `Election`s on a network with a fixed delay, in simulated time."""
+"""The steps of scripted elections: bare `Election`s whose logs a test sets, and whose messages take a fixed time."""
 
 from __future__ import annotations
 
-import heapq
-import random
 from collections.abc import Callable
-from itertools import count
 
+from simulated.raft.network import Network
 from trmq.raft.election import Election, Role
 from trmq.raft.messages import Vote
 
 DELAY = 0.001
 
 
-class Voters:
+class Voters(Network):
     def __init__(self, seed: int, names: str = "abc", *, preferred: str | None = None, down: str = "", **logs: tuple[int, int]) -> None:
-        self.names, self.preferred, self.dice, self.now = names, preferred, random.Random(seed), 0.0
+        super().__init__(seed)
+        self.names = names
+        self.preferred = preferred
         self.logs = dict.fromkeys(names, (0, 0)) | logs
         self.votes: dict[str, Vote] = {}
-        self.up: dict[str, Election] = {}
-        self.cuts: set[frozenset[str]] = set()
-        self._flying: list = []
-        self._order = count()
         for name in names:
             if name not in down:
                 self.start(name)
@@ -41,7 +37,7 @@ class Voters:
         self.logs[name] = (0, 0)
 
     def cut(self, name: str, others: str) -> None:
-        self.cuts |= {frozenset((name, other)) for other in others}
+        self.cuts |= {link for other in others for link in ((name, other), (other, name))}
 
     @property
     def leaders(self) -> list[str]:
@@ -52,20 +48,10 @@ class Voters:
 
     def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
         """Returns whether `until` came true in time."""
-        end = self.now + seconds
-        while True:
-            self._send()
-            if until():
-                return True
-            due = min(self.up.values(), key=lambda member: member.deadline)
-            arrival = self._flying[0][0] if self._flying else float("inf")
-            self.now = max(self.now, min(arrival, due.deadline, end))
-            if self.now >= end:
-                return False
-            if arrival > due.deadline:
-                due.tick(self.now)
-            elif (message := heapq.heappop(self._flying)[2]).to in self.up and {message.sender, message.to} not in self.cuts:
-                self.up[message.to].step(message, self.now)
+        for name in self.up:  # the test may have called a member directly
+            self._work(name)
+        self._pass(seconds, until)
+        return bool(until())
 
     def elect(self, seconds: float = 5) -> str:
         """Wait for a leader, and until it knows its followers."""
@@ -74,10 +60,15 @@ class Voters:
         (leader,) = self.leaders
         return leader
 
-    def _send(self) -> None:
-        for name, member in self.up.items():
-            vote, messages = member.ready()
-            if vote is not None:
-                self.votes[name] = vote
-            for message in messages:
-                heapq.heappush(self._flying, (self.now + DELAY, next(self._order), message))
+    def _core(self, name: str) -> Election:
+        return self.up[name]
+
+    def _deadline(self, name: str) -> float:
+        return self.up[name].deadline
+
+    def _work(self, name: str) -> None:
+        vote, messages = self.up[name].ready()
+        if vote is not None:
+            self.votes[name] = vote
+        for message in messages:
+            self._later(DELAY, self._deliver, message)
