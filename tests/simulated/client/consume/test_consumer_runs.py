@@ -1,21 +1,21 @@
-"""Random runs of one consumer group. `consumer_runs` describes the actions and the promises."""
+"""Random runs of one consumer group. `calls_machine` describes the actions and the promises."""
 
 from __future__ import annotations
 
 import pytest
 
-from simulated.client.consumer_runs import ROUGH, VERBS, Broken, consumer_run
+from property.machine import search
+from simulated.client.calls_machine import ConsumerCalls
+from simulated.client.ledger import Broken
 from trmq.client.values.delivery import Delivery
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (0, 2, 4)
+SEED = 0
 
 
-@pytest.mark.parametrize("verbs", [VERBS, ROUGH], ids=["brokers stay", "brokers fail, too"])
-@pytest.mark.parametrize("seed", SEEDS)
-def test_every_call_keeps_its_promise(seed: int, verbs: tuple[str, ...]) -> None:
-    assert consumer_run(seed, verbs).taken > 20
+def test_every_call_keeps_its_promise() -> None:
+    search(ConsumerCalls, SEED, examples=7)
 
 
 def test_a_run_notices_who_keeps_what_was_put_back(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,6 +23,5 @@ def test_a_run_notices_who_keeps_what_was_put_back(monkeypatch: pytest.MonkeyPat
         pass
 
     monkeypatch.setattr(Delivery, "put_back", keep)
-    with pytest.raises(BaseExceptionGroup) as caught:
-        list(map(consumer_run, SEEDS))  # in some runs a member leaves, and with that gives everything back
-    assert caught.group_contains(Broken)
+    with pytest.RaisesGroup(Broken, flatten_subgroups=True, allow_unwrapped=True):
+        search(ConsumerCalls, SEED, examples=30, shrink=False)  # in some runs a member leaves, and with that gives everything back
