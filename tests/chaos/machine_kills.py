@@ -16,35 +16,34 @@ import pytest
 
 from chaos import every
 from chaos.features import every as feature_bugs
-from chaos.store_faults.mutants import Mutant
 from property.machine import SimulatedMachine, Violation, search
 from property.test_consumer_groups import POP, ConsumerGroups
 from property.test_elections import ElectingGroup
 from property.test_sync_master import SyncMaster
-from simulated.failover import healing_bugs
-from simulated.failover import mutants as election_bugs
+from support.seeded import Bug, load_bugs
 from trmq_lab.cluster import root
 from trmq_specs.clause import REGISTRY
 
 SEED, EXAMPLES = 0, 10
 EXAMPLE_S_MAX = 6
-BUGS: dict[str, Mutant] = every.MUTANTS | election_bugs.MUTANTS | healing_bugs.MUTANTS
-BUGS |= {name: bug for name, bug in feature_bugs.MUTANTS.items() if set(bug.kills) & set(POP)}
+OF_ELECTIONS = load_bugs("simulated.failover.mutants", "simulated.failover.healing_bugs")
+BUGS = every.BUGS | OF_ELECTIONS
+BUGS |= {name: bug for name, bug in feature_bugs.BUGS.items() if set(bug.clauses) & set(POP)}
 CONSUMERS_PAGES = {"rebalance", "delivery", "arrival", "order", "retry", "delay", "duplicates", "pop"}
 
 
-def machine_for(bug: Mutant) -> type[SimulatedMachine]:
+def machine_for(bug: Bug) -> type[SimulatedMachine]:
     """The machine about the subject of the bug's first clause."""
-    first = REGISTRY[bug.kills[0]]
-    if bug.name in election_bugs.MUTANTS or bug.name in healing_bugs.MUTANTS:
+    first = REGISTRY[bug.clauses[0]]
+    if bug.name in OF_ELECTIONS:
         return ElectingGroup
     return ConsumerGroups if first.page in CONSUMERS_PAGES else SyncMaster
 
 
-def broken_by(bug: Mutant, examples: int = EXAMPLES) -> list[str]:
+def broken_by(bug: Bug, examples: int = EXAMPLES) -> list[str]:
     """The clauses that the first failing example breaks. An error of a server or a client propagates."""
     with pytest.MonkeyPatch.context() as patch:
-        bug.seed(patch)
+        bug.plant(patch)
         try:
             search(machine_for(bug), SEED, examples, shrink=False)
         except Violation as violation:

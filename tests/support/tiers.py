@@ -17,7 +17,7 @@ FIRST = (
     "tree/test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
     # the store, the kernel and the brokers
     "chaos/store_faults/test_regressions.py",
-    "simulated/log/test_seeded_bugs.py",
+    "simulated/test_seeded_bugs.py::test_a_seeded_bug_of_the_disk_is_noticed",
     "simulated/kernel/test_records.py",
     "simulated/broker/disk/test_disk_trouble.py",
     "simulated/broker/features/test_delay.py",
