@@ -28,7 +28,7 @@ def first_full_table_ends_the_stop(patch: Patch) -> None:
         for path in list(self._encoders) if everything else list(self._dirty):
             self._dirty.pop(path, None)
             try:
-                await self._write(path)
+                await self._write_table(path, everything=everything)
             except DiskFull:
                 self._dirty[path] = None
                 raise
