@@ -1,12 +1,11 @@
-"""A whole cluster in one simulated world: name servers, groups of masters and slaves, and clients. All run the shipped code.
+"""Manual groups under a script: name servers, masters, slaves and clients on the testbed's nodes, with its observer switched on.
 
-A node's name is its group and id: "a0" is the master of group a, "a1" its first slave. `Cluster` starts and stops nodes and injects
-faults. A `NetworkTap` and the disk observers write the `History`.
+A node's name is its group and id: "a0" is the master of group a, "a1" its first slave. Only the script starts a stopped node again.
 
     async with running(seed, groups={"a": 1}) as cluster:
         await cluster.send("hello")
         cluster.power("a0")
-        await cluster.restart("a0")
+        await cluster.start_broker("a0")
         await cluster.finish()
     judge(cluster.history())
 """
@@ -14,8 +13,8 @@ faults. A `NetworkTap` and the disk observers write the `History`.
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any, Literal
 
@@ -27,44 +26,16 @@ from trmq.errors import TrmqError
 from trmq.route import NameServer
 from trmq.sim.world import SimHost, World
 from trmq_lab.clients import TOPIC, Clients
-from trmq_lab.faults import Faults
 from trmq_lab.old_log import make_old_log
 from trmq_lab.probe import Probe
-from trmq_lab.taps.disks import DiskLog
-from trmq_lab.taps.network_tap import HA_PORT, PORT, NetworkTap
-from trmq_specs.history import (
-    BrokerRemembers,
-    BrokerStarted,
-    Event,
-    FinalRead,
-    History,
-    LogSnapshot,
-    NameServerStarted,
-    NodeStopped,
-    ReplicasIdle,
-    ServerExited,
-    TailTruncated,
-    TopicDrained,
-)
+from trmq_lab.tapped_nodes import TappedNodes
+from trmq_lab.testbed.nodes import S, root
+from trmq_lab.testbed.settings import NAMES, SEGMENT, SMALL
+from trmq_specs.history import FinalRead, History, NameServerStarted, NodeStopped, ReplicasIdle, ServerExited, TopicDrained
 
-NAMES = "10.0.0.1"
-SEGMENT = 4096
+__all__ = ["NAMES", "SEGMENT", "SMALL", "root"]
 CONSUMERS_KNOW_S = 60.0
 """A client refreshes its routes every 30 s and rebalances every 20 s."""
-SMALL: dict[str, Any] = {
-    "broker_cluster_name": "C",
-    "bind_address": "0.0.0.0",
-    "namesrv_addr": f"{NAMES}:9876",
-    "listen_port": PORT,
-    "ha_listen_port": HA_PORT,
-    "mapped_file_size_commit_log": SEGMENT,
-    "mapped_file_size_consume_queue": 400,
-    "max_hash_slot_num": 50,
-    "max_index_num": 200,
-    "max_message_size": 2000,
-    "default_topic_queue_nums": 2,
-    "register_name_server_period": 10_000,
-}
 Flush = Literal["SYNC_FLUSH", "ASYNC_FLUSH"]
 
 
@@ -83,7 +54,7 @@ class WatchedBroker(Broker):
         super().use_config(config)
 
 
-class Cluster(Faults):
+class Cluster(TappedNodes):
     """The nodes, their clients and their observers.
 
     `groups`: name -> number of slaves. `sync`: masters are SYNC_MASTER. `mounts`: broker folders that are separate file systems.
@@ -103,23 +74,18 @@ class Cluster(Faults):
         begins: int = 0,
         **config: Any,
     ) -> None:
-        super().__init__(world)
-        self.nursery = nursery
+        super().__init__(world, nursery)
         self.groups = dict(groups)
         self.sync, self.flush, self.config, self.begins = sync, flush, config, begins
         self.random = random.Random(f"cluster/{world.seed}")
-        self.roles: dict[str, int] = {}  # node -> broker id, now or last
-        self.masters: dict[str, str] = {}  # group -> the node that was last started as its master
-        self.logs_at_start: dict[str, tuple[int, bytes]] = {}  # node -> its log when it began to serve
         self.memory = memory
-        self.served_at = 0.0
-        self.moment = self.queues = 0
+        self.queues = 0
         self.starting: set[str] = set()
         self._switched: set[str] = set()  # nodes whose store may name a role
-        self.slow: dict[tuple[str, str], float] = {}
-        self.tap = world.net.tap = NetworkTap(self)
         self.names_address = str(config.get("namesrv_addr", f"{NAMES}:9876"))
         self.clients = Clients(world, nursery, self.names_address, self.note)
+        self.observer.choices = self.clients.choices
+        self.observer.named = self.clients.named
         self.probe = Probe(self, self.clients, self.masters)
         self.send, self.send_many, self.named = self.clients.send, self.clients.send_many, self.clients.named
         self.name_servers = [f"names{number or ''}" for number in range(self.names_address.count(":"))]
@@ -128,35 +94,7 @@ class Cluster(Faults):
         for number, group in enumerate(groups, 1):
             for id in range(groups[group] + 1):
                 world.host(f"{group}{id}", f"10.0.{number}.{id + 1}").disk.mounts = set(mounts)
-        world.net.delay = self._delay
-
-    def _delay(self, source: str, target: str, rng: random.Random) -> float:
-        slow = self.slow.get((source, target), 0.0) if self.slow else 0.0
-        if slow:
-            self.world.struck["slow"] += 1
-        return slow + rng.random() / 5000
-
-    # --- for the network tap
-
-    def log_of(self, node: str) -> DiskLog | None:
-        return self.logs.get(node)
-
-    def group_of(self, node: str) -> str:
-        return node.rstrip("0123456789")
-
-    def slaves_of(self, group: str) -> list[str]:
-        return [node for node in self.roles if node != self.masters.get(group) and self.group_of(node) == group]
-
-    def choice_of(self, producer: str, id: str, topic: str, group: str) -> tuple[dict[str, int], frozenset[str]]:
-        if producer not in self.clients.choices:
-            return {}, frozenset()
-        return self.tap.writable(producer, topic), self.clients.choices[producer].bad(id, topic, group)
-
-    def cached_bytes(self, node: str) -> int:
-        return self.memory * 40 // 100
-
-    def master_of(self, group: str) -> str:
-        return self.masters[group]
+        self.delay_links(lambda rng: rng.random() / 5000)
 
     # --- starting
 
@@ -187,7 +125,7 @@ class Cluster(Faults):
         broker_config = BrokerConfig(**options)
         host = self.world.host(node)
         host.memory = self.memory
-        log = self._begin_role(host, broker_config)
+        self.observer.role_begins(host, broker_config)
         self.starting.add(node)
         try:
             broker = await self._run(node, partial(self._new_broker, broker_config))
@@ -200,9 +138,8 @@ class Cluster(Faults):
             self.starting.discard(node)
         self.brokers[node] = broker
         self.down.discard(node)
-        log.came_back(broker.store.max_phy)
-        self.logs_at_start[node] = (log.start, log.read(log.start, log.end - log.start))
-        return broker  # type: ignore[no-any-return]
+        self.observer.recovered(node, broker.store.max_phy)
+        return broker
 
     def role_of(self, broker_id: int) -> str:
         return "SLAVE" if broker_id else "SYNC_MASTER" if self.sync else "ASYNC_MASTER"
@@ -215,50 +152,38 @@ class Cluster(Faults):
         broker.on_role = partial(self._role_changed, host)
         return broker
 
-    def _begin_role(self, host: SimHost, config: BrokerConfig) -> DiskLog:
-        node = host.name
-        if config.broker_id == 0:
-            self.masters[self.group_of(node)] = node
-            self.tap.ha.master_began()
-        log = self.logs[node] = DiskLog(host.disk, SEGMENT, self.logs[node].corruptions if node in self.logs else None)
-        for other in self.logs.values():
-            other.same = 0
-        self.roles[node] = config.broker_id
-        self.served_at = trio.current_time()
-        _note_start(self, node, config, log)
-        return log
-
     def _role_changed(self, host: SimHost, config: BrokerConfig) -> None:
         """A role change promises as much as a clean stop and a start, so the history records these."""
         if not host.dead:
             self._switched.add(host.name)
             self.note(NodeStopped(host.name, "close", trio.current_time()))
-            log = self._begin_role(host, config)
-            self.logs_at_start[host.name] = (log.start, log.read(log.start, log.end - log.start))
+            self.observer.role_begins(host, config)
+            self.observer.remember_log(host.name)
 
-    async def _run(self, node: str, make: Callable[[SimHost], Any]) -> Any:
-        """Run a server on a host until it ends; returns it when it serves."""
-        made: list[Any] = []
+    async def _run(self, node: str, make: Callable[[SimHost], S]) -> S:
+        """Like `serve`, but the caller gets the error of a failed start, and a server may end with an error of trmq's."""
+        made: list[S] = []
         failed: list[BaseException] = []
         ready = trio.Event()
 
-        async def program(host: SimHost) -> None:
+        def on_ready(server: S) -> None:
+            made.append(server)
+            ready.set()
+
+        @contextmanager
+        def watch(host: SimHost) -> Iterator[None]:
             try:
-                server = make(host)
-                made.append(server)
-                async with trio.open_nursery() as nursery:
-                    await nursery.start(server.run)
-                    ready.set()
+                yield
             except Exception as error:
                 failed.append(Interrupted(node) if host.dead else error)
-                if ready.is_set() and not host.dead and not isinstance(root(error), TrmqError):
+                if made and not host.dead and not isinstance(root(error), TrmqError):
                     raise
             finally:
                 ready.set()
-                if node in self.roles and not host.dead and ready.is_set():
+                if node in self.roles and not host.dead:
                     self._ended(node, host)
 
-        self.nursery.start_soon(self.world.host(node).run, program)
+        self.launch(node, make, watch, on_ready)
         incarnation = self.world.host(node)
         await ready.wait()
         if failed:
@@ -295,18 +220,6 @@ class Cluster(Faults):
                 found += ids if node == up[0] else sorted(set(ids) - set(found))
         return found
 
-    # --- observing the disks
-
-    def look(self, nodes: Collection[str] | None = None) -> None:
-        """Record the log on the disks of these nodes, or on every disk. After a power cut a log may be torn until its broker starts."""
-        self.moment += 1
-        _note_cuts(self)
-        for node in sorted(self.logs if nodes is None else nodes):
-            log = self.logs[node]
-            data = log.read(log.start, log.end - log.start)
-            now = trio.current_time()
-            self.note(LogSnapshot(node, self.group_of(node), self.moment, log.start, data, log.records(), now))
-
     # --- the end of a run
 
     async def settle(self, seconds: float = 15.0) -> None:
@@ -322,7 +235,7 @@ class Cluster(Faults):
             ends = {node: self.logs[node].end for node in up if self.logs[node].common(master) == self.logs[node].end}  # copies only
             self.note(ReplicasIdle(seconds, group, ends, True, trio.current_time()))
         if self.clients.consuming:
-            await trio.sleep_until(max(began, self.served_at) + CONSUMERS_KNOW_S)
+            await trio.sleep_until(max(began, self.observer.last_start) + CONSUMERS_KNOW_S)
         for group in dict.fromkeys(self.clients.consuming):
             self.note(TopicDrained(group, TOPIC, trio.current_time()))
 
@@ -334,68 +247,6 @@ class Cluster(Faults):
 
     def history(self, origin: str = "") -> History:
         return History(tuple(self.events), origin=f"seed={self.world.seed!r} {origin}")
-
-
-def _note_cuts(cluster: Cluster) -> None:
-    """Record each node that has truncated its log since its start, with the tail that it saved."""
-    for node, (start, before) in list(cluster.logs_at_start.items()):
-        log = cluster.logs.get(node)
-        if log is None or node in cluster.down:
-            continue
-        now = log.read(start, len(before))
-        if now[: len(before)] == before or log.start > start:
-            continue
-        same = next((n for n, (a, b) in enumerate(zip(now, before, strict=False)) if a != b), min(len(now), len(before)))
-        kept: dict[str, bytes] = {path: log.disk.peek(path) for path in log.disk.paths() if path.startswith("trmq/tail-")}
-        path = max((path for path in kept if _begins(path) <= start + same), key=_begins, default=None)
-        low = start + same if path is None else int(path.split("-")[1])
-        aside = None if path is None else kept[path]
-        cluster.note(TailTruncated(node, low, start + len(before), before[low - start :], aside, trio.current_time()))
-        cluster.logs_at_start[node] = (log.start, log.read(log.start, log.end - log.start))
-
-
-def _copies_needed(config: BrokerConfig) -> int:
-    """The copies that SEND_OK promises. 0 stands for all connected slaves and the master."""
-    if config.broker_role != "SYNC_MASTER":
-        return 1
-    if config.enable_auto_in_sync_replicas:  # the master may lower its demand to the minimum at any time
-        return config.min_in_sync_replicas
-    wanted = getattr(config, "in_sync_replicas", "2")
-    return 0 if wanted == "all" else int(wanted or 2)
-
-
-def _note_start(cluster: Cluster, node: str, config: BrokerConfig, log: DiskLog) -> None:
-    cluster.note(_start_event(node, config, log))
-    if config.duplicate_window_keys:
-        cluster.note(BrokerRemembers(node, config.duplicate_window_keys, config.duplicate_window_ms / 1000, trio.current_time()))
-
-
-def _start_event(node: str, config: BrokerConfig, log: DiskLog) -> Event:
-    return BrokerStarted(
-        node,
-        config.broker_name,
-        config.broker_id,
-        config.broker_role,
-        config.flush_disk_type == "SYNC_FLUSH",
-        _copies_needed(config),
-        config.min_in_sync_replicas,
-        config.ha_max_gap_not_in_sync,
-        segment_size=SEGMENT,
-        from_last_segment=config.sync_from_last_file,
-        log_min=log.start,
-        log_end=log.end,
-        at=trio.current_time(),
-    )
-
-
-def _begins(tail: str) -> int:
-    return int(tail.split("-")[1])
-
-
-def root(error: BaseException) -> BaseException:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
 
 
 @asynccontextmanager

@@ -15,7 +15,7 @@ from trmq.wire.command import Command, fields_of
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC, Clients
-from trmq_lab.faults import Faults
+from trmq_lab.tapped_nodes import TappedNodes
 from trmq_lab.taps.disks import records_of
 from trmq_lab.taps.network_tap import PORT
 from trmq_specs.history import TableChanged, TableSeen
@@ -32,7 +32,7 @@ MEMBERS = {"topics": "topicConfigTable", "groups": "subscriptionGroupTable", "of
 class Probe:
     """`masters` maps each group to its master; the cluster keeps it current."""
 
-    def __init__(self, nodes: Faults, clients: Clients, masters: Mapping[str, str]) -> None:
+    def __init__(self, nodes: TappedNodes, clients: Clients, masters: Mapping[str, str]) -> None:
         self.nodes, self.clients, self.masters = nodes, clients, masters
         self.passed_over = 0  # damaged records that `read_queue` skipped
         self._tables: dict[tuple[str, str], dict[str, str]] = {}

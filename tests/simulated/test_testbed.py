@@ -12,6 +12,7 @@ from trmq_lab.testbed.faults import Faults
 from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.plan import MODES, NEARLY_FULL, plan_of
 from trmq_lab.testbed.table import FAULTS, possible
+from trmq_specs.clause import Verdict
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import FaultBegan, FaultEnded, NodeStopped, QueueListed
 
@@ -85,6 +86,19 @@ def test_no_fault_takes_the_only_copy():
         await strike_and_heal(bed, clients, faults, NEARLY_FULL)
 
     in_a_cluster(plan_of("async-pair", 1, kinds=(NEARLY_FULL,)), story)
+
+
+def test_the_observer_lets_the_clauses_of_replication_judge_a_run():
+    async def story(bed, clients, faults):
+        for kind in ("power", "write-fails", "kill"):
+            await strike_and_heal(bed, clients, faults, kind)
+        bed.first.look()
+        clauses = ("P-ACK-1", "P-HA-1", "P-Q-1")
+        verdict = Verdict().judge(bed.history(), clauses)
+        assert not verdict.violations
+        assert not [id for id in clauses if not verdict.witnesses[id]]
+
+    in_a_cluster(plan_of("sync-pair", 1, tapped=True), story)
 
 
 def test_groups_come_and_go_and_each_has_its_own_history():

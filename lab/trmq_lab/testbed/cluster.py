@@ -16,11 +16,12 @@ from trmq.relay import Relay
 from trmq.route import NameServer
 from trmq.sim.world import SimHost
 from trmq_lab.testbed.nodes import LOOK_S, Server
+from trmq_lab.testbed.observer import Observer
 from trmq_lab.testbed.plan import Plan
 from trmq_lab.testbed.servers import Servers
 from trmq_lab.testbed.settings import CONTROLLER_PORT, NAMES, PROXY, PROXY_PORT
 from trmq_lab.testbed.supervisor import Supervisor
-from trmq_specs.history import Event, History
+from trmq_specs.history import Event, History, NameServerStarted
 from trmq_specs.proxy import MasterListed
 
 
@@ -36,6 +37,9 @@ class Testbed(Supervisor):
         self._config = config
         self._homes: dict[str, Servers] = {}
         self._names: NameServer | None = None
+        if plan.tapped:
+            assert plan.manual, "the observer cannot decode the replication of groups that elect"
+            self.observer = Observer(self, lambda node: self.group_of(node).name, lambda node: node in self.serving)
         self.first = self.add_group()
         for _ in range(plan.groups - 1):
             self.add_group()
@@ -107,6 +111,8 @@ class Testbed(Supervisor):
             return controller
         if node == "proxy":
             return Relay(host, BrokerConfig(bind_address=PROXY, namesrv_addr=f"{NAMES}:9876", remoting_listen_port=PROXY_PORT))
+        if self.observer:
+            self.note(NameServerStarted(node, trio.current_time()))
         self._names = NameServer(host, NamesrvConfig(bind_address=NAMES))
         return self._names
 

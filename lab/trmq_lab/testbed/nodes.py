@@ -96,6 +96,8 @@ class Nodes:
     def halt(self, node: str, how: Stop | Literal["machine"] = "kill", kept: Kept | None = None) -> None:
         """End the process at once. `NodeStopped` explains `how`; `kept` chooses which unsynced writes survive."""
         self.note_at(node, NodeStopped(node, how, trio.current_time()))
+        if self.world.hosts[node].crashed:  # a node that is down can still lose its page cache or its disk
+            self.world.host(node)
         self.world.hosts[node].crash("power" if how == "machine" else how, kept=kept)
 
     # --- disks

@@ -61,6 +61,8 @@ class Plan:
     """A manual master does not wait for its slave."""
     host_names: bool = False
     """Brokers and controllers are known by their host names."""
+    tapped: bool = False
+    """An `Observer` records the traffic and the logs. Only for manual groups."""
 
     @property
     def mode(self) -> str:
@@ -73,7 +75,7 @@ class Plan:
     def __str__(self) -> str:
         size = f"{self.groups} groups of {self.brokers} brokers" if self.groups > 1 else f"{self.brokers} brokers"
         mode = f"{self.controllers} controllers" if self.controllers else self.mode
-        flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy", "host_names"
+        flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy", "host_names", "tapped"
         also = [name for name in flags if getattr(self, name)]
         return ", ".join([f"seed {self.seed}: {size}", mode, *also, "/".join(dict.fromkeys(self.kinds))])
 

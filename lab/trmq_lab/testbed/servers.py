@@ -110,13 +110,16 @@ class Servers:
         self._states: list[BrokerGroup] = []
         self.events = GroupEvents(bed.events)
         self.events.append(GroupFormed(plan.mode, self.brokers, plan.sync_flush))
-        for number, node in enumerate(self.brokers if plan.window else (), 1):
+        for number, node in enumerate(self.brokers if plan.window and not plan.tapped else (), 1):
             self.events += BrokerStarted(node, name, number, "SLAVE", plan.sync_flush), BrokerRemembers(node, WINDOW_KEYS, WINDOW_S)
 
     # --- the brokers
 
     def new_broker(self, host: SimHost) -> Broker:
-        broker = WatchedBroker(host, BrokerConfig(**self._keys(host.name)))
+        config = BrokerConfig(**self._keys(host.name))
+        if self.bed.observer:
+            self.bed.observer.role_begins(host, config)
+        broker = WatchedBroker(host, config)
         broker.on_round = partial(self._round_began, host, broker)
         broker.before_master = partial(self._becomes_master, host)
         return broker
@@ -177,6 +180,8 @@ class Servers:
         if host.dead:
             return
         self.bed.serving[host.name] = broker
+        if self.bed.observer:
+            self.bed.observer.recovered(host.name, broker.store.max_phy)
         if broker.is_slave:
             return
         if broker.failover is not None:
@@ -222,6 +227,8 @@ class Servers:
 
     def look(self) -> None:
         """Record the log and the epochs of each serving broker. A manual group has no epochs."""
+        if self.bed.observer:
+            self.bed.observer.look(self.serving)
         if self.plan.manual:
             return
         self.events += log_spans(self.serving)

@@ -14,9 +14,10 @@ from trmq.errors import DiskFailed, DiskFull, ReadFailed, Unreadable
 from trmq.sim.platter import Kept
 from trmq.sim.world import SimHost, World
 from trmq_lab.testbed.nodes import Nodes, Server, Stop, root
+from trmq_lab.testbed.observer import Observer
 from trmq_lab.testbed.plan import Plan
 from trmq_lab.testbed.settings import NAMES, PROXY, PROXY_PORT
-from trmq_specs.history import NodeStopped
+from trmq_specs.history import NodeStopped, ServerExited
 
 RESTART_S = 1.0
 
@@ -32,6 +33,7 @@ class Supervisor(Nodes):
         """The nodes that all broker groups use."""
         self.entrance = f"{PROXY}:{PROXY_PORT}" if plan.proxy else f"{NAMES}:9876"
         """What the applications take for their name server."""
+        self.observer: Observer | None = None
         self.ips: dict[str, str] = {}
         self.serving: dict[str, Broker] = {}
         self.failures: list[str] = []
@@ -81,6 +83,9 @@ class Supervisor(Nodes):
             if not host.dead and not self._is_explained(host, root(error)):
                 self.failures.append(f"{host.name} at {trio.current_time():.3f}: {root(error)!r}")
         if not host.dead:
+            if self.observer and host.name not in self._down_s:
+                self.note(ServerExited(host.name, trio.current_time()))
+                self.note(NodeStopped(host.name, "kill", trio.current_time()))
             host.crash("kill")
             self._on_exit(host.name)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections import Counter
 from contextlib import suppress
 
@@ -10,11 +9,10 @@ import trio
 
 from trmq_lab.cluster import Cluster
 from trmq_lab.scenario import CLIENT, port_of
+from trmq_lab.testbed.hindrances import HELD_SHARE
 from trmq_lab.verbs.rogue_peers import send_garbage
 
 PRODUCER = "producer"
-HELD_SHARE = 0.2
-"""The share of log writes that also block on a slow disk."""
 FAKE_LEAD = 1 << 20
 """A fake slave adds this to its offset, so that sends in flight cannot make the report true."""
 
@@ -150,14 +148,11 @@ class Injector:
 
     def slow_disk(self, node: str, seconds: str) -> None:
         if self.up(node):
-            wait = float(seconds)
-            disk = self.lab.world.host(node).disk
-            disk.latency = lambda op, path: wait if op == "sync" else 0.0
-            disk.hold = lambda: wait if disk.random.random() < HELD_SHARE else 0.0
+            self.lab.slow_disk(node, float(seconds), HELD_SHARE)
 
     def _fails(self, node: str, op: str) -> None:
         if self.up(node):
-            self.lab.world.host(node).disk.fail(op, errno.EIO, path="commitlog/*")
+            self.lab.log_fails(node, op)
 
     def sync_fails(self, node: str) -> None:
         self._fails(node, "sync")

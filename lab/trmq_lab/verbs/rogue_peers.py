@@ -13,11 +13,11 @@ from types import MappingProxyType
 import attrs
 import trio
 
-from trmq.sim.sockets import SimStream
 from trmq.wire.frame import FrameDecoder
 from trmq_lab.bad_input import BAD_INPUTS, Port, request
 from trmq_lab.cluster import Cluster
 from trmq_lab.taps.network_tap import HA_PORT, NAMES_PORT, PORT, ROGUE_HOST
+from trmq_lab.testbed.hindrances import send_and_stay
 from trmq_specs.history import BadInputReceived, Disconnected, ErrorAnswered, NeighbourServed
 
 NEIGHBOUR = "neighbour"
@@ -57,40 +57,27 @@ class RogueConnection:
             self.lab.note(Disconnected(self.number, trio.current_time()))
 
 
-async def dial(lab: Cluster, node: str, port: Port, who: str) -> SimStream:
-    host = lab.world.host(who, None if who in lab.world.hosts else f"10.0.8.{len(lab.world.hosts)}")
-    return await host.connect((lab.world.hosts[node].ip, PORTS[port]))
-
-
 async def send_garbage(lab: Cluster, node: str, port: Port, what: str) -> bool:
     """Send the bad input `what` and keep reading in the background. Returns whether the server accepted the connection."""
     data = BAD_INPUTS[port][what].make(lab.world.rng(f"noise {len(lab.tap.rogue_connections)}"))
     try:
         with trio.fail_after(1):
-            stream = await dial(lab, node, port, ROGUE_HOST)
+            stream = await lab.dial(node, PORTS[port], ROGUE_HOST)
     except (OSError, trio.TooSlowError):
         return False
     visit = RogueConnection(lab, len(lab.tap.rogue_connections) // 2, node, port, what, len(data))
     lab.tap.rogue_connections[stream._in] = lab.tap.rogue_connections[stream._out] = visit
     visit.read(0)
-    lab.nursery.start_soon(_stay, stream, data)
+    lab.nursery.start_soon(send_and_stay, stream, data, STAYS_S)
     lab.nursery.start_soon(ask_as_neighbour, lab, node, "names" if port == "names" else "clients")
     return True
-
-
-async def _stay(stream: SimStream, data: bytes) -> None:
-    with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(STAYS_S):
-        async with stream:
-            await stream.send_all(data)
-            while await stream.receive_some():
-                pass
 
 
 async def ask_as_neighbour(lab: Cluster, node: str, port: Port) -> None:
     """Send one valid request and record how long the answer takes."""
     began, decoder, answered = trio.current_time(), FrameDecoder(), False
     with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(NEIGHBOUR_WAITS_S):
-        async with await dial(lab, node, port, NEIGHBOUR) as stream:
+        async with await lab.dial(node, PORTS[port], NEIGHBOUR) as stream:
             await stream.send_all(request(GOOD[port]))
             while not answered:
                 data = await stream.receive_some()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 import trio
@@ -21,6 +21,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import PullMessage, UpdateConsumerOffset
 from trmq.wire.headers.send import SendMessageV2
+from trmq_lab.testbed.nodes import Nodes
 
 CONFIG: dict[str, Any] = {
     "broker_name": "b",
@@ -147,23 +148,20 @@ async def running(world: World | None = None, **config: Any) -> AsyncIterator[Br
     world = world or World(7)
     async with trio.open_nursery() as nursery:
         broker = Broker(world.host("broker"), BrokerConfig(**(CONFIG | config)))
-        started, stopped = trio.Event(), trio.Event()
+        nodes, host, stopped = Nodes(world, nursery), world.host("broker"), trio.Event()
 
-        async def main(host: SimHost) -> None:
-            async with trio.open_nursery() as inner:
-                await inner.start(broker.run)
-                started.set()
+        @contextmanager
+        def watch(_host: SimHost) -> Iterator[None]:
+            yield
             stopped.set()
 
-        host = world.host("broker")
-        nursery.start_soon(host.run, main)
-        await started.wait()
+        await nodes.serve("broker", lambda _host: broker, watch)
         yield BrokerRig(world, nursery, broker)
         broker.stop()
         if not host.dead:
             with trio.fail_after(30):
                 await stopped.wait()
-            host.crash("kill")  # the process has ended; the next start is a new one
+            nodes.halt("broker")  # the process has ended; the next start is a new one
         nursery.cancel_scope.cancel()
 
 

@@ -14,7 +14,7 @@ from trmq.config import BrokerConfig, NamesrvConfig
 from trmq.errors import DiskFailed
 from trmq.remoting import Answer, Connection, Job, RemotingClient, serve_remoting
 from trmq.route import NameServer
-from trmq.sim.world import SimHost, World
+from trmq.sim.world import World
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import ConsumerList, HeartbeatData
 from trmq.wire.bodies.route import RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
@@ -23,8 +23,9 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.pull import PullMessageResponse
 from trmq.wire.headers.route import RegisterBroker
 from trmq.wire.headers.send import SendMessageResponse
+from trmq_lab.testbed.nodes import Nodes
+from trmq_lab.testbed.settings import NAMES
 
-NAMES = "10.0.0.1"
 SMALL: dict[str, Any] = {
     "broker_cluster_name": "C",
     "bind_address": "0.0.0.0",
@@ -37,33 +38,26 @@ SMALL: dict[str, Any] = {
 
 
 class ClusterRig:
-    """Starts and stops the servers, and creates each client on its own host."""
+    """Names and keys for the servers on the testbed's `nodes`. Each client has its own host."""
 
     def __init__(self, world: World, nursery: trio.Nursery) -> None:
         self.world = world
         self.nursery = nursery
+        self.nodes = Nodes(world, nursery)
+        self.name_servers: dict[str, NameServer] = {}
         self.brokers: dict[str, Broker] = {}
         world.host("names", NAMES)
 
-    async def start_names(self) -> None:
-        async def main(host: SimHost, *, task_status: trio.TaskStatus[object]) -> None:
-            await NameServer(host, NamesrvConfig(bind_address=NAMES)).run(task_status=task_status)
-
-        await self._start("names", main)
+    async def start_names(self, name: str = "names", ip: str = NAMES, **config: Any) -> None:
+        self.world.host(name, ip)
+        self.name_servers[name] = await self.nodes.serve(name, lambda host: NameServer(host, NamesrvConfig(bind_address=ip, **config)))
 
     async def start_broker(self, name: str = "a", **config: Any) -> Broker:
         """Start a broker and wait until the name server knows it."""
-        found: list[Broker] = []
-
-        async def main(host: SimHost, *, task_status: trio.TaskStatus[object]) -> None:
-            broker = Broker(host, BrokerConfig(**(SMALL | {"broker_name": name} | config)))
-            found.append(broker)
-            await broker.run(task_status=task_status)
-
-        await self._start(f"broker-{name}", main)
-        self.brokers[name] = found[0]
+        keys = SMALL | {"broker_name": name} | config
+        broker = self.brokers[name] = await self.nodes.serve(f"broker-{name}", lambda host: Broker(host, BrokerConfig(**keys)))
         await trio.sleep(1)  # simulated: the registration arrives
-        return found[0]
+        return broker
 
     async def start_master(self, **config: Any) -> Broker:
         return await self.start_broker("a", **({"broker_role": "ASYNC_MASTER"} | config))
@@ -75,20 +69,9 @@ class ClusterRig:
     def address(self, name: str) -> str:
         return f"{self.world.host(f'broker-{name}').ip}:{self.brokers[name].address[1]}"
 
-    async def _start(self, name: str, main: Callable[..., Any]) -> None:
-        started = trio.Event()
-
-        async def program(host: SimHost) -> None:
-            async with trio.open_nursery() as nursery:
-                await nursery.start(main, host)
-                started.set()
-
-        self.nursery.start_soon(self.world.host(name).run, program)
-        await started.wait()
-
     def crash(self, name: str = "a") -> None:
         """Kill the broker's process. The page cache survives."""
-        self.world.host(f"broker-{name}").crash("kill")
+        self.nodes.halt(f"broker-{name}")
 
     def connect(self, name: str = "client", **options: Any) -> AbstractAsyncContextManager[trmq.Client]:
         return trmq.connect(f"{NAMES}:9876", host=self.world.host(name), **options)
@@ -163,20 +146,16 @@ class Scripted:
 
     async def start(self, *topics: str, queues: int = 1) -> None:
         """Serve, and register with these topics."""
-        started = trio.Event()
         table = {topic: TopicConfig(topic, queues, queues) for topic in (*topics, self._header.broker_name)}
-        body = encode_body(RegisterBrokerBody(topic_config_serialize_wrapper=TopicConfigSerializeWrapper(topic_config_table=table)))
+        self._body = encode_body(RegisterBrokerBody(topic_config_serialize_wrapper=TopicConfigSerializeWrapper(topic_config_table=table)))
+        await self._lab.nodes.serve(self.host.name, lambda host: self)
 
-        async def program(host: SimHost) -> None:
-            async with trio.open_nursery() as nursery:
-                await nursery.start(serve_remoting, host, self, ("0.0.0.0", 10911))
-                names = RemotingClient(host, nursery)
-                answer = await names.request((NAMES, 9876), RequestCode.REGISTER_BROKER, self._header, body)
-                assert answer.code == 0, answer.remark
-                started.set()
-
-        self._lab.nursery.start_soon(self.host.run, program)
-        await started.wait()
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(serve_remoting, self.host, self, ("0.0.0.0", 10911))
+            answer = await RemotingClient(self.host, nursery).request((NAMES, 9876), RequestCode.REGISTER_BROKER, self._header, self._body)
+            assert answer.code == 0, answer.remark
+            task_status.started()
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         if command.code == RequestCode.HEART_BEAT:

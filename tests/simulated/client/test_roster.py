@@ -9,10 +9,8 @@ import trio
 import trmq
 from simulated.broker.secured import ROOT, SECURED
 from simulated.client.down_group import restart_names, without_b
-from trmq.config import NamesrvConfig
 from trmq.errors import ConnectionLost
 from trmq.moving import DrainOptions, Session, add_group, drain_groups
-from trmq.route import NameServer
 from trmq.route.config_requests import ConfigRequests
 from trmq.route.registry import Registry
 from trmq.survey.changes import preview_group, preview_topic
@@ -181,11 +179,7 @@ async def split_name_servers():
         await trio.sleep(1)
         await lab.start_broker("a", **SECURED)
         second = lab.world.host("second").ip
-
-        async def main(host, *, task_status):
-            await NameServer(host, NamesrvConfig(bind_address=second)).run(task_status=task_status)
-
-        await lab._start("second", main)
+        await lab.start_names("second", second)
         await lab.start_broker("b", **SECURED, namesrv_addr=f"{second}:9876")
         async with trmq.connect(f"{NAMES}:9876;{second}:9876", host=lab.world.host("client"), credentials=ROOT) as mq:
             yield lab, mq

@@ -15,13 +15,14 @@ from trmq.config import ControllerConfig
 from trmq.controller.service import Controller
 from trmq.errors import TrmqError
 from trmq.remoting import RemotingClient, serve_remoting
-from trmq.sim.world import SimHost, World
+from trmq.sim.world import World
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.controller import SyncStateSet
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers import controller as headers
 from trmq.wire.headers.route import BrokerHeartbeat
+from trmq_lab.testbed.nodes import Nodes
 
 PORT = 9878
 BEAT, TIMEOUT = 0.3, 2.0
@@ -33,18 +34,9 @@ async def start_controller(
     """Start or restart the controller on the host `name`, and return its address. `names` are the hosts of all controllers."""
     peers = ";".join(f"{one}-{one}:{PORT}" for one in names or (name,))
     config = ControllerConfig(**{"controller_peers": peers, "controller_self_id": name, "controller_bind_address": "0.0.0.0"} | settings)
-    started = trio.Event()
-
-    async def main(host: SimHost) -> None:
-        controller = Controller(host, config)
-        async with trio.open_nursery() as tasks:
-            await tasks.start(controller.run)
-            if running is not None:
-                running[config.controller_self_id] = controller
-            started.set()
-
-    nursery.start_soon(world.host(name).run, main)
-    await started.wait()
+    controller = await Nodes(world, nursery).serve(name, lambda host: Controller(host, config))
+    if running is not None:
+        running[config.controller_self_id] = controller
     return f"{name}:{PORT}"
 
 
@@ -53,6 +45,7 @@ class Rig:
 
     def __init__(self, seed: int, nursery: trio.Nursery, count: int, settings: dict[str, Any]) -> None:
         self.world, self.nursery, self.settings = World(seed), nursery, settings
+        self.nodes = Nodes(self.world, nursery)
         self.names = tuple(f"n{number}" for number in range(count))
         self.controllers: dict[str, Controller] = {}
         self.client = RemotingClient(self.world.host("admin"), nursery)
@@ -62,7 +55,7 @@ class Rig:
 
     def crash(self, name: str, how: Any = "kill") -> None:
         self.controllers.pop(name, None)
-        self.world.host(name).crash(how)
+        self.nodes.halt(name, how)
 
     async def leader(self) -> str:
         with trio.fail_after(30):
@@ -105,10 +98,11 @@ class ScriptedBroker:
         answer = await self.rig.ask(
             RequestCode.CONTROLLER_REGISTER_BROKER, headers.RegisterToController("c", "g", self.id, f"{self.name}:1")
         )
-        self.rig.nursery.start_soon(self.rig.world.host(self.name).run, self._run)
+        self.rig.nodes.launch(self.name, lambda host: self)
         return answer
 
-    async def _run(self, host: SimHost) -> None:
+    async def run(self) -> None:
+        host = self.rig.world.hosts[self.name]
         async with trio.open_nursery() as nursery:
             await nursery.start(serve_remoting, host, self, ("0.0.0.0", 1))
             client = RemotingClient(host, nursery)

@@ -42,13 +42,13 @@ class Group:
         return self.lab.brokers[name]
 
     def crash(self, name: str, how: Any = "kill", **options: Any) -> None:
-        self.world.host(f"broker-{name}").crash(how, **options)
+        self.lab.nodes.halt(f"broker-{name}", how, **options)
         del self.lab.brokers[name]
 
     def cut(self, name: str, *others: str) -> None:
         """Cut a broker off from these hosts, or from all other servers."""
         for other in others or [host for host in self.world.hosts if host not in (f"broker-{name}", "client")]:
-            self.world.net.cut(f"broker-{name}", other)
+            self.lab.nodes.cut(f"broker-{name}", other)
 
     def others(self, name: str) -> list[str]:
         return [other for other in self.names if other != name]

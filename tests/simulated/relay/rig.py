@@ -11,11 +11,10 @@ import trio
 import trmq
 from simulated.broker.harness import Client
 from simulated.client.lab import NAMES, ClusterRig
-from trmq.config import BrokerConfig, NamesrvConfig
+from trmq.config import BrokerConfig
 from trmq.errors import TrmqError
 from trmq.relay import Relay
 from trmq.remoting import RemotingClient, parse_address
-from trmq.route import NameServer
 from trmq.sim.world import World
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import TopicRouteData
@@ -33,18 +32,10 @@ BOTH = {"namesrv_addr": f"{NAMES}:9876;{SECOND_NAMES}:9876"}
 class ProxyRig(ClusterRig):
     """The clients connect to the proxy on the host "proxy", unless a call names another."""
 
-    def __init__(self, world: World, nursery: trio.Nursery) -> None:
-        super().__init__(world, nursery)
-        self.name_servers: dict[str, NameServer] = {}
-
-    async def start_names(self, name: str = "names", ip: str = NAMES, **config: Any) -> None:
-        self.name_servers[name] = server = NameServer(self.world.host(name, ip), NamesrvConfig(bind_address=ip, **config))
-        await self._start(name, lambda host, task_status: server.run(task_status=task_status))
-
     async def start_proxy(self, name: str = "proxy", **config: Any) -> Relay:
         keys = {"bind_address": "0.0.0.0", "namesrv_addr": f"{NAMES}:9876", "remoting_listen_port": PORT} | config
         relay = Relay(self.world.host(name), BrokerConfig(**keys))
-        await self._start(name, lambda host, task_status: relay.run(task_status=task_status))
+        await self.nodes.serve(name, lambda host: relay)
         await trio.sleep(1)  # simulated: its ports open
         return relay
 
