@@ -9,6 +9,7 @@ import trio
 import trmq
 from simulated.broker.secured import ROOT, SECURED
 from simulated.client.down_group import restart_names, without_b
+from trmq.client.admin.admin import Admin
 from trmq.errors import ConnectionLost
 from trmq.moving import DrainOptions, Session, add_group, drain_groups
 from trmq.route.config_requests import ConfigRequests
@@ -150,14 +151,14 @@ async def test_a_group_that_returns_after_the_route_was_fetched_is_not_skipped(a
         lab.crash("b")
         await trio.sleep(1)
         async with lab.connect() as mq:
-            route = mq.admin.route
+            route = Admin.route
 
-            async def route_then_return(topic):
-                found = await route(topic)
+            async def route_then_return(admin, topic):
+                found = await route(admin, topic)
                 await lab.start_broker("b")
                 return found
 
-            monkeypatch.setattr(mq.admin, "route", route_then_return)
+            monkeypatch.setattr(Admin, "route", route_then_return)
             with pytest.raises(ConnectionLost, match="broker group b"):
                 await mq.admin.purge_topic("T")
 
