@@ -93,7 +93,7 @@ def test_the_observer_lets_the_clauses_of_replication_judge_a_run():
         for kind in ("power", "write-fails", "kill"):
             await strike_and_heal(bed, clients, faults, kind)
         bed.first.look()
-        clauses = ("P-ACK-1", "P-HA-1", "P-Q-1")
+        clauses = ("P-ACK-1", "P-HA-2", "P-HA-3")
         verdict = Verdict().judge(bed.history(), clauses)
         assert not verdict.violations
         assert not [id for id in clauses if not verdict.witnesses[id]]

@@ -102,6 +102,7 @@ class Clients:
         repeats = id in self._keys
         if self._servers.plan.window:
             self.note_try(id, node)
+        if self._servers.plan.window or self._servers.plan.tapped:
             fields = replace(SEND, properties=encode_properties({UNIQ_KEY: id}).decode())
         answer = await self.ask(node, RequestCode.SEND_MESSAGE_V2, fields, body)
         if answer is None or answer.code not in SUCCESS:
@@ -113,7 +114,8 @@ class Clients:
         """A send with this UNIQ_KEY begins."""
         now = trio.current_time()
         self._keys.add(id)
-        self._events += SendAttempted(id, "client", self._servers.name, 0, topic=TOPIC, at=now), SendReceived(id, node, at=now)
+        if not self._servers.plan.tapped:  # the tap records both
+            self._events += SendAttempted(id, "client", self._servers.name, 0, topic=TOPIC, at=now), SendReceived(id, node, at=now)
 
     def note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float, *, repeats: bool = False) -> None:
         """`repeats`: a window may have recognised the send. The client cannot tell."""
