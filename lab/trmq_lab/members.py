@@ -26,7 +26,8 @@ from trmq.message import ORIGIN_MESSAGE_ID, RETRY_TOPIC, UNIQ_KEY, encode_host, 
 from trmq.sim.world import SimHost
 from trmq.wire.trail import Trail
 from trmq_lab.clients import TOPIC
-from trmq_lab.cluster import NAMES, Cluster
+from trmq_lab.cluster import Cluster
+from trmq_lab.testbed.settings import NAMES
 from trmq_specs.history import (
     ConsumerJoined,
     ConsumerLeft,

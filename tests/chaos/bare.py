@@ -9,9 +9,10 @@ from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_request
-from trmq_lab.cluster import SEGMENT, Cluster
+from trmq_lab.cluster import Cluster
 from trmq_lab.taps.disks import DiskLog
 from trmq_lab.taps.network_tap import NAMES_PORT
+from trmq_lab.testbed.settings import SEGMENT
 
 REPORT_S = 5.0
 

@@ -18,7 +18,8 @@ from trmq.message import MessageQueue
 from trmq.sim.determinism import run_seeded
 from trmq.sim.interrupt import cut_off
 from trmq_lab.clients import TOPIC
-from trmq_lab.cluster import NAMES, Cluster, running
+from trmq_lab.cluster import Cluster, running
+from trmq_lab.testbed.settings import NAMES
 
 QUEUES, EACH = 4, 8
 """Queues and messages of each broker."""

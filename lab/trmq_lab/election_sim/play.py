@@ -9,8 +9,8 @@ from trmq_lab.election_sim.faults import DEPOSING, KINDS, Faults
 from trmq_lab.election_sim.group import Group
 from trmq_lab.election_sim.window import without_trio
 from trmq_lab.election_sim.world import Task, World
-from trmq_lab.elections.plan import Plan
 from trmq_lab.event_sim.world import Machine, S
+from trmq_lab.testbed.plan import Plan
 
 END_S, EVENTS_MAX = 1000, 50_000
 RETRY_S = 0.6

@@ -10,7 +10,7 @@ from trmq_lab.coverage_goals import ENOUGH
 from trmq_lab.election_sim.play import draw, play
 from trmq_lab.election_sim.retries import CLAUSES, limits
 from trmq_lab.election_sim.world import World
-from trmq_lab.elections.plan import Plan
+from trmq_lab.testbed.plan import Plan
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import Verdict
 from trmq_specs.history import History

@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import Any
 
-from trmq_lab.elections.plan import Plan
 from trmq_lab.event_sim.world import RESET, Conn, EventWorld, Machine, S
+from trmq_lab.testbed.plan import Plan
 
 Waiting = Generator[tuple["Wake | None", float | None], None, None]
 NEVER = 1 << 62

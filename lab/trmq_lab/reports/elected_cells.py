@@ -18,13 +18,12 @@ import attrs
 import trio
 
 from trmq_lab.campaign import Tally, command, parser_of
-from trmq_lab.elections.faults import REBOOT_S
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Played, Run, play
 from trmq_lab.elections.promises import DEPLOYMENTS, STOPS, WITHOUT_ALL_ACK
 from trmq_lab.elections.search import Elections, judge
-from trmq_lab.elections.servers import until
 from trmq_lab.scenario import FLUSHES
+from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.plan import REBOOT_S, Plan
 from trmq_specs import ELECTIONS
 from trmq_specs.elections import HEALS_S, is_listed
 from trmq_specs.history import History, NodeStopped, QueueListed, SendAcknowledged

@@ -20,10 +20,10 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage
 from trmq.wire.headers.send import SendMessageV2
-from trmq_lab.cluster import SEGMENT, root
-from trmq_lab.elections.servers import until
 from trmq_lab.features.plan import draw
 from trmq_lab.features.play import Feature, Run, play
+from trmq_lab.testbed.nodes import root, until
+from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs import elections
 
 pytestmark = pytest.mark.slow
@@ -128,7 +128,7 @@ class Story:
         assert await servers.whole(120)
         assert servers.serving[new].store.min_phy >= SEGMENT
         while servers.masters() != [new]:
-            await faults._strike("transfer", new, 0) if self.run.plan.manual else await faults.transfer(new)
+            await faults.strike("transfer", new, 0) if self.run.plan.manual else await faults.transfer(new)
             await trio.sleep(3)
             assert await servers.whole(120)
         self.seen["a new broker as the master"] += 1

@@ -9,7 +9,8 @@ import trio
 
 from chaos.bare import BareSlave
 from chaos.scenarios import SCENARIOS, cluster, scenario
-from trmq_lab.cluster import SEGMENT, Cluster, Flush
+from trmq_lab.cluster import Cluster, Flush
+from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.history import BrokerStarted, History
 
 __all__ = ["SCENARIOS"]

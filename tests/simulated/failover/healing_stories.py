@@ -16,9 +16,9 @@ from simulated.failover.steps import SMALL, outlive
 from simulated.failover.stories import new_master, roles
 from trmq.sim.determinism import run_seeded
 from trmq.survey.cluster import survey
-from trmq_lab.elections.plan import NEARLY_FULL, Plan
 from trmq_lab.elections.play import Run, play
-from trmq_lab.elections.servers import log_spans
+from trmq_lab.testbed.plan import NEARLY_FULL, Plan
+from trmq_lab.testbed.servers import log_spans
 from trmq_specs import healing
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import Event, History

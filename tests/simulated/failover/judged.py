@@ -5,9 +5,9 @@ from __future__ import annotations
 import attrs
 
 from simulated.failover.stories import PATIENCE_S
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Story, play
 from trmq_lab.elections.search import judge
+from trmq_lab.testbed.plan import Plan
 
 VOTE = Plan(1, patience_s=PATIENCE_S)
 CONTROLLER = attrs.evolve(VOTE, controllers=1)

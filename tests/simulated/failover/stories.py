@@ -9,10 +9,10 @@ import trio
 
 from simulated.failover.group import damaging
 from trmq_lab.elections.locks import Members
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Run, Story, play
-from trmq_lab.elections.servers import Stop, until
 from trmq_lab.elections.tables import ENTRIES, Operator
+from trmq_lab.testbed.nodes import Stop, until
+from trmq_lab.testbed.plan import Plan
 from trmq_specs.history import FaultBegan, History
 
 SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}

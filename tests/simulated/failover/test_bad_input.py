@@ -15,8 +15,8 @@ from trmq.broker.service import Broker
 from trmq.errors import ConfigError
 from trmq.runtime.durable_file import replace_file
 from trmq.sim.world import SimHost
-from trmq_lab.elections import servers as lab
 from trmq_lab.elections.play import Run
+from trmq_lab.testbed import nodes
 
 HOUR_MS = 3_600_000
 CRASHES = 8
@@ -186,9 +186,9 @@ def test_without_a_majority_of_the_controllers_the_master_serves_but_is_not_repl
         await trio.sleep(2.2)
         assert await run.clients.send(old)
         servers.crash(old)
-        assert not await lab.until(servers.masters, 2.5)
+        assert not await nodes.until(servers.masters, 2.5)
         servers.start("c0")
-        assert await lab.until(servers.masters, 6)
+        assert await nodes.until(servers.masters, 6)
 
     holds(attrs.evolve(CONTROLLER, controllers=3, brokers=2), story)
 

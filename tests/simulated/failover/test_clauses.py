@@ -11,8 +11,8 @@ from support.seeded import load_bugs
 from trmq_lab.campaign import NEVER, VIOLATED, Tally, search_all
 from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import play
+from trmq_lab.testbed.plan import Plan
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import REGISTRY, Verdict, checks
 

@@ -13,10 +13,10 @@ from trmq.replica.epoch_transfer import FRAME
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import GetMaxOffset, QueryMessage, SearchOffset
 from trmq_lab.clients import TOPIC
-from trmq_lab.cluster import SEGMENT
 from trmq_lab.elections.clients import SEND
 from trmq_lab.elections.play import Run
-from trmq_lab.elections.servers import until
+from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.settings import SEGMENT
 
 
 def test_a_slave_follows_a_master_that_wrote_the_same_blank_in_another_epoch() -> None:

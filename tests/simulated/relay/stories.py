@@ -14,8 +14,8 @@ from trmq.broker.operations.hand_over import drain
 from trmq.errors import TrmqError
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.play import Played, Run, play
+from trmq_lab.testbed.plan import Plan
 from trmq_specs.history import Event, FaultBegan, History
 from trmq_specs.proxy import MasterListed, PortAnswered, PortNamed, PullEnded
 
