@@ -37,21 +37,24 @@ def jars(*, proxy: bool = False) -> Path:
     return _resolved(HERE / "java", VERSION, LIBRARY)
 
 
-def classes() -> Path:
-    """The compiled programs of `java/`."""
-    return _compiled(HERE / "java", jars(), CACHE / f"classes-{VERSION}")
+def classes(*, older: bool = False) -> Path:
+    """The compiled driver of `java/`. `older`: for the client of release 4."""
+    version = OLDER if older else VERSION
+    return _compiled(HERE / "java", version, _client_jars(older=older), CACHE / f"driver-{version}")
 
 
-def older_class_path() -> str:
-    """The program of `java4/`, and the client of release 4."""
+def _client_jars(*, older: bool) -> str:
+    if not older:
+        return f"{jars()}/*"
     library = _resolved(HERE / "java4", OLDER, CACHE / f"client-{OLDER}")
-    return f"{_compiled(HERE / 'java4', library, CACHE / f'classes-{OLDER}')}:{library}/*"
+    (drivers_json,) = jars().glob("fastjson2-[0-9]*.jar")  # the client keeps its own fastjson, which is in another package
+    return f"{library}/*:{drivers_json}"
 
 
-def application_class_path(*, older: bool) -> str:
-    """The program of `application/`, and the client of release 4 or the usual one."""
-    version, library = (OLDER, _resolved(HERE / "java4", OLDER, CACHE / f"client-{OLDER}")) if older else (VERSION, jars())
-    return f"{_compiled(HERE / 'application', library, CACHE / f'application-{version}')}:{library}/*"
+def driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:
+    """The command that runs a subject of `java/`; the name server and the subject's arguments follow. `options` are the JVM's."""
+    class_path = f"{_client_jars(older=older)}:{classes(older=older)}"
+    return ["java", *QUICK, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
 
 
 def older_server_jars() -> Path:
@@ -68,24 +71,25 @@ def go_program(folder: str = ".") -> Path:
     return program
 
 
-def grpc_class_path() -> str:
-    """The program of `grpc_clients/java/`, and the gRPC client."""
+def grpc_class_path(version: str = GRPC) -> str:
+    """The driver of `grpc_clients/java/`, and that release of the gRPC client."""
     project = HERE / "grpc_clients" / "java"
-    library = _resolved(project, GRPC, CACHE / f"grpc-client-{GRPC}")
-    return f"{_compiled(project, library, CACHE / f'grpc-classes-{GRPC}')}:{library}/*"
+    library = _resolved(project, version, CACHE / f"grpc-client-{version}")
+    compiled = _compiled(project, version, f"{library}/*", CACHE / f"grpc-driver-{version}")
+    return f"{compiled}:{library}/*"
 
 
-def older_grpc_class_path(version: str) -> str:
-    """The program of `grpc_clients/java_older/`, and that release of the gRPC client."""
-    library = _resolved(HERE / "grpc_clients" / "java", version, CACHE / f"grpc-client-{version}")
-    return f"{_compiled(HERE / 'grpc_clients' / 'java_older', library, CACHE / f'grpc-older-classes-{version}')}:{library}/*"
+def grpc_driver(subject: str, home: Path, version: str = GRPC) -> list[str]:
+    """The command that runs a subject of `grpc_clients/java/`; the subject's arguments follow."""
+    return ["java", "-Xmx512m", *QUICK, f"-Duser.home={home}", "-cp", grpc_class_path(version), "Driver", subject]
 
 
 def spring_class_path() -> str:
     """The application of `grpc_clients/spring/`, and the Spring Boot starter for the gRPC client."""
     project = HERE / "grpc_clients" / "spring"
     library = _resolved(project, SPRING, CACHE / f"spring-{SPRING}")
-    return f"{_compiled(project, library, CACHE / f'spring-classes-{SPRING}')}:{library}/*"
+    compiled = _compiled(project, SPRING, f"{library}/*", CACHE / f"spring-classes-{SPRING}")
+    return f"{compiled}:{library}/*"
 
 
 def proxy_class_path() -> str:
@@ -103,17 +107,24 @@ def _resolved(project: Path, version: str, library: Path, *options: str) -> Path
     return library
 
 
-def _compiled(project: Path, library: Path, target: Path) -> Path:
-    """Compile the programs again when a source is newer. A program whose first line is `// Since X.Y.Z` is left out for older releases."""
-    sources = [source for source in sorted(project.glob("*.java")) if _since(source) <= _numbers(VERSION)]
+def _compiled(project: Path, version: str, class_path: str, target: Path) -> Path:
+    """Compile the project for that release of its client, and again when a source is newer."""
+    sources = _sources(project, version)
     with locked():
         stamp = target / ".complete"
         if not stamp.exists() or any(source.stat().st_mtime > stamp.stat().st_mtime for source in sources):
             target.mkdir(parents=True, exist_ok=True)
             options = *(f"-J{option}" for option in QUICK), "-proc:none", "-nowarn"
-            run("javac", *options, "-cp", f"{library}/*", "-d", str(target), *map(str, sources))
+            run("javac", *options, "-cp", class_path, "-d", str(target), *map(str, sources))
             stamp.touch()
     return target
+
+
+def _sources(project: Path, version: str) -> list[Path]:
+    """A file whose first line is `// Since X.Y.Z` is left out for older releases. Its namesake in `older/`, if any, takes its place."""
+    older = {source.name: source for source in project.glob("older/*.java")}
+    fitting = {source.name: source for source in project.glob("*.java") if _since(source) <= _numbers(version)}
+    return sorted((older | fitting).values())
 
 
 def _since(source: Path) -> list[int]:
@@ -153,23 +164,12 @@ class DriverError(Exception):
 class Driver:
     """The official Java client as an object: `driver(do="send", topic=..., messages=[...])` returns what the client saw."""
 
-    def __init__(self, name_server: str, folder: Path, *options: str) -> None:
+    def __init__(self, name_server: str, folder: Path, *options: str, older: bool = False) -> None:
+        """`options` are the JVM's. `older`: with the client of release 4."""
         folder.mkdir(parents=True, exist_ok=True)
         self.log = open(folder / "driver.log", "ab")  # noqa: SIM115
         self.process = subprocess.Popen(
-            [
-                "java",
-                "-Xms128m",
-                "-Xmx768m",
-                *QUICK,
-                f"-Duser.home={folder}",
-                "-Drocketmq.log.level=warn",
-                *options,
-                "-cp",
-                f"{classes()}:{jars()}/*",
-                "Driver",
-                name_server,
-            ],
+            [*driver("Commands", folder, "-Xms128m", "-Xmx768m", "-Drocketmq.log.level=warn", *options, older=older), name_server],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self.log,

@@ -53,7 +53,7 @@ def program(language: str) -> list[str]:
     if language == "python":
         return [sys.executable, str(source / "driver.py")]
     if language == "java":
-        return ["java", "-Xmx512m", *jvm.QUICK, "-Duser.home=.", "-cp", jvm.grpc_class_path(), "GrpcDriver"]
+        return jvm.grpc_driver("Commands", Path())
     if shutil.which("npm" if language == "node" else "go") is None:
         pytest.skip(f"{language.title()} is needed for this test")
     with jvm.locked(language):

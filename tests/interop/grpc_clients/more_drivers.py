@@ -15,7 +15,6 @@ from interop import jvm
 
 from . import drivers
 
-JAVA = "java", "-Xmx512m", *jvm.QUICK, "-Duser.home=."
 RUST_BUILD = Path.home() / ".cache" / "trmq-grpc-rust"
 """All clones share it, like Go's cache of builds: the client's dependencies take minutes to compile."""
 
@@ -24,9 +23,9 @@ RUST_BUILD = Path.home() / ".cache" / "trmq-grpc-rust"
 def program(name: str) -> list[str]:
     """`name` is rust, spring, java-VERSION, or one of `drivers.LANGUAGES`. The client comes from its registry once."""
     if name == "spring":
-        return [*JAVA, "-cp", jvm.spring_class_path(), "Shop"]
+        return ["java", "-Xmx512m", *jvm.QUICK, "-Duser.home=.", "-cp", jvm.spring_class_path(), "Shop"]
     if name.startswith("java-"):
-        return [*JAVA, "-cp", jvm.older_grpc_class_path(name.removeprefix("java-")), "OlderDriver"]
+        return jvm.grpc_driver("Commands", Path(), name.removeprefix("java-"))
     if name != "rust":
         return drivers.program(name)
     if shutil.which("cargo") is None:

@@ -1,3 +1,4 @@
+// Since 5
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
@@ -20,24 +21,17 @@ import org.apache.rocketmq.tools.command.SubCommand;
 import org.apache.commons.cli.DefaultParser;
 import org.apache.commons.cli.Options;
 
-/** Users and policies with mqadmin's commands, and clients of those users. Arguments: name server, broker. It prints what it sees. */
-public class Access extends MQAdminStartup {
+/** Users and policies with mqadmin's commands, and clients of those users. Argument: the broker. It prints what it sees. */
+class Access extends MQAdminStartup implements Subject {
     interface Work {
         Object run() throws Exception;
     }
 
-    public static void main(String[] arguments) {
-        System.setProperty("rocketmq.namesrv.addr", arguments[0]);
-        try {
-            initCommand();
-            run("-b " + arguments[1], arguments[1]);
-        } catch (Throwable error) {
-            error.printStackTrace();
-        }
-        Runtime.getRuntime().halt(0);
-    }
-
-    static void run(String at, String broker) throws Exception {
+    public void run(String[] arguments) throws Exception {
+        String broker = arguments[0], at = "-b " + broker;
+        System.setProperty("rocketmq.namesrv.addr", Clients.nameServer);
+        System.setOut(Driver.out);  // mqadmin's tables are among the results
+        initCommand();
         mqadmin("createUser -c DefaultCluster -u shop -p first");
         mqadmin("createUser " + at + " -u shop -p other");
         mqadmin("updateUser " + at + " -u shop -p shop-secret");
@@ -86,16 +80,14 @@ public class Access extends MQAdminStartup {
     }
 
     static DefaultMQProducer producer(RPCHook user) throws Exception {
-        DefaultMQProducer producer = new DefaultMQProducer("p", user);
-        producer.setSendMsgTimeout(30_000);
-        producer.setMqClientApiTimeout(30_000);
+        DefaultMQProducer producer = Clients.patientProducer("p", user);
         producer.start();
         return producer;
     }
 
     static Object consumeTwice() throws Exception {
         BlockingQueue<String> again = new LinkedBlockingQueue<>();
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("shop", user("shop", "shop-secret"));
+        DefaultMQPushConsumer consumer = Clients.pushConsumer("shop", user("shop", "shop-secret"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setPollNameServerInterval(500);
         consumer.subscribe("ShopNew", "*");
@@ -130,6 +122,6 @@ public class Access extends MQAdminStartup {
             result = cause instanceof MQBrokerException ? "code " + ((MQBrokerException) cause).getResponseCode()
                 : cause instanceof MQClientException ? "code " + ((MQClientException) cause).getResponseCode() : cause;
         }
-        System.out.println(what + ": " + result);
+        Driver.say(what + ": " + result);
     }
 }

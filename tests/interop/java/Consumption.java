@@ -1,3 +1,4 @@
+// Since 5
 import java.util.*;
 import java.util.concurrent.*;
 import org.apache.rocketmq.client.ClientConfig;
@@ -17,35 +18,30 @@ import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 import org.apache.rocketmq.remoting.protocol.header.PullMessageRequestHeader;
 
 /** Filters, lite pull, flow control, partial acks, starting points, requests, namespaces and traces. Prints "=case what it saw". */
-public class Consumption {
+class Consumption implements Subject {
     static final int WAIT_S = 60;
     static final ConsumeConcurrentlyStatus OK = ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-    static String nameServer;
     static DefaultMQProducer producer;
 
-    public static void main(String[] arguments) throws Exception {
-        nameServer = arguments[0];
-        producer = configured(new DefaultMQProducer("java_producer"));
+    public void run(String[] arguments) throws Exception {
+        producer = configured(Clients.producer("java_producer"));
         producer.setSendMsgTimeout(WAIT_S * 1000);
         producer.start();
-        for (String name : Arrays.copyOfRange(arguments, 1, arguments.length)) {
+        for (String name : arguments) {
             try {
-                System.out.println("=" + name + " " + Consumption.class.getDeclaredMethod(name).invoke(null));
+                Driver.say("=" + name + " " + Consumption.class.getDeclaredMethod(name).invoke(null));
             } catch (java.lang.reflect.InvocationTargetException error) {
                 error.getCause().printStackTrace();
-                System.out.println("=" + name + " " + error.getCause());
+                Driver.say("=" + name + " " + error.getCause());
             }
         }
-        Runtime.getRuntime().halt(0);
     }
 
     static <C extends ClientConfig> C configured(C client) {
-        client.setNamesrvAddr(nameServer);
-        client.setMqClientApiTimeout(30_000);
         client.setInstanceName("shared");
         client.setPollNameServerInterval(1000);
         client.setHeartbeatBrokerInterval(1000);  // a lite pull consumer sends none at its start
-        return client;
+        return Clients.patient(client);
     }
 
     /** Sends the bodies "from" to "to - 1", each with its number as the property n. The topic has one queue. */
@@ -59,7 +55,7 @@ public class Consumption {
     }
 
     static DefaultMQPushConsumer push(String group, String topic) throws Exception {
-        DefaultMQPushConsumer consumer = configured(new DefaultMQPushConsumer(group));
+        DefaultMQPushConsumer consumer = configured(Clients.pushConsumer(group));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setConsumeThreadMin(1);
         consumer.setConsumeThreadMax(1);
@@ -93,8 +89,7 @@ public class Consumption {
     }
 
     static DefaultLitePullConsumer lite(String group, RPCHook hook) {
-        DefaultLitePullConsumer consumer = configured(new DefaultLitePullConsumer(group, hook));
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        DefaultLitePullConsumer consumer = configured(Clients.litePullConsumer(group, hook));
         consumer.setAutoCommit(false);
         return consumer;
     }
@@ -302,10 +297,10 @@ public class Consumption {
     }
 
     static Object requestInNamespace() throws Exception {
-        DefaultMQProducer asker = configured(new DefaultMQProducer("asker"));
+        DefaultMQProducer asker = configured(Clients.producer("asker"));
         asker.setNamespace("ns");
         asker.start();
-        DefaultMQPushConsumer consumer = configured(new DefaultMQPushConsumer("asked"));
+        DefaultMQPushConsumer consumer = configured(Clients.pushConsumer("asked"));
         consumer.setNamespace("ns");
         consumer.subscribe("asked", "*");
         start(consumer, replyingWith(asker));
@@ -313,7 +308,7 @@ public class Consumption {
     }
 
     static Object namespaceV2() throws Exception {
-        DefaultMQProducer sender = configured(new DefaultMQProducer("v2"));
+        DefaultMQProducer sender = configured(Clients.producer("v2"));
         sender.setInstanceName("v2");
         sender.setNamespaceV2("other");
         sender.start();
@@ -323,11 +318,11 @@ public class Consumption {
 
     /** Python has sent "python" to the topic ns%traced, with the key k-python and a trace. Each message fails once here. */
     static Object namespaceAndTrace() throws Exception {
-        DefaultMQProducer sender = configured(new DefaultMQProducer("java_sender", true, null));
+        DefaultMQProducer sender = configured(Clients.tracedProducer("java_sender"));
         sender.setNamespace("ns");
         sender.start();
         sender.send(new Message("traced", "tag", "k-java", "java".getBytes()));
-        DefaultMQPushConsumer consumer = configured(new DefaultMQPushConsumer("java_taker", true, null));
+        DefaultMQPushConsumer consumer = configured(Clients.tracedPushConsumer("java_taker"));
         consumer.setNamespace("ns");
         consumer.subscribe("traced", "*");
         Set<String> topics = new ConcurrentSkipListSet<>();

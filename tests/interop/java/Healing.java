@@ -1,4 +1,4 @@
-import java.io.*;
+// Since 5
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.locks.*;
@@ -10,29 +10,22 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.*;
 
 /** The load of `interop.healing`. Each line of output is an event for `healing_judge`. Each line of input is a command. */
-public class Healing {
+class Healing implements Subject {
     static final int KEYS = 8;
     static final ReentrantReadWriteLock sending = new ReentrantReadWriteLock(true);
     static final Map<String, LocalTransactionState> outcomes = new ConcurrentHashMap<>();
     static final Set<Integer> busyQueues = ConcurrentHashMap.newKeySet();
-    static String nameServer;
     static int pollMs;
 
     interface Send { SendResult send(Message message, int number) throws Exception; }
 
-    public static void main(String[] arguments) throws Exception {
-        nameServer = arguments[0];
-        pollMs = Integer.parseInt(arguments[1]);
-        DefaultMQProducer first = configured(new DefaultMQProducer("first")); // it loads the classes, which takes longer than a timeout
-        first.setMqClientApiTimeout(60_000);
-        first.start();
-        first.fetchPublishMessageQueues("work");
-        first.shutdown();
+    public void run(String[] arguments) throws Exception {
+        pollMs = Integer.parseInt(arguments[0]);
+        Clients.warmUp(configured(Clients.producer("first")), "work");
         Deque<DefaultMQPushConsumer> members = new ArrayDeque<>();
         for (String group : List.of("push", "orderly", "pop", "push", "orderly")) members.add(consumer(group));
         produce();
-        BufferedReader commands = new BufferedReader(new InputStreamReader(System.in));
-        for (String command; (command = commands.readLine()) != null; say("done", command)) {
+        for (String command; (command = Driver.read()) != null; say("done", command)) {
             if (command.equals("pause")) sending.writeLock().lock();
             else if (command.equals("resume")) sending.writeLock().unlock();
             else {
@@ -40,18 +33,16 @@ public class Healing {
                 members.add(consumer(members.poll().getConsumerGroup()));
             }
         }
-        Runtime.getRuntime().halt(0);
     }
 
     static <C extends ClientConfig> C configured(C client) {
-        client.setNamesrvAddr(nameServer);
         client.setPollNameServerInterval(pollMs);
         client.setHeartbeatBrokerInterval(pollMs);
         return client;
     }
 
     static void produce() throws Exception {
-        TransactionMQProducer producer = configured(new TransactionMQProducer("healing"));
+        TransactionMQProducer producer = configured(Clients.transactionProducer("healing"));
         producer.setTransactionListener(new TransactionListener() {
             public LocalTransactionState executeLocalTransaction(Message message, Object number) {
                 boolean commits = (int) number % 3 != 0;
@@ -116,7 +107,7 @@ public class Healing {
 
     /** Handlers take time, so that a fault finds messages that are fetched and not handled. Some messages fail once. */
     static DefaultMQPushConsumer consumer(String group) throws Exception {
-        DefaultMQPushConsumer consumer = configured(new DefaultMQPushConsumer(group));
+        DefaultMQPushConsumer consumer = configured(Clients.pushConsumer(group));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAwaitTerminationMillisWhenShutdown(5000);
         consumer.setClientRebalance(!group.equals("pop"));
@@ -146,6 +137,6 @@ public class Healing {
     }
 
     static synchronized void say(String event, String key, Object... detail) {
-        System.out.println(System.currentTimeMillis() + " " + event + " " + key + " " + (detail.length > 0 ? detail[0] : ""));
+        Driver.say(System.currentTimeMillis() + " " + event + " " + key + " " + (detail.length > 0 ? detail[0] : ""));
     }
 }

@@ -2,8 +2,6 @@
 import com.alibaba.fastjson2.JSON;
 import com.google.common.hash.Hashing;
 import io.netty.channel.ChannelHandlerContext;
-import java.io.ByteArrayOutputStream;
-import java.io.PrintStream;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -27,37 +25,26 @@ import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 import org.apache.rocketmq.remoting.protocol.header.AckMessageRequestHeader;
 import org.apache.rocketmq.remoting.protocol.header.ChangeInvisibleTimeRequestHeader;
 import org.apache.rocketmq.remoting.protocol.header.PopLiteMessageRequestHeader;
-import org.apache.rocketmq.tools.command.MQAdminStartup;
 
 /** Lite topics through the calls that Apache's proxy uses, and through mqadmin. It prints what it saw as one JSON line. */
-public class Lite extends MQAdminStartup {
+class Lite implements Subject {
     static final long TIMEOUT = 30_000;
     static final Map<String, Object> seen = new LinkedHashMap<>();
     static final CompletableFuture<Object> notice = new CompletableFuture<>();
-    static final DefaultMQProducer producer = new DefaultMQProducer("lite_sender");
-    static String nameServer, broker;
+    static final DefaultMQProducer producer = Clients.patientProducer("lite_sender");
+    static String broker;
     static MQClientAPIExt api;
 
-    public static void main(String[] arguments) {
-        nameServer = arguments[0];
-        broker = arguments[1];
-        try {
-            start();
-            consume();
-            administer();
-            takeOver();
-        } catch (Throwable error) {
-            error.printStackTrace();
-            Runtime.getRuntime().halt(1);
-        }
-        System.out.println(JSON.toJSONString(seen));
-        Runtime.getRuntime().halt(0);
+    public void run(String[] arguments) throws Exception {
+        broker = arguments[0];
+        start();
+        consume();
+        administer();
+        takeOver();
+        Driver.say(JSON.toJSONString(seen));
     }
 
     static void start() throws Exception {
-        producer.setNamesrvAddr(nameServer);
-        producer.setMqClientApiTimeout(30_000);
-        producer.setSendMsgTimeout((int) TIMEOUT);
         producer.start();
         api = new MQClientAPIExt(new ClientConfig(), new NettyClientConfig(), new ClientRemotingProcessor(null) {
             public RemotingCommand processRequest(ChannelHandlerContext context, RemotingCommand request) {
@@ -158,14 +145,6 @@ public class Lite extends MQAdminStartup {
     }
 
     static void mqadmin(String... words) throws Exception {
-        PrintStream out = System.out, err = System.err;
-        ByteArrayOutputStream bytes = new ByteArrayOutputStream();
-        System.setOut(new PrintStream(bytes, true));
-        System.setErr(System.out);
-        SUB_COMMANDS.clear();
-        main0(words, null);
-        System.setOut(out);
-        System.setErr(err);
-        seen.put(words[0], bytes.toString());
+        seen.put(words[0], Mqadmin.output(words));
     }
 }

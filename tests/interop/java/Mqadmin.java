@@ -1,9 +1,6 @@
+// Since 5
 import com.alibaba.fastjson2.JSON;
-import com.alibaba.fastjson2.JSONArray;
-import com.alibaba.fastjson2.JSONObject;
-import java.io.BufferedReader;
 import java.io.ByteArrayOutputStream;
-import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
@@ -14,14 +11,10 @@ import org.apache.rocketmq.tools.command.MQAdminStartup;
 /**
  * Many mqadmin commands in one JVM: each line of input is a JSON array of arguments, each line of output what the command printed.
  */
-public class Mqadmin extends MQAdminStartup {
-    public static void main(String[] args) {
-        try {
-            serve();
-        } catch (Exception error) {
-            error.printStackTrace();
-            System.exit(1);
-        }
+class Mqadmin extends MQAdminStartup implements Subject {
+    public void run(String[] arguments) throws Exception {
+        hurryShutdowns(Thread.currentThread());
+        Driver.serve(line -> output(JSON.parseArray(line).toArray(new String[0])));
     }
 
     /** A client that shuts down waits for a thread that sleeps up to 3 s. This wakes that thread. */
@@ -38,30 +31,20 @@ public class Mqadmin extends MQAdminStartup {
         }, 30, 30);
     }
 
-    private static void serve() throws Exception {
-        PrintStream real = System.out;
-        BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        hurryShutdowns(Thread.currentThread());
-        real.println("{\"ready\":true}");
-        String line;
-        while ((line = in.readLine()) != null) {
-            JSONArray words = JSON.parseArray(line);
-            ByteArrayOutputStream bytes = new ByteArrayOutputStream();
-            PrintStream out = new PrintStream(bytes, true, "UTF-8");
-            System.setOut(out);
-            System.setErr(out);
-            JSONObject answer = new JSONObject();
-            try {
-                SUB_COMMANDS.clear(); // main0 adds its commands each time, and a used one may not be used again
-                MQAdminStartup.main0(words.toArray(new String[0]), null);
-            } catch (Throwable error) {
-                error.printStackTrace(out);
-            }
-            out.flush();
-            answer.put("ok", bytes.toString("UTF-8"));
-            real.println(answer.toJSONString());
-            real.flush();
+    /** Runs one command, and returns what it printed. */
+    static String output(String[] words) {
+        PrintStream out = System.out, err = System.err;
+        ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+        System.setOut(new PrintStream(bytes, true, StandardCharsets.UTF_8));
+        System.setErr(System.out);
+        try {
+            SUB_COMMANDS.clear(); // main0 adds its commands each time, and a used one may not be used again
+            main0(words, null);
+        } catch (Throwable error) {
+            error.printStackTrace();
         }
-        System.exit(0);
+        System.setOut(out);
+        System.setErr(err);
+        return bytes.toString(StandardCharsets.UTF_8);
     }
 }

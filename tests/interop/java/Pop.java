@@ -1,3 +1,4 @@
+// Since 5
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.stream.Collectors;
@@ -12,36 +13,25 @@ import org.apache.rocketmq.remoting.protocol.header.*;
 import org.apache.rocketmq.remoting.protocol.route.BrokerData;
 
 /** Pop consumption with the official client. The topics exist. It prints one line "case: result" for each case. */
-public class Pop {
+class Pop implements Subject {
     static final String GROUP = "java_pop";
     static final long WAIT = 30_000;
     static DefaultMQProducer producer;
     static MQClientAPIImpl api;
     static String broker, address;
 
-    public static void main(String[] arguments) throws Exception {
-        int code = 1;
-        try {
-            producer = new DefaultMQProducer("java_pop_producer");
-            producer.setNamesrvAddr(arguments[0]);
-            producer.setMqClientApiTimeout(30_000);
-            producer.setSendMsgTimeout((int) WAIT);
-            producer.start();
-            api = producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl();
-            BrokerData data = api.getTopicRouteInfoFromNameServer("Plain", WAIT).getBrokerDatas().get(0);
-            broker = data.getBrokerName();
-            address = data.selectBrokerAddr();
-            plain();
-            orderly();
-            filtered();
-            priorities();
-            pushed(arguments[0]);
-            code = 0;
-        } catch (Throwable error) {
-            error.printStackTrace();
-        }
-        System.out.flush();
-        Runtime.getRuntime().halt(code);
+    public void run(String[] arguments) throws Exception {
+        producer = Clients.patientProducer("java_pop_producer");
+        producer.start();
+        api = producer.getDefaultMQProducerImpl().getMqClientFactory().getMQClientAPIImpl();
+        BrokerData data = api.getTopicRouteInfoFromNameServer("Plain", WAIT).getBrokerDatas().get(0);
+        broker = data.getBrokerName();
+        address = data.selectBrokerAddr();
+        plain();
+        orderly();
+        filtered();
+        priorities();
+        pushed();
     }
 
     static void plain() throws Exception {
@@ -100,12 +90,11 @@ public class Pop {
         say("by priority", shown(pop(request("Urgent"), 3)));
     }
 
-    static void pushed(String nameServer) throws Exception {
+    static void pushed() throws Exception {
         api.setMessageRequestMode(address, "Pushed", "java_pop_push", MessageRequestMode.POP, 0, WAIT);
         send("Pushed", "a", "b");
         BlockingQueue<MessageExt> seen = new LinkedBlockingQueue<>();
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("java_pop_push");
-        consumer.setNamesrvAddr(nameServer);
+        DefaultMQPushConsumer consumer = Clients.pushConsumer("java_pop_push");
         consumer.setClientRebalance(false);
         consumer.subscribe("Pushed", "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -201,5 +190,5 @@ public class Pop {
         return messages.stream().map(one -> new String(one.getBody()) + "/" + one.getReconsumeTimes()).collect(Collectors.joining(" "));
     }
 
-    static void say(String name, Object result) { System.out.println("> " + name + ": " + result); }
+    static void say(String name, Object result) { Driver.say("> " + name + ": " + result); }
 }

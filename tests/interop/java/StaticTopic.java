@@ -1,3 +1,4 @@
+// Since 5
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentSkipListMap;
@@ -14,40 +15,28 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 
 /** Sends to each queue of topic Static, waits for a line of input, sends again, and consumes all. Prints lines "name=value". */
-public class StaticTopic {
-    static DefaultMQProducer producer = new DefaultMQProducer("java_static");
+class StaticTopic implements Subject {
+    static DefaultMQProducer producer = Clients.patientProducer("java_static");
 
-    public static void main(String[] arguments) {
-        try {
-            run(arguments[0], Integer.parseInt(arguments[1]));
-        } catch (Exception error) {
-            error.printStackTrace();
-        }
-        Runtime.getRuntime().halt(0);
-    }
-
-    static void run(String nameServer, int count) throws Exception {
-        producer.setNamesrvAddr(nameServer);
-        producer.setMqClientApiTimeout(30_000);
-        producer.setSendMsgTimeout(30_000);
+    public void run(String[] arguments) throws Exception {
+        int count = Integer.parseInt(arguments[0]);
         producer.setPollNameServerInterval(600_000);
         producer.start();
         send("before");
-        System.out.println("waits=true");
-        System.in.read();
+        Driver.say("waits=true");
+        Driver.read();
         try {
             send("stale");
         } catch (MQBrokerException error) {
-            System.out.println("stale=" + error.getResponseCode());
+            Driver.say("stale=" + error.getResponseCode());
         }
         producer.getDefaultMQProducerImpl().getMqClientFactory().updateTopicRouteInfoFromNameServer("Static");
         send("after");
         MessageQueue queue = producer.fetchPublishMessageQueues("Static").get(0);
-        System.out.println("ends=" + minOffset(queue) + " " + producer.maxOffset(queue));
+        Driver.say("ends=" + minOffset(queue) + " " + producer.maxOffset(queue));
 
         Map<String, String> got = new ConcurrentSkipListMap<>();
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("java_static");
-        consumer.setNamesrvAddr(nameServer);
+        DefaultMQPushConsumer consumer = Clients.pushConsumer("java_static");
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe("Static", "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -56,7 +45,7 @@ public class StaticTopic {
         });
         consumer.start();
         for (int turn = 0; got.size() < count && turn < 1800; turn++) Thread.sleep(50);
-        new TreeMap<>(got).forEach((place, body) -> System.out.println("got " + place + "=" + body));
+        new TreeMap<>(got).forEach((place, body) -> Driver.say("got " + place + "=" + body));
     }
 
     /** Apache's broker can forward a request only some seconds after its start. */
@@ -74,7 +63,7 @@ public class StaticTopic {
     static void send(String body) throws Exception {
         for (MessageQueue queue : producer.fetchPublishMessageQueues("Static")) {
             SendResult sent = producer.send(new Message("Static", body.getBytes()), queue);
-            System.out.println("sent " + sent.getMessageQueue().getQueueId() + "@" + sent.getQueueOffset() + "=" + body);
+            Driver.say("sent " + sent.getMessageQueue().getQueueId() + "@" + sent.getQueueOffset() + "=" + body);
         }
     }
 }

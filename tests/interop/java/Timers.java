@@ -1,3 +1,4 @@
+// Since 5
 import java.util.Map;
 import java.util.TreeMap;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
@@ -10,8 +11,8 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 
 /** Sends timer messages to queue 0 of topic Timers, recalls one, and prints what it sees as lines "name=value". */
-public class Timers {
-    static DefaultMQProducer producer = new DefaultMQProducer("java_timers");
+class Timers implements Subject {
+    static DefaultMQProducer producer = Clients.patientProducer("java_timers");
     static MessageQueue queue = new MessageQueue("Timers", "broker-a", 0);
     static Map<String, Long> due = new TreeMap<>();
 
@@ -19,27 +20,14 @@ public class Timers {
         void run() throws Exception;
     }
 
-    public static void main(String[] arguments) {
-        try {
-            run(arguments[0]);
-        } catch (Exception error) {
-            error.printStackTrace();
-        }
-        Runtime.getRuntime().halt(0);
-    }
-
-    static void run(String nameServer) throws Exception {
-        producer.setNamesrvAddr(nameServer);
-        producer.setMqClientApiTimeout(30_000);
-        producer.setSendMsgTimeout(30_000);
+    public void run(String[] arguments) throws Exception {
         producer.start();
-        DefaultMQPullConsumer consumer = new DefaultMQPullConsumer("java_timers");
-        consumer.setNamesrvAddr(nameServer);
+        DefaultMQPullConsumer consumer = Clients.pullConsumer("java_timers");
         consumer.start();
 
-        System.out.println("past has a handle=" + (send("past", "TIMER_DELIVER_MS", 17, 0).getRecallHandle() != null));
+        Driver.say("past has a handle=" + (send("past", "TIMER_DELIVER_MS", 17, 0).getRecallHandle() != null));
         SendResult recalled = send("recalled", "TIMER_DELAY_SEC", 5, 5000);
-        System.out.println("recall names it=" + producer.recallMessage("Timers", recalled.getRecallHandle()).equals(recalled.getMsgId()));
+        Driver.say("recall names it=" + producer.recallMessage("Timers", recalled.getRecallHandle()).equals(recalled.getMsgId()));
         SendResult first = send("ms", "TIMER_DELAY_MS", 1500, 1500);
         send("at", "TIMER_DELIVER_MS", System.currentTimeMillis() + 3300, 3200);
         send("sec", "TIMER_DELAY_SEC", 7, 7000);
@@ -52,7 +40,7 @@ public class Timers {
             for (MessageExt message : pulled.getMsgFoundList() == null ? new MessageExt[0] : pulled.getMsgFoundList().toArray(new MessageExt[0])) {
                 String body = new String(message.getBody());
                 boolean early = message.getStoreTimestamp() < due.get(body);
-                System.out.println(body + "=" + (early ? "early" : "due") + " " + message.getTags() + " " + (message.getProperty("TIMER_OUT_MS") != null));
+                Driver.say(body + "=" + (early ? "early" : "due") + " " + message.getTags() + " " + (message.getProperty("TIMER_OUT_MS") != null));
                 last |= body.equals("sec");
             }
         }
@@ -74,7 +62,7 @@ public class Timers {
         try {
             call.run();
         } catch (MQBrokerException error) {
-            System.out.println(name + "=" + error.getResponseCode());
+            Driver.say(name + "=" + error.getResponseCode());
         }
     }
 }

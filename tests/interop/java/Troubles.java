@@ -12,14 +12,12 @@ import org.apache.rocketmq.common.message.MessageQueue;
  * Push consumers with the troubles that `trmq group show` must name: Troubles NAMESRV GROUP[:FILTER]...
  * Each argument starts one member. It reads the topic of its group's name, and that name says how it behaves. It ends with its input.
  */
-public class Troubles {
-    public static void main(String[] arguments) throws Exception {
-        for (int number = 1; number < arguments.length; number++) {
-            String[] words = arguments[number].split(":");
+class Troubles implements Subject {
+    public void run(String[] arguments) throws Exception {
+        for (int number = 1; number <= arguments.length; number++) {
+            String[] words = arguments[number - 1].split(":");
             String group = words[0];
-            DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
-            consumer.setNamesrvAddr(arguments[0]);
-            consumer.setMqClientApiTimeout(30_000);
+            DefaultMQPushConsumer consumer = Clients.patient(Clients.pushConsumer(group));
             consumer.setInstanceName(group + "-" + ProcessHandle.current().pid() + "-" + number);
             consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
             consumer.subscribe(group, words.length > 1 ? words[1] : "*");
@@ -35,9 +33,8 @@ public class Troubles {
             }
             consumer.start();
         }
-        System.out.println("ready");
-        System.in.read();
-        Runtime.getRuntime().halt(0);
+        Driver.say("ready");
+        Driver.read();
     }
 
     static ConsumeConcurrentlyStatus handle(String group, MessageExt message) {

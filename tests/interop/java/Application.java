@@ -9,15 +9,12 @@ import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
-import org.apache.rocketmq.remoting.netty.NettyClientConfig;
-import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
-import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /**
  * An application with the client's default settings, for Java 4.9 and 5. `interop/applications.py` describes it, and judges its lines.
- * Arguments: NAMESRV NAME. It ends with its standard input; a line there ends only the sends.
+ * Argument: NAME. It ends with its standard input; a line there ends only the sends.
  */
-public class Application {
+class Application implements Subject {
     static final long PAUSE_MS = 20;
     static volatile boolean sends = true;
 
@@ -25,19 +22,10 @@ public class Application {
         SendResult run(long number) throws Exception;
     }
 
-    /** A JVM's first request may take longer than the default timeout of a client's start. So a patient client makes it. */
-    static void warmUp(String nameServer) throws Exception {
-        int getClusterInfo = 106;  // the package of RequestCode differs between the releases
-        NettyRemotingClient client = new NettyRemotingClient(new NettyClientConfig());
-        client.start();
-        client.invokeSync(nameServer.split(";")[0], RemotingCommand.createRequestCommand(getClusterInfo, null), 30_000);
-        client.shutdown();
-    }
-
-    public static void main(String[] arguments) throws Exception {
-        warmUp(arguments[0]);
-        String nameServer = arguments[0], plain = arguments[1] + "-plain", ordered = arguments[1] + "-ordered";
-        DefaultMQPushConsumer push = consumer(nameServer, plain), orderly = consumer(nameServer, ordered);
+    public void run(String[] arguments) throws Exception {
+        Clients.warmUp(30_000);
+        String plain = arguments[0] + "-plain", ordered = arguments[0] + "-ordered";
+        DefaultMQPushConsumer push = consumer(plain), orderly = consumer(ordered);
         push.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             messages.forEach(Application::received);
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
@@ -48,19 +36,16 @@ public class Application {
         });
         push.start();
         orderly.start();
-        DefaultMQProducer producer = new DefaultMQProducer(arguments[1]);
-        producer.setNamesrvAddr(nameServer);
+        DefaultMQProducer producer = Clients.producer(arguments[0]);
         producer.start();
         keepSending(number -> send("sync", number, n -> producer.send(message(ordered, "sync", n))));
         keepSending(number -> send("selector", number, n -> producer.send(message(plain, "selector", n), (queues, m, key) -> queues.get(0), n)));
         keepSending(number -> sendAsync(producer, plain, number));
-        while (System.in.read() >= 0) sends = false;
-        Runtime.getRuntime().halt(0);
+        while (Driver.read() != null) sends = false;
     }
 
-    static DefaultMQPushConsumer consumer(String nameServer, String topic) throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(topic);
-        consumer.setNamesrvAddr(nameServer);
+    static DefaultMQPushConsumer consumer(String topic) throws Exception {
+        DefaultMQPushConsumer consumer = Clients.pushConsumer(topic);
         consumer.subscribe(topic, "paid");
         return consumer;
     }
@@ -109,10 +94,10 @@ public class Application {
     static void sent(String way, long number, long began, SendResult result, Throwable error) {
         String outcome = error != null ? "failed " + error + " <- " + error.getCause()
             : result.getSendStatus() == SendStatus.SEND_OK ? "ok " + result.getOffsetMsgId() : "failed " + result.getSendStatus();
-        System.out.println("sent " + way + "-" + number + " " + System.currentTimeMillis() + " " + began + " " + outcome.replace('\n', ' '));
+        Driver.say("sent " + way + "-" + number + " " + System.currentTimeMillis() + " " + began + " " + outcome.replace('\n', ' '));
     }
 
     static void received(Message message) {
-        System.out.println("received " + message.getKeys() + " " + System.currentTimeMillis());
+        Driver.say("received " + message.getKeys() + " " + System.currentTimeMillis());
     }
 }

@@ -1,17 +1,31 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.io.*;
+import java.io.Closeable;
 import java.time.Duration;
-import java.util.*;
-import java.util.concurrent.*;
-import org.apache.rocketmq.client.apis.*;
-import org.apache.rocketmq.client.apis.consumer.*;
-import org.apache.rocketmq.client.apis.message.*;
-import org.apache.rocketmq.client.apis.producer.*;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import org.apache.rocketmq.client.apis.ClientException;
+import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
+import org.apache.rocketmq.client.apis.consumer.FilterExpression;
+import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
+import org.apache.rocketmq.client.apis.consumer.MessageListener;
+import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
+import org.apache.rocketmq.client.apis.message.MessageBuilder;
+import org.apache.rocketmq.client.apis.message.MessageView;
+import org.apache.rocketmq.client.apis.producer.Producer;
+import org.apache.rocketmq.client.apis.producer.SendReceipt;
+import org.apache.rocketmq.client.apis.producer.Transaction;
+import org.apache.rocketmq.client.apis.producer.TransactionResolution;
 import org.apache.rocketmq.shaded.com.google.gson.Gson;
 
-/** The official gRPC client for Java. drivers.py describes the commands. */
-public class GrpcDriver {
+/** The commands of drivers.py that each release of the client has. `Release` adds the others. */
+class Commands implements Subject {
     static class Command {
         int call, count, seconds;
         String verb, client, kind, endpoint, user, password, topic, group, filter, lite, body, tag, order, transaction, handle;
@@ -23,30 +37,32 @@ public class GrpcDriver {
     }
 
     static final Gson JSON = new Gson();
-    static final ClientServiceProvider PROVIDER = ClientServiceProvider.loadService();
     static final Map<String, Closeable> clients = new ConcurrentHashMap<>();
     static final Map<String, MessageView> received = new ConcurrentHashMap<>();
 
-    public static void main(String[] arguments) throws IOException {
+    public void run(String[] arguments) throws Exception {
         ExecutorService threads = Executors.newCachedThreadPool();
-        new BufferedReader(new InputStreamReader(System.in, UTF_8)).lines().forEach(line -> threads.execute(() -> {
+        for (String line; (line = Driver.read()) != null; ) {
             Command c = JSON.fromJson(line, Command.class);
-            try {
-                say(Map.of("call", c.call, "ok", run(c)));
-            } catch (Throwable error) {
-                String text = "";
-                for (Throwable cause = error; cause != null; cause = cause.getCause()) text += cause + "; ";
-                say(Map.of("call", c.call, "error", text));
-            }
-        }));
-        Runtime.getRuntime().halt(0);
+            threads.execute(() -> answer(c));
+        }
+    }
+
+    static void answer(Command c) {
+        try {
+            say(Map.of("call", c.call, "ok", execute(c)));
+        } catch (Throwable error) {
+            String text = "";
+            for (Throwable cause = error; cause != null; cause = cause.getCause()) text += cause + "; ";
+            say(Map.of("call", c.call, "error", text));
+        }
     }
 
     static void say(Object line) {
-        System.out.println(JSON.toJson(line));
+        Driver.say(JSON.toJson(line));
     }
 
-    static Object run(Command c) throws Exception {
+    static Object execute(Command c) throws Exception {
         Closeable client = clients.get(c.client);
         Duration invisible = Duration.ofSeconds(c.seconds);
         switch (c.verb) {
@@ -56,12 +72,10 @@ public class GrpcDriver {
             case "send":
                 return send((Producer) client, c);
             case "recall":
-                return ((Producer) client).recallMessage(c.topic, c.handle).getMessageId().toString();
+                return Release.recall((Producer) client, c);
             case "receive":
                 List<Object> views = new ArrayList<>();
-                for (MessageView m : client instanceof LiteSimpleConsumer
-                        ? ((LiteSimpleConsumer) client).receive(c.count, invisible)
-                        : ((SimpleConsumer) client).receive(c.count, invisible)) {
+                for (MessageView m : Release.receive(client, c.count, invisible)) {
                     String handle = UUID.randomUUID().toString();
                     received.put(handle, m);
                     Map<String, Object> view = view(m);
@@ -70,8 +84,7 @@ public class GrpcDriver {
                 }
                 return views;
             case "ack":
-                if (client instanceof LiteSimpleConsumer) ((LiteSimpleConsumer) client).ack(received.get(c.handle));
-                else ((SimpleConsumer) client).ack(received.get(c.handle));
+                Release.ack(client, received.get(c.handle));
                 return true;
             case "hide":
                 ((SimpleConsumer) client).changeInvisibleDuration(received.get(c.handle), invisible);
@@ -85,10 +98,8 @@ public class GrpcDriver {
     }
 
     static Closeable open(Command c) throws ClientException {
-        ClientConfigurationBuilder builder = ClientConfiguration.newBuilder().setEndpoints(c.endpoint);
-        if (c.user != null) builder.setCredentialProvider(new StaticSessionCredentialsProvider(c.user, c.password));
-        ClientConfiguration config = builder.build();
-        var filters = Map.of(c.topic, new FilterExpression(c.filter, c.sql ? FilterExpressionType.SQL92 : FilterExpressionType.TAG));
+        Clients at = Clients.of(c.endpoint, c.user, c.password);
+        FilterExpression filter = new FilterExpression(c.filter, c.sql ? FilterExpressionType.SQL92 : FilterExpressionType.TAG);
         Map<String, Integer> calls = new ConcurrentHashMap<>();
         MessageListener listener = m -> {
             say(Map.of("client", c.client, "message", view(m)));
@@ -102,39 +113,26 @@ public class GrpcDriver {
         };
         switch (c.kind) {
             case "producer":
-                return PROVIDER.newProducerBuilder().setClientConfiguration(config).setTopics(c.topic).setTransactionChecker(m -> {
+                return at.producer().setTopics(c.topic).setTransactionChecker(m -> {
                     say(Map.of("client", c.client, "message", view(m)));
                     return "commit".equals(m.getProperties().get("check")) ? TransactionResolution.COMMIT : TransactionResolution.ROLLBACK;
                 }).build();
             case "simple":
-                return PROVIDER.newSimpleConsumerBuilder().setClientConfiguration(config).setConsumerGroup(c.group)
-                    .setSubscriptionExpressions(filters).setAwaitDuration(Duration.ofSeconds(c.seconds)).build();
+                return at.simpleConsumer(c.group, c.topic, filter).setAwaitDuration(Duration.ofSeconds(c.seconds)).build();
             case "push":
-                return PROVIDER.newPushConsumerBuilder().setClientConfiguration(config).setConsumerGroup(c.group)
-                    .setSubscriptionExpressions(filters).setMessageListener(listener).build();
-            case "lite_simple":
-                LiteSimpleConsumer simple = PROVIDER.newLiteSimpleConsumerBuilder().setClientConfiguration(config)
-                    .setConsumerGroup(c.group).bindTopic(c.topic).setAwaitDuration(Duration.ofSeconds(c.seconds)).build();
-                simple.subscribeLite(c.lite);
-                return simple;
-            case "lite_push":
-                LitePushConsumer push = PROVIDER.newLitePushConsumerBuilder().setClientConfiguration(config)
-                    .setConsumerGroup(c.group).bindTopic(c.topic).setMessageListener(listener).build();
-                push.subscribeLite(c.lite);
-                return push;
+                return at.pushConsumer(c.group, c.topic, filter).setMessageListener(listener).build();
             default:
-                throw new IllegalArgumentException(c.kind);
+                return Release.open(at.config, c, listener);
         }
     }
 
     static Object send(Producer producer, Command c) throws Exception {
-        MessageBuilder m = PROVIDER.newMessageBuilder().setTopic(c.topic).setBody(c.body.getBytes(UTF_8)).setKeys(c.keys);
+        MessageBuilder m = Clients.message(c.topic, c.body.getBytes(UTF_8)).setKeys(c.keys);
         c.properties.forEach(m::addProperty);
         if (c.tag != null) m.setTag(c.tag);
         if (c.order != null) m.setMessageGroup(c.order);
         if (c.due != null) m.setDeliveryTimestamp(c.due);
-        if (c.priority != null) m.setPriority(c.priority);
-        if (c.lite != null) m.setLiteTopic(c.lite);
+        Release.addFields(m, c);
         SendReceipt receipt;
         if (c.transaction == null) {
             receipt = c.future ? producer.sendAsync(m.build()).get() : producer.send(m.build());
@@ -144,7 +142,7 @@ public class GrpcDriver {
             if (c.transaction.equals("commit")) transaction.commit();
             if (c.transaction.equals("rollback")) transaction.rollback();
         }
-        return Map.of("id", receipt.getMessageId().toString(), "handle", receipt.getRecallHandle());
+        return Release.view(receipt);
     }
 
     static Map<String, Object> view(MessageView m) {
@@ -154,8 +152,7 @@ public class GrpcDriver {
         m.getTag().ifPresent(value -> view.put("tag", value));
         m.getMessageGroup().ifPresent(value -> view.put("order", value));
         m.getDeliveryTimestamp().ifPresent(value -> view.put("due", value));
-        m.getPriority().ifPresent(value -> view.put("priority", value));
-        m.getLiteTopic().ifPresent(value -> view.put("lite", value));
+        view.putAll(Release.view(m));
         return view;
     }
 }

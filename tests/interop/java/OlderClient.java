@@ -1,5 +1,5 @@
-import com.alibaba.fastjson.JSON;
-import com.alibaba.fastjson.JSONObject;
+import com.alibaba.fastjson2.JSON;
+import com.alibaba.fastjson2.JSONObject;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -21,35 +21,26 @@ import org.apache.rocketmq.client.producer.TransactionMQProducer;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
-import org.apache.rocketmq.common.protocol.heartbeat.MessageModel;
 
 /** The official Java client 4.9 against a running name server. It prints what it saw as one JSON line; test_older_clients.py judges it. */
-public class OlderClient {
+class OlderClient implements Subject {
     static final Map<String, List<String>> seen = new ConcurrentHashMap<>();
-    static String nameServer;
 
-    public static void main(String[] arguments) {
-        nameServer = arguments[0];
-        try {
-            send();
-            sendInTransactions();
-            push("push", "push", "All", "sync-7");
-            push("orderly", "orderly", "Ordered", "1-3");
-            push("delayed", "delayed", "Delayed", "");
-            push("committed", "committed", "Transactions", "");
-            push("broadcast", "first", "All", "");
-            push("broadcast", "second", "All", "");
-            JSONObject expected = JSON.parseObject(arguments[2]);
-            long end = System.currentTimeMillis() + 90_000;
-            pull(expected.getIntValue("pull"), end);
-            for (String name : expected.keySet())
-                while (list(name).size() < expected.getIntValue(name) && System.currentTimeMillis() < end) Thread.sleep(20);
-            System.out.println(JSON.toJSONString(seen));
-        } catch (Throwable error) {
-            error.printStackTrace();
-            Runtime.getRuntime().halt(1);
-        }
-        Runtime.getRuntime().halt(0);
+    public void run(String[] arguments) throws Exception {
+        send();
+        sendInTransactions();
+        push("push", "push", "All", "sync-7");
+        push("orderly", "orderly", "Ordered", "1-3");
+        push("delayed", "delayed", "Delayed", "");
+        push("committed", "committed", "Transactions", "");
+        push("broadcast", "first", "All", "");
+        push("broadcast", "second", "All", "");
+        JSONObject expected = JSON.parseObject(arguments[1]);
+        long end = System.currentTimeMillis() + 90_000;
+        pull(expected.getIntValue("pull"), end);
+        for (String name : expected.keySet())
+            while (list(name).size() < expected.getIntValue(name) && System.currentTimeMillis() < end) Thread.sleep(20);
+        Driver.say(JSON.toJSONString(seen));
     }
 
     static List<String> list(String name) {
@@ -65,16 +56,15 @@ public class OlderClient {
     }
 
     static void start(DefaultMQProducer producer) throws Exception {
-        producer.setNamesrvAddr(nameServer);
         producer.setSendMsgTimeout(30_000);
         producer.setHeartbeatBrokerInterval(1000);
         producer.start();
     }
 
     static void send() throws Exception {
-        DefaultMQProducer producer = new DefaultMQProducer("sender");
+        DefaultMQProducer producer = Clients.producer("sender");
         start(producer);
-        producer.createTopic("TBW102", "Made", 2);
+        Release.createTopic(producer, "Made", 2);
         list("topics").add(producer.fetchPublishMessageQueues("Made").get(0).getTopic());
         List<Message> batch = new ArrayList<>();
         for (int i = 0; i < 10; i++) {
@@ -104,7 +94,7 @@ public class OlderClient {
     }
 
     static void sendInTransactions() throws Exception {
-        TransactionMQProducer producer = new TransactionMQProducer("transactions");
+        TransactionMQProducer producer = Clients.transactionProducer("transactions");
         producer.setTransactionListener(new TransactionListener() {
             public LocalTransactionState executeLocalTransaction(Message message, Object argument) { return state(message, 0); }
             public LocalTransactionState checkLocalTransaction(MessageExt message) {
@@ -125,11 +115,10 @@ public class OlderClient {
     }
 
     static void push(String group, String name, String topic, String failing) throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
-        consumer.setNamesrvAddr(nameServer);
+        DefaultMQPushConsumer consumer = Clients.pushConsumer(group);
         consumer.setInstanceName(name);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        if (group.equals("broadcast")) consumer.setMessageModel(MessageModel.BROADCASTING);
+        if (group.equals("broadcast")) Release.broadcast(consumer);
         consumer.subscribe(topic, "red");
         if (group.equals("orderly"))
             consumer.registerMessageListener((MessageListenerOrderly) (ms, context) ->
@@ -141,9 +130,7 @@ public class OlderClient {
     }
 
     static void pull(int count, long end) throws Exception {
-        DefaultLitePullConsumer consumer = new DefaultLitePullConsumer("pull");
-        consumer.setNamesrvAddr(nameServer);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        DefaultLitePullConsumer consumer = Clients.litePullConsumer("pull");
         consumer.subscribe("All", "red");
         consumer.start();
         while (list("pull").size() < count && System.currentTimeMillis() < end)

@@ -14,20 +14,19 @@ import org.apache.rocketmq.common.message.MessageExt;
 
 /**
  * An application that uses all that a drain must wait for, with the client's default settings. `interop/moving.py` describes it.
- * Arguments: NAMESRV NAME. It ends with its standard input; a line there ends only the sends.
+ * Argument: NAME. It ends with its standard input; a line there ends only the sends.
  */
-public class Moving {
+class Moving implements Subject {
     static final int SHARDING_KEYS = 7, DEAD_LETTERS = 3, FAILS_ONCE = 25, CHECKED = 5, RARE = 20;
     static final Map<String, Long> TIMERS_MS = Map.of("soon", 4_000L, "later", 45_000L, "days", 2 * 86_400_000L);
 
-    public static void main(String[] arguments) throws Exception {
-        String nameServer = arguments[0], plain = arguments[1] + "-plain", ordered = arguments[1] + "-ordered";
-        Application.warmUp(nameServer);
-        consume(nameServer, plain, ordered);
-        DefaultMQProducer producer = new DefaultMQProducer(arguments[1]);
-        producer.setNamesrvAddr(nameServer);
+    public void run(String[] arguments) throws Exception {
+        String plain = arguments[0] + "-plain", ordered = arguments[0] + "-ordered";
+        Clients.warmUp(30_000);
+        consume(plain, ordered);
+        DefaultMQProducer producer = Clients.producer(arguments[0]);
         producer.start();
-        TransactionMQProducer transactions = transactions(nameServer, arguments[1] + "-transactions");
+        TransactionMQProducer transactions = transactions(arguments[0] + "-transactions");
         keepSending("sync", 1, n -> producer.send(Application.message(plain, "sync", n)));
         keepSending("selector", 1, n -> producer.send(
             Application.message(ordered, "selector", n), (queues, m, key) -> queues.get((int) (n % SHARDING_KEYS % queues.size())), n));
@@ -46,8 +45,7 @@ public class Moving {
             });
         }
         for (long n = 0; n < DEAD_LETTERS; n++) Application.send("dead", n, number -> producer.send(Application.message(plain, "dead", number)));
-        while (System.in.read() >= 0) Application.sends = false;
-        Runtime.getRuntime().halt(0);
+        while (Driver.read() != null) Application.sends = false;
     }
 
     static void keepSending(String way, int everyNth, Application.Send send) {
@@ -56,8 +54,8 @@ public class Moving {
         });
     }
 
-    static void consume(String nameServer, String plain, String ordered) throws Exception {
-        DefaultMQPushConsumer push = Application.consumer(nameServer, plain), orderly = Application.consumer(nameServer, ordered);
+    static void consume(String plain, String ordered) throws Exception {
+        DefaultMQPushConsumer push = Application.consumer(plain), orderly = Application.consumer(ordered);
         push.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             MessageExt message = messages.get(0);
             boolean dead = message.getKeys().startsWith("dead-");
@@ -77,9 +75,8 @@ public class Moving {
     }
 
     /** Some transactions stay open until the broker asks. */
-    static TransactionMQProducer transactions(String nameServer, String group) throws Exception {
-        TransactionMQProducer producer = new TransactionMQProducer(group);
-        producer.setNamesrvAddr(nameServer);
+    static TransactionMQProducer transactions(String group) throws Exception {
+        TransactionMQProducer producer = Clients.transactionProducer(group);
         producer.setTransactionListener(new TransactionListener() {
             public LocalTransactionState executeLocalTransaction(Message message, Object number) {
                 return (Long) number % CHECKED == 0 ? LocalTransactionState.UNKNOW : LocalTransactionState.COMMIT_MESSAGE;

@@ -1,0 +1,18 @@
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.common.protocol.heartbeat.MessageModel;
+
+/** The calls that differ between the client's releases, for release 4. */
+class Release {
+    static void broadcast(DefaultMQPushConsumer consumer) {
+        consumer.setMessageModel(MessageModel.BROADCASTING);
+    }
+
+    static void leaveRebalanceToBroker(DefaultMQPushConsumer consumer) {
+        throw new UnsupportedOperationException("server_rebalance needs a client of release 5");
+    }
+
+    static void createTopic(DefaultMQProducer producer, String topic, int queues) throws Exception {
+        producer.createTopic("TBW102", topic, queues);
+    }
+}
