@@ -54,7 +54,8 @@ def _client_jars(*, older: bool) -> str:
 def driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:
     """The command that runs a subject of `java/`; the name server and the subject's arguments follow. `options` are the JVM's."""
     class_path = f"{_client_jars(older=older)}:{classes(older=older)}"
-    return ["java", *QUICK, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
+    logs = f"-Drmq.logback.configurationFile={HERE / 'java' / 'driver-logback.xml'}"
+    return ["java", *QUICK, logs, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
 
 
 def older_server_jars() -> Path:
