@@ -6,11 +6,17 @@ import fcntl
 import json
 import os
 import queue
+import re
 import shutil
+import socket
 import subprocess
 import threading
+import zlib
+from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
+from zipfile import ZipFile
 
 HERE = Path(__file__).parent
 CACHE = HERE.parent.parent / ".cache" / "interop"
@@ -53,9 +59,52 @@ def _client_jars(*, older: bool) -> str:
 
 def driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:
     """The command that runs a subject of `java/`; the name server and the subject's arguments follow. `options` are the JVM's."""
+    archive = [] if older else [class_archive()]
+    return _driver(subject, home, *archive, *options, older=older)
+
+
+def _driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:
     class_path = f"{_client_jars(older=older)}:{classes(older=older)}"
     logs = f"-Drmq.logback.configurationFile={HERE / 'java' / 'driver-logback.xml'}"
     return ["java", *QUICK, logs, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
+
+
+def class_archive() -> str:
+    """The option with which a JVM maps parsed classes, if its class path begins with `jars()`. It silently ignores an unfit archive.
+
+    An archive is written once, and fits one JDK and one copy of the jars.
+    """
+    inputs = Path(shutil.which("java") or "java").resolve(), *jars().glob("*.jar")
+    fingerprint = zlib.crc32(repr([(str(path), path.stat().st_mtime) for path in inputs]).encode())
+    archive = CACHE / f"classes-{VERSION}-{fingerprint:08x}.jsa"
+    with locked("archive"):
+        if not archive.exists():
+            with TemporaryDirectory(dir=CACHE) as folder:
+                names, draft = Path(folder, "names"), Path(folder, "draft.jsa")
+                names.write_text("\n".join(dict.fromkeys([*_rehearsed_classes(Path(folder)), *_apaches_classes()])) + "\n")
+                dump = "-Xshare:dump", f"-XX:SharedClassListFile={names}", f"-XX:SharedArchiveFile={draft}"
+                run("java", "-Xmx512m", "-XX:+UseSerialGC", *dump, "-cp", f"{jars()}/*")
+                draft.rename(archive)
+    return f"-XX:SharedArchiveFile={archive}"
+
+
+def _rehearsed_classes(home: Path) -> list[str]:
+    """The classes and lambdas of the JDK and the jars that the driver loads for a send, to a port that refuses it."""
+    loaded = home / "loaded"
+    command = _driver("Commands", home, "-Xshare:off", f"-XX:DumpLoadedClassList={loaded}")
+    send = json.dumps({"do": "send", "topic": "T", "messages": [{"body": "x"}]})
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        subprocess.run([*command, f"127.0.0.1:{refusing.getsockname()[1]}"], input=send, stdout=subprocess.DEVNULL, text=True, check=True)
+    whole_lines = loaded.read_text().split("\n")[:-1]
+    names = [line.partition(" id: ")[0] for line in whole_lines if " source: " not in line]
+    return [name for name in names if not re.match(r"(@lambda-proxy )?[\w$]+( |$)", name)]  # the driver's own classes have no package
+
+
+def _apaches_classes() -> Iterator[str]:
+    for part in "common", "remoting", "client", "tools", "namesrv", "broker", "store":
+        with ZipFile(jars() / f"rocketmq-{part}-{VERSION}.jar") as jar:
+            yield from (name.removesuffix(".class") for name in jar.namelist() if name.endswith(".class"))
 
 
 def older_server_jars() -> Path:
