@@ -225,10 +225,11 @@ class Driver:
             stderr=self.log,
             text=True,
             env=dict(os.environ, LC_ALL="C.UTF-8"),
+            start_new_session=True,  # Linux shares the CPU among sessions, and each server has its own
         )
         self.lines: queue.Queue[str | None] = queue.Queue()
         threading.Thread(target=self._read, daemon=True).start()
-        assert self._line(60) == {"ready": True}
+        assert self._line(180) == {"ready": True}
 
     def _read(self) -> None:
         assert self.process.stdout is not None

@@ -84,7 +84,9 @@ class Driver:
         home.mkdir(exist_ok=True)
         env, pipe = dict(os.environ, HOME=str(home), LC_ALL="C.UTF-8"), subprocess.PIPE
         with open(home / "driver.log", "ab") as log:
-            self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, cwd=home, env=env, encoding="utf-8")
+            self.process = subprocess.Popen(
+                command, stdin=pipe, stdout=pipe, stderr=log, cwd=home, env=env, encoding="utf-8", start_new_session=True
+            )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
