@@ -22,7 +22,7 @@ from turns import Line, Turns, add_options, kinds_of, report
 
 from interop.cluster import Broker, Group, call
 from interop.elections import RUNTIME_INFO, elected_master
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 PROFILED = """
 import cProfile, os, signal, sys
@@ -76,7 +76,7 @@ def take_profile(broker: Broker) -> pstats.Stats:
     path = broker.folder / "profile"
     path.unlink(missing_ok=True)
     send_signal(broker, signal.SIGUSR2)
-    wait_for(path.exists, "the broker writes its profile")
+    wait_until(path.exists, "the broker writes its profile")
     return pstats.Stats(str(path))
 
 

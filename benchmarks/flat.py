@@ -20,11 +20,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from ordinary import ORDINARY, Shape, add_shape_options, shape_of
-from pairs import BATCH, OK, SEND, Connection, messages_in, part, send_fields, wait_until
+from pairs import BATCH, OK, SEND, Connection, messages_in, part, send_fields
 from sides import Kind, prepared, touch_memory
 from turns import cells, machine
 
 from interop.cluster import Cluster, call
+from support.waiting import wait_until
 
 IN_FLIGHT = 256
 FEW, TURN = 200_000, 40_000

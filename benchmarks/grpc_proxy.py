@@ -21,10 +21,11 @@ from contextlib import ExitStack
 from grpc_sides import CREATE_GROUP, QUEUES, TOPIC, GrpcSide, Servers, pid_of, start_client
 from linger import cpu_of
 from ordinary import Shape, shape_of
-from pairs import BATCH, OK, Connection, messages_in, part, send_fields, wait_until
+from pairs import BATCH, OK, Connection, messages_in, part, send_fields
 from sides import Kind, Side, Window
 from turns import Line, Result, Results, Turns, add_options, kinds_of, report
 
+from support.waiting import wait_until
 from trmq.grpc.session import IDLE_AFTER_S
 
 SEND = Line("send", "send, 64 in flight", "send --inflight 64")

@@ -26,6 +26,7 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
 
 from interop import jvm  # noqa: E402
 from interop.cluster import SMALL, ServerProcess, free_port  # noqa: E402
+from support.waiting import wait_until  # noqa: E402
 
 JVM_APACHE = {
     "namesrv": ["-Xms256m", "-Xmx256m", "-XX:+UseG1GC"],
@@ -94,20 +95,13 @@ class Pair:
 
     def wait_for_ack(self, seconds: float = 90) -> None:
         """Wait until the master answers a send with SEND_OK, which it does only when a slave has it."""
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            try:
-                with Connection(self.port) as connection:
-                    while (code := send(connection, "probe")) != OK and time.monotonic() < end:
-                        time.sleep(0.005)
-                    if code == OK:
-                        return
-            except OSError:
-                time.sleep(0.002)
-            for node in self.nodes:
-                if node.process is not None and not node.running:
-                    raise RuntimeError(f"{node.folder.name} of {self.kind} ended at start: {node.output()[-2000:]}")
-        raise RuntimeError(f"{self.kind}: no send was acknowledged with a slave in {seconds} s: {self.master.output()[-1000:]}")
+        what = f"{self.kind}: a send is acknowledged with a slave"
+
+        def acknowledged() -> bool:
+            with Connection(self.port) as connection:
+                return wait_until(lambda: send(connection, "probe") == OK, what, seconds, 0.005, despite=())
+
+        self.master.wait_until(acknowledged, what, seconds, 0.002)
 
     def wait_for_copy(self, seconds: float = 60) -> None:
         """Wait until the slave's log ends where the master's does."""
@@ -303,11 +297,3 @@ def part(properties: bytes, body: bytes) -> bytes:
     """One message of a batch's body."""
     size = 22 + len(body) + len(properties)
     return b"".join((struct.pack(">iiiii", size, 0, 0, 0, len(body)), body, struct.pack(">h", len(properties)), properties))
-
-
-def wait_until(ready: Callable[[], bool], what: str, seconds: float, pause: float) -> None:
-    end = time.monotonic() + seconds
-    while not ready():
-        if time.monotonic() > end:
-            raise RuntimeError(f"not within {seconds} s: {what}")
-        time.sleep(pause)

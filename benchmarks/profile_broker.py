@@ -22,9 +22,10 @@ sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent / "
 
 import flat  # noqa: E402
 from ordinary import Shape, add_shape_options, shape_of  # noqa: E402
-from pairs import Connection, Pair, create_topic, fill, log_end, wait_until  # noqa: E402
+from pairs import Connection, Pair, create_topic, fill, log_end  # noqa: E402
 
 from interop.cluster import call, free_ports, is_free  # noqa: E402
+from support.waiting import wait_until  # noqa: E402
 
 
 def main() -> None:

@@ -29,8 +29,8 @@ from interop import jvm
 from interop.applications import Application, create_topics
 from interop.cluster import LOOPBACK, Cluster, Group, ServerProcess, read_answer, request
 from interop.elections import elected_master
-from interop.pair import now_ms, wait_for
 from interop.unnoticed import Failovers, proxy_of
+from support.waiting import now_ms, wait_until
 from trmq.real_host import raise_file_limit
 from trmq.relay.ports import port_step
 
@@ -122,7 +122,7 @@ def failover(options: argparse.Namespace) -> None:
             for number in range(options.kills):
                 phase = POLL_MS * (number + 0.5) / options.kills
                 due = now_ms() + (polled + phase - now_ms()) % POLL_MS
-                wait_for(lambda due=due: now_ms() >= due, "the time of the next kill")  # type: ignore[misc]
+                wait_until(lambda due=due: now_ms() >= due, "the time of the next kill")  # type: ignore[misc]
                 failovers.play("kill")
             for one in applications:
                 place = "kill", one.name, "sync"

@@ -38,9 +38,10 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import takeover
 import turns
-from pairs import FOUND, OK, Connection, Pair, create_topic, fill, listens, log_end, messages_in, pair, pull, reported, send, wait_until
+from pairs import FOUND, OK, Connection, Pair, create_topic, fill, listens, log_end, messages_in, pair, pull, reported, send
 
 from interop.cluster import ServerProcess
+from support.waiting import wait_until
 
 KINDS = ("trmq", "apache")
 Figures = dict[str, float]

@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -36,6 +36,10 @@ from trmq.remoting import Connection, RemotingClient
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import UpdateConsumerOffset
 from trmq.wire.headers.send import SendMessageV2
+
+sys.path.insert(0, str(Path(__file__).parent.parent / "tests"))
+
+from support.waiting import wait_until_async
 
 MASTER = "ASYNC_MASTER"
 SEGMENT_BYTES = 64 << 20
@@ -68,12 +72,12 @@ class Group:
         )
 
     async def promote(self) -> None:
-        await until(lambda: self.broker.replication.link_is_up)
+        await wait_until_async(lambda: self.broker.replication.link_is_up, "the broker follows", pause=0.002)
         await self.load(self.other, self.options.queues)
         await self.admin.change_role(self.other, "SLAVE", 2)
         with self.timed("promotion"):
             await self.broker.change_role(MASTER)
-        await until(lambda: self.broker.replication.replicas.connected > 0)
+        await wait_until_async(lambda: self.broker.replication.replicas.connected > 0, "its slave is connected", pause=0.002)
         await self.load(self.broker.public_address, self.options.queues)
 
     async def demote(self) -> None:
@@ -96,14 +100,8 @@ class Group:
             nursery.start_soon(self.admin.change_role, self.other, MASTER)
             await broker.rounds.leaving.wait()
             with self.timed(f"its truncation by {self.options.tail} messages"):
-                await until(lambda: broker.role is not role)
+                await wait_until_async(lambda: broker.role is not role, "the broker has left its role", pause=0.002)
         assert broker.store.max_phy < end
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(60):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.002)
 
 
 @contextmanager
@@ -135,7 +133,7 @@ async def measure(folder: Path, other: str, names: str, options: argparse.Namesp
     async with trmq.connect(names) as mq, trio.open_nursery() as nursery:
         await nursery.start(broker.run)
         group = Group(broker, other, mq, RemotingClient(broker.host, nursery), options)
-        await until(lambda: broker.replication.link_is_up)
+        await wait_until_async(lambda: broker.replication.link_is_up, "the broker follows", pause=0.002)
         await mq.admin.create_group("g")  # a broker refuses the offsets of an unknown group
         for step in [group.promote, group.demote, group.promote, group.demote_with_tail] * options.runs:
             await step()

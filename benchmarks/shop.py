@@ -16,7 +16,7 @@ from contextlib import ExitStack
 
 from compare import SYNC_FLUSH
 from grpc_sides import CREATE_GROUP, ROUTE, GrpcSide
-from pairs import OK, Connection, create_topic, wait_until
+from pairs import OK, Connection, create_topic
 from sides import Kind, Side, broker_pids
 from turns import Line, Turns, add_options, kinds_of, report
 
@@ -24,6 +24,7 @@ import trmq.sync
 from interop.access import ROOT, SETTINGS
 from interop.cluster import LOOPBACK, Cluster, call
 from simulated.tls.certificates import Authority
+from support.waiting import wait_until
 
 QUEUES = 8
 TOPICS, GROUPS = 20, 2

@@ -41,6 +41,7 @@ from soak_load import LIMITED, LITE, RATES, SPECIAL, STATIC, TOPICS, USER  # noq
 import trmq.sync  # noqa: E402
 from interop.cluster import Broker, ServerProcess  # noqa: E402
 from interop.elections import Voting  # noqa: E402
+from support.waiting import wait_until  # noqa: E402
 from trmq.wire.bodies import encode_body  # noqa: E402
 from trmq.wire.bodies.mapping import Part, QueueMapping  # noqa: E402
 from trmq.wire.codes import RequestCode  # noqa: E402
@@ -202,16 +203,7 @@ class Soak:
         self.until(f"{broker.folder.name} is the master", serves)
 
     def until(self, what: str, ready: Callable[[], Any], pause: float = 0.5) -> Any:
-        end, last = time.monotonic() + PATIENCE_S, None
-        while time.monotonic() < end:
-            self.check_alive()
-            try:
-                if found := ready():
-                    return found
-            except trmq.TrmqError as error:
-                last = error
-            time.sleep(pause)
-        raise RuntimeError(f"not within {PATIENCE_S} s: {what}; the last error: {last}")
+        return wait_until(lambda: self.check_alive() or ready(), what, PATIENCE_S, pause, despite=(trmq.TrmqError,))
 
     def check_alive(self) -> None:
         for node in self.nodes:

@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from pairs import FOUND, Connection, Pair, create_topic, fill, pair, pull, wait_until
+from pairs import FOUND, Connection, Pair, create_topic, fill, pair, pull
 from sides import classes
 
 from interop import jvm
+from support.waiting import wait_until
 
 QUEUES, BACKLOG = 4, 40_000
 PHASES = {"java": (6.0, 14.0, 22.0), "trmq": (2.0, 3.5, 5.0)}

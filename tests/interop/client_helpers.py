@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import trio
 
 import trmq
+from support.waiting import wait_until_async
 
 from .cluster import Cluster
 
@@ -32,25 +32,14 @@ async def take(consumer: trmq.Consumer, count: int) -> list[trmq.Delivery]:
     return found
 
 
-async def until(true: Callable[[], bool]) -> None:
-    """Poll with a long timeout, because real processes do not notify the test."""
-    with trio.fail_after(PATIENCE):
-        while not true():
-            await trio.sleep(0.02)
-
-
 async def until_counted(mq: trmq.Client, topic: str, count: int) -> None:
     """Apache counts a message once its own dispatcher has come to it."""
-    with trio.fail_after(PATIENCE):
-        while sum(s.max_offset - s.min_offset for s in await mq.admin.topic_stats(topic)) != count:
-            await trio.sleep(0.05)
+
+    async def counted() -> bool:
+        return sum(s.max_offset - s.min_offset for s in await mq.admin.topic_stats(topic)) == count
+
+    await wait_until_async(counted, f"{topic} has {count} messages")
 
 
 async def until_route(mq: trmq.Client, topic: str) -> None:
-    with trio.fail_after(PATIENCE):
-        while True:
-            try:
-                await mq.admin.route(topic)
-                return
-            except trmq.RouteNotFound:
-                await trio.sleep(0.05)
+    await wait_until_async(lambda: mq.admin.route(topic), f"{topic} has a route", despite=(trmq.RouteNotFound,))

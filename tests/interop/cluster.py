@@ -12,11 +12,12 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Sequence
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
+
+from support.waiting import NotInTime, wait_until
 
 from . import jvm
 
@@ -197,18 +198,18 @@ class ServerProcess:
             self.kill()
             return -signal.SIGKILL
 
-    def wait_until(self, ready: Callable[[], object], what: str, seconds: float = 60, pause: float = 0.01) -> None:
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
+    def wait_until(self, ready: Callable[[], Any], what: str, seconds: float = 180, pause: float | None = None) -> Any:
+        """A wait that fails at once if the process ends, and shows its output."""
+
+        def runs_and_is_ready() -> Any:
             if not self.running:
                 raise RuntimeError(f"{what} ended at start: {self.output()[-2000:]}")
-            try:
-                if ready():
-                    return
-            except OSError:
-                pass
-            time.sleep(pause)
-        raise RuntimeError(f"{what} not ready in {seconds} s: {self.output()[-2000:]}")
+            return ready()
+
+        try:
+            return wait_until(runs_and_is_ready, what, seconds, pause)
+        except NotInTime as error:
+            raise NotInTime(f"{error}: {self.output()[-2000:]}") from None
 
 
 class Broker(ServerProcess):
@@ -290,7 +291,7 @@ class Group:
                 self.start_name_servers()
                 self.start_brokers(brokers or self.brokers)
                 return
-            except RuntimeError:
+            except (RuntimeError, NotInTime):
                 self.stop()
                 if attempt == 2:
                     raise

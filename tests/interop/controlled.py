@@ -13,9 +13,10 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from support.waiting import wait_until
+
 from . import jvm
 from .cluster import JVM_SMALL, Broker, Group, ServerProcess, call, environment, free_ports
-from .pair import wait_for
 
 METADATA, SYNC_STATE_DATA = 1005, 1006
 CONTROLLER_MODE: dict[str, Any] = {"enableControllerMode": "true", "allAckInSyncStateSet": "true"}
@@ -117,9 +118,7 @@ class Controlled(Group):
             node.kill()
 
     def leader(self) -> ControllerProcess:
-        found: list[ControllerProcess] = []
-        wait_for(lambda: found.extend(node for node in self.controllers if node.leads()) or found, "a controller leads")
-        return found[0]
+        return wait_until(lambda: next((node for node in self.controllers if node.leads()), None), "a controller leads")
 
     def view(self, name: str = "broker-a") -> View:
         code, _, body = call(self.leader().port, SYNC_STATE_DATA, body=json.dumps([name]).encode())
@@ -132,7 +131,7 @@ class Controlled(Group):
     def wait_in_sync(self, master: Broker, *slaves: Broker, seconds: float = 90) -> None:
         """Wait until the controller has this master and exactly this SyncStateSet."""
         wanted = master.port, {broker.port for broker in (master, *slaves)}
-        wait_for(lambda: self.view()[0:3:2] == wanted, f"{master.folder.name} is master with {len(slaves)} slaves", seconds)
+        wait_until(lambda: self.view()[0:3:2] == wanted, f"{master.folder.name} is master with {len(slaves)} slaves", seconds)
 
 
 def port_of(address: str) -> int:

@@ -15,7 +15,9 @@ from typing import Any
 import trio
 
 import trmq
+from interop.jvm import DriverError
 from process.server import SEND, send_fields
+from support.waiting import now_ms, wait_until
 
 from . import election_log
 from .cluster import Broker, Group, call, commit_log_end, free_ports, read_answer, request
@@ -23,7 +25,6 @@ from .controlled import Controlled
 from .election_log import Answer, port_of
 from .jvm import Driver
 from .network import Network
-from .pair import now_ms, wait_for
 from .stores import check_equal
 
 TOPIC = "t"
@@ -83,7 +84,7 @@ def elected_master(group: Group) -> Broker:
             return len(ids) == len(group.brokers)
         return bool(found) and b'"haInSync":"3"' in call(found[0].port, RUNTIME_INFO, ip=found[0].ip)[2]
 
-    wait_for(complete, "the group is complete", 120)
+    wait_until(complete, "the group is complete", 120)
     return found[0]
 
 
@@ -176,13 +177,17 @@ class Rounds:
 
     def begin(self, poll_ms: int) -> None:
         elected_master(self.group)
-        wait_for(lambda: self.java(do="send", topic=TOPIC, poll=poll_ms, timeout=3000, messages=[{"body": "x"}]), "a first message")
+        wait_until(
+            lambda: self.java(do="send", topic=TOPIC, poll=poll_ms, timeout=3000, messages=[{"body": "x"}]),
+            "a first message",
+            despite=(OSError, DriverError),
+        )
         self.java(do="load", topic=TOPIC, threads=4, pause_us=PAUSE_S * 1e6, insist=True)
         self.polled_ms = now_ms()
         self.own.start()
 
     def load_until(self, ms: float) -> None:
-        wait_for(lambda: now_ms() >= ms, "the time of the next fault", 120)
+        wait_until(lambda: now_ms() >= ms, "the time of the next fault", 120)
 
     def play(self, fault: str) -> None:
         """`interop.rounds` lists the faults."""
@@ -232,7 +237,7 @@ class Rounds:
         for client, answers in self.answers.items():
             acked += (new := answers[self._checked[client] :])
             self._checked[client] += len(new)
-        wait_for(lambda: not any(election_log.missing(one, acked) for one in self._others(old)), "the survivors have every message")
+        wait_until(lambda: not any(election_log.missing(one, acked) for one in self._others(old)), "the survivors have every message")
         print(f"{fault}: {', '.join(f'{client} {pauses[-1]} ms' for client, pauses in self.pauses[fault].items())}", flush=True)
 
     def _answer_from(self, client: str, since: int, wanted: Callable[[int], bool]) -> int:
@@ -244,7 +249,7 @@ class Rounds:
             found[:] = [one["ended"] for one in answers[-5000:] if one["ended"] >= since and wanted(port_of(one))]
             return bool(found)
 
-        wait_for(came, f"the {client} client gets an acknowledgement", 120)
+        wait_until(came, f"the {client} client gets an acknowledgement", 120)
         return min(found)
 
     def check(self) -> None:
@@ -254,10 +259,10 @@ class Rounds:
         self.answers["Java"] += ended["answers"]
         self.own.sends = False
         acked = [one for answers in self.answers.values() for one in list(answers)]
-        wait_for(lambda: all(one["id"] in self.own.delivered for one in acked), "the consumer has every acknowledged message", 120)
+        wait_until(lambda: all(one["id"] in self.own.delivered for one in acked), "the consumer has every acknowledged message", 120)
         self.own.runs = False
         self.own.join()
-        wait_for(lambda: len({commit_log_end(broker.port, broker.ip) for broker in brokers}) == 1, "all logs have one end")
+        wait_until(lambda: len({commit_log_end(broker.port, broker.ip) for broker in brokers}) == 1, "all logs have one end")
         acked = [one for answers in self.answers.values() for one in answers]
         for broker in brokers:
             check_equal(master.store, broker.store)

@@ -16,8 +16,8 @@ from interop import jvm
 from interop.cluster import Cluster
 from interop.grpc_clients import drivers
 from interop.grpc_clients.servers import serving
-from interop.pair import wait_for
 from process.server import trmq as command
+from support.waiting import wait_until
 
 HOUR_S = 3600
 LASTING = {
@@ -124,7 +124,7 @@ def expired(mq: trmq.sync.Client, java: jvm.Driver, driver: drivers.Driver, endp
     with mq.producer() as producer:
         for _ in range(2):
             producer.send(prepared(mq, "filler"), random.randbytes(600_000))
-    wait_for(lambda: all(mq.admin.topic_stats(name)[0].min_offset for name in names), "retention deletes the first file")
+    wait_until(lambda: all(mq.admin.topic_stats(name)[0].min_offset for name in names), "retention deletes the first file")
     mq.admin.update_broker_config(mq.admin.masters()[0].address, {"fileReservedTime": "48"})
     return [Case(name, None, "expired", "Retention deleted it") for name in names]
 

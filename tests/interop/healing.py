@@ -37,6 +37,7 @@ from math import inf
 from pathlib import Path
 
 import trmq.sync
+from support.waiting import now_ms, wait_until
 from trmq.config import updates
 from trmq.wire.codes import RequestCode
 
@@ -46,7 +47,6 @@ from .controlled import Controlled
 from .elections import POLL_MS, elected_master, three_brokers
 from .healing_judge import JAVA_GROUPS, Judge
 from .healing_load import Load
-from .pair import now_ms, wait_for
 from .unnoticed import proxy_of
 
 FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "servers", "clock")
@@ -75,7 +75,7 @@ def log_ends(broker: Broker) -> tuple[int, int]:
         table.update({} if code else json.loads(body)["table"])
         return not code
 
-    wait_for(answered, f"{broker.folder.name} answers")
+    wait_until(answered, f"{broker.folder.name} answers")
     return int(table["commitLogMinOffset"]), int(table["commitLogMaxOffset"])
 
 
@@ -143,19 +143,19 @@ class Rounds:
     def until_healed(self) -> None:
         """All brokers have caught up, and all clients but Go's make progress."""
         _, end = log_ends(self.master_of(self.group))
-        wait_for(lambda: all(log_ends(broker)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S)
+        wait_until(lambda: all(log_ends(broker)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S)
         self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in JAVA_GROUPS))
 
     def _until_more(self, *names: str) -> None:
         counts = self.judge.counts
         for name, before in [(name, counts[name]) for name in names]:
-            wait_for(lambda name=name, before=before: counts[name] > before + 5, f"more are {name}", HEAL_S)  # type: ignore[misc]
+            wait_until(lambda name=name, before=before: counts[name] > before + 5, f"more are {name}", HEAL_S)  # type: ignore[misc]
 
     def until_consumed(self, timers_within_ms: float) -> None:
         """The consumers have all that is acknowledged now."""
         owed = set(self.judge.missing(now_ms() + timers_within_ms))
         with suppress(AssertionError):
-            wait_for(lambda: not owed & self.judge.owed, "the consumers have everything", HEAL_S)
+            wait_until(lambda: not owed & self.judge.owed, "the consumers have everything", HEAL_S)
         assert not (missing := sorted(owed & self.judge.owed)), f"{len(missing)} were missed: {missing[:20]}"
 
     def _last(self) -> None:
@@ -233,7 +233,7 @@ class Rounds:
                 producer.send("ballast", self.dice.randbytes(FILE_BYTES // 4), timeout=30)
         self.until_consumed(0)
         with filled(others[0], 0.88), filled(others[1], 0.88):
-            wait_for(lambda: all(log_ends(broker)[0] > end + FILE_BYTES for broker in others), "retention passes the slave", HEAL_S)
+            wait_until(lambda: all(log_ends(broker)[0] > end + FILE_BYTES for broker in others), "retention passes the slave", HEAL_S)
         self.load.tell("resume")
         victim.start_and_wait()
 
@@ -243,7 +243,7 @@ class ManualRounds(Rounds):
     def master_of(group: Group) -> Broker:
         master = next(broker for broker in group.brokers if not broker.settings["brokerId"])
         in_sync = b'"haInSync":"2"'
-        wait_for(lambda: in_sync in call(master.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=master.ip)[2], "the slave follows", HEAL_S)
+        wait_until(lambda: in_sync in call(master.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=master.ip)[2], "the slave follows", HEAL_S)
         return master
 
     def kill_all(self, victim: Broker) -> None:

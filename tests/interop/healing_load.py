@@ -11,10 +11,10 @@ from pathlib import Path
 import trio
 
 import trmq
+from support.waiting import now_ms, wait_until
 
 from . import jvm
 from .healing_judge import Judge
-from .pair import now_ms, wait_for
 
 
 class Load:
@@ -66,7 +66,7 @@ class Load:
         """`pause` and `resume` are for the producers. `restart` replaces the oldest consumer."""
         self._sends, before = command != "pause", self.judge.counts[f"done {command}"]
         print(command, file=self._java.stdin, flush=True)
-        wait_for(lambda: self.judge.counts[f"done {command}"] > before, f"Java has done the {command}", 120)
+        wait_until(lambda: self.judge.counts[f"done {command}"] > before, f"Java has done the {command}", 120)
 
     def close(self) -> None:
         for client in self._java, self._go:

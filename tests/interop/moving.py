@@ -18,12 +18,12 @@ from pathlib import Path
 
 from process.server import CLEAN_ENV, SEND, send_fields, trmq
 from support.manual_pages import section
+from support.waiting import now_ms, wait_until
 from trmq.wire.codes import RequestCode
 
 from . import jvm
 from .applications import Application, Send
 from .cluster import Broker, Group, ServerProcess, call, command, environment, free_ports
-from .pair import now_ms, wait_for
 
 NAME, PLAIN, ORDERED = "shop", "shop-plain", "shop-ordered"
 QUEUES, SHARDING_KEYS, DEAD_LETTERS = 4, 7, 3
@@ -79,7 +79,7 @@ class Site(Group):
             broker.start()
         for broker in brokers:
             broker.wait_until(broker.answers, f"a broker of {name}", 180)
-        wait_for(lambda: self.takes_a_send(name), f"{name} has a master with enough slaves", 120)
+        wait_until(lambda: self.takes_a_send(name), f"{name} has a master with enough slaves", 120)
         return brokers
 
     def master(self, name: str) -> Broker | None:
@@ -126,8 +126,8 @@ class Site(Group):
             self.create_topic_and_group(topic)
         with closing(Shop(client, proxy or self.name_server, self.folder / "shop", timers=timers)) as shop:
             ways = set(shop.ways) - {"later"}
-            wait_for(lambda: {key.partition("-")[0] for key in shop.read().received} >= ways, "the application works", 180)
-            wait_for(lambda: len(self.dead_letters()) == DEAD_LETTERS, "the dead letters are made")
+            wait_until(lambda: {key.partition("-")[0] for key in shop.read().received} >= ways, "the application works", 180)
+            wait_until(lambda: len(self.dead_letters()) == DEAD_LETTERS, "the dead letters are made")
             shop.warm_at = now_ms()
             yield shop
 
@@ -137,11 +137,11 @@ class Site(Group):
     def check_the_end(self, shop: Shop, home: list[Broker]) -> None:
         """The old groups are gone. The application still works, and has got everything."""
         since, ports = now_ms(), {broker.port for broker in home}
-        wait_for(lambda: all(shop.read().acked(way, since) for way in shop.ways), "each way works at the end")
+        wait_until(lambda: all(shop.read().acked(way, since) for way in shop.ways), "each way works at the end")
         assert {shop.acked(way)[-1].port for way in ("sync", "async", "selector")} <= ports
         shop.end_sends()
         try:
-            wait_for(lambda: not shop.read().missing(), "each acknowledged message arrives", 180)
+            wait_until(lambda: not shop.read().missing(), "each acknowledged message arrives", 180)
         except AssertionError as error:
             error.add_note(f"missing: {shop.missing()[:20]}")
             raise
@@ -183,13 +183,13 @@ def move_in(site: Site, old: list[Broker], shop: Shop, *, keeps_order: bool = Fa
 
     site.run(*[old[0].conf if word == "broker.conf" else word for word in manual[1][0]])
     new = site.start_voters("trmq-a", "trmq") if len(old) == 3 else site.start_pair("trmq-a", "trmq")
-    wait_for(lambda: site.succeeds(*manual[2][0]), "the new group is whole")
+    wait_until(lambda: site.succeeds(*manual[2][0]), "the new group is whole")
     lines.append(site.run(*with_order(manual[3][0], "later")))
     lines.append(site.run(*with_order(manual[4][0], "pause"), "--move-timers-after", 10))
     for broker in old:
         broker.kill()
     for number in range(len(site.name_servers)):
         site.exchange_name_server(number)
-        wait_for(lambda: site.succeeds(*manual[6][1]), "both name servers know the new group")
+        wait_until(lambda: site.succeeds(*manual[6][1]), "both name servers know the new group")
     print(*lines, sep="")
     site.check_the_end(shop, new)

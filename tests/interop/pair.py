@@ -10,6 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from support.waiting import now_ms, wait_until
+
 from .cluster import Broker, Group, call, commit_log_end, slaves_at
 from .jvm import Driver, DriverError
 from .stores import Log, Record, check_equal, offset_of
@@ -18,23 +20,6 @@ QUEUES = 4
 ALL_TOPICS = 21
 Place = tuple[int, int]
 """(queue, offset)."""
-
-
-def now_ms() -> int:
-    return int(time.time() * 1000)
-
-
-def wait_for(true: Callable[[], object], what: str, seconds: float = 60) -> None:
-    end = time.monotonic() + seconds
-    error: Exception | None = None
-    while True:
-        try:
-            if true():
-                return
-        except (OSError, DriverError) as found:
-            error = found
-        assert time.monotonic() < end, f"not within {seconds:g} s: {what}; {error or ''}"
-        time.sleep(0.02)
 
 
 class Pair:
@@ -56,12 +41,12 @@ class Pair:
             self._give_topics()
         slave.start_and_wait()
         self.wait_connected()
-        wait_for(lambda: f'"{topic}"'.encode() in call(slave.port, ALL_TOPICS)[2], "the slave has the topic")
+        wait_until(lambda: f'"{topic}"'.encode() in call(slave.port, ALL_TOPICS)[2], "the slave has the topic")
 
     def _give_topics(self) -> None:
         """Apache's slaves copy topics for the first time a minute after their start; the file spares us that minute."""
         mine, theirs = (broker.store / "config" / "topics.json" for broker in (self.master, self.slave))
-        wait_for(lambda: f'"{self.topic}"' in mine.read_text(), "the master has saved the topic")
+        wait_until(lambda: f'"{self.topic}"' in mine.read_text(), "the master has saved the topic")
         theirs.parent.mkdir(parents=True)
         shutil.copy(mine, theirs)
 
@@ -84,7 +69,7 @@ class Pair:
         self.answers += self.java(do="load_stop")["answers"]
 
     def wait_connected(self, lag: int | None = None, seconds: float = 60) -> None:
-        wait_for(lambda: slaves_at(self.master.port, lag), "the slave is connected to its master", seconds)
+        wait_until(lambda: slaves_at(self.master.port, lag), "the slave is connected to its master", seconds)
 
     def wait_acked_again(self, seconds: float = 60) -> None:
         """Wait until a message that is sent after this call gets SEND_OK."""
@@ -94,7 +79,7 @@ class Pair:
             self.collect()
             return any(a["began"] >= begin for a in self.answers[-1000:] if a["status"] == "SEND_OK")
 
-        wait_for(again, "messages are answered SEND_OK again", seconds)
+        wait_until(again, "messages are answered SEND_OK again", seconds)
 
     def wait_acked(self, count: int, seconds: float = 60) -> None:
         """Wait until more than `count` messages in all have got SEND_OK."""
@@ -103,7 +88,7 @@ class Pair:
             self.collect()
             return len(self.acked) > count
 
-        wait_for(enough, f"{count} messages are answered SEND_OK", seconds)
+        wait_until(enough, f"{count} messages are answered SEND_OK", seconds)
 
     def without_slave(self, lose: Callable[[], None], seconds: float, regain: Callable[[], None]) -> None:
         """Record an interval in which the slave is certainly down."""
@@ -152,7 +137,7 @@ class Pair:
                 got.update({r["offset"]: r["id"] for r in more})
                 return max(got, default=-1) >= last
 
-            wait_for(read, f"queue {queue} is readable on {survivor.folder.name} to {last}")
+            wait_until(read, f"queue {queue} is readable on {survivor.folder.name} to {last}", despite=(OSError, DriverError))
         missing = [place for place, name in wanted.items() if self._pulled[broker_id, place[0]].get(place[1]) != name]
         assert not missing, f"{len(missing)} of {len(wanted)} cannot be read from {survivor.folder.name}, first {missing[:3]}"
 
@@ -163,7 +148,7 @@ class Pair:
 
     def check_end(self) -> tuple[int, int]:
         """Both caught up and stopped: every byte is the same, and everything is on both. Returns the range that was compared."""
-        wait_for(lambda: commit_log_end(self.master.port) == commit_log_end(self.slave.port), "the slave has caught up")
+        wait_until(lambda: commit_log_end(self.master.port) == commit_log_end(self.slave.port), "the slave has caught up")
         # a clean stop of Apache's broker is very slow, and the compared bytes are in the page cache either way
         self.slave.kill() if self.slave.kind == "apache" else self.slave.stop()
         self.master.kill() if self.master.kind == "apache" else self.master.stop()

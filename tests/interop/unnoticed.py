@@ -23,12 +23,12 @@ from pathlib import Path
 from statistics import median
 
 import trmq.sync
+from support.waiting import now_ms, wait_until
 
 from . import election_log, jvm, network
 from .applications import CLIENTS, Application, Send, create_topics, program
 from .cluster import LOOPBACK, Broker, Group, ServerProcess, call, free_port
 from .elections import WINDOW, elected_master, three_brokers
-from .pair import now_ms, wait_for
 
 FAULTS = ("kill", "stop", "transfer", "pause", "cut")
 STOP_S = 5
@@ -65,7 +65,7 @@ class Failovers:
         """Wait until each way of sending has an acknowledgement from another broker."""
         for one in self.applications:
             for way in one.ways:
-                wait_for(
+                wait_until(
                     lambda one=one, way=way: any(send.port != old.port for send in one.read().acked(way, since)),
                     f"{one.name} gets an acknowledgement for a {way} send",
                     120,
@@ -75,11 +75,11 @@ class Failovers:
         """Wait for Java's consumers. Go's do not notice a closed connection: their pulls take 30 s to time out."""
         until = now_ms()
         for one in (one for one in self.applications if one.name != "go"):
-            wait_for(lambda one=one: not one.read().missing(until), f"{one.name} has every acknowledged message", 120)
+            wait_until(lambda one=one: not one.read().missing(until), f"{one.name} has every acknowledged message", 120)
 
     def begin(self) -> None:
         for one in self.applications:
-            wait_for(lambda one=one: {"sync-0", "async-0"} <= one.read().received.keys(), f"{one.name} consumes", 120)
+            wait_until(lambda one=one: {"sync-0", "async-0"} <= one.read().received.keys(), f"{one.name} consumes", 120)
 
     def play(self, fault: str) -> None:
         old, began = elected_master(self.group), now_ms()
@@ -127,7 +127,7 @@ class Failovers:
         for one in self.applications:
             one.end_sends()
         for one in self.applications:
-            wait_for(lambda one=one: not one.read().missing(), f"{one.name} has every acknowledged message", 120)
+            wait_until(lambda one=one: not one.read().missing(), f"{one.name} has every acknowledged message", 120)
             assert one.out_of_order() == []
         copies = election_log.copies_of(elected_master(self.group))
         assert len(copies) >= sum(len(one.acked(way)) for one in self.applications for way in one.ways)

@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from .server import SMALL_STORE_ENV, START_SECONDS_MAX, Peer, wait_until
+from support.waiting import wait_until
+
+from .server import SMALL_STORE_ENV, START_SECONDS_MAX, Peer
 
 ROUTE = 105
 

@@ -18,8 +18,9 @@ import trio
 import trmq
 from interop.cluster import is_free
 from support.manual_pages import DOCS
+from support.waiting import wait_until
 
-from .server import SMALL_STORE_ENV, wait_until
+from .server import SMALL_STORE_ENV
 from .server import trmq as command
 
 WAIT_S = 120
@@ -143,7 +144,7 @@ class Shop:
             self._task.result()
 
     def wait(self, done, what):
-        wait_until(lambda: self._task.result() if self._task.done() else done(), what, WAIT_S)
+        wait_until(lambda: self._task.result() if self._task.done() else done(), what, WAIT_S, despite=())
 
     def sells(self, more=500):
         goal = len(self.acked) + more

@@ -12,9 +12,9 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from trmq.common.record import decode_records
 
@@ -302,14 +302,3 @@ class Server:
         found = re.search(r"RssAnon:\s+(\d+) kB", text)
         assert found
         return int(found[1]) * 1024
-
-
-def wait_until(done: Callable[[], Any], what: str, seconds: float = 20) -> Any:
-    """Poll `done` and return its first true result."""
-    end = time.monotonic() + seconds
-    while True:
-        found = done()
-        if found:
-            return found
-        assert time.monotonic() < end, f"not within {seconds:g} s: {what}"
-        time.sleep(0.01)

@@ -21,8 +21,9 @@ import trio
 import trmq
 import trmq.sync
 import trmq.testing
-from process.server import Server, wait_until
+from process.server import Server
 from support.source_tree import ROOT
+from support.waiting import wait_until
 from trmq.client.admin.access import Access
 from trmq.client.admin.admin import Admin
 from trmq.client.admin.elections import Elections

@@ -7,7 +7,8 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 
 import trmq
-from process.server import SMALL_STORE_ENV, wait_until
+from process.server import SMALL_STORE_ENV
+from support.waiting import wait_until
 
 PATIENCE_S = 90
 ROOT = trmq.Credentials("root", "root-secret")

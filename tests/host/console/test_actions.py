@@ -4,7 +4,7 @@ import pytest
 
 import trmq.sync
 from host.console.rig import AS_ROOT, PATIENCE_S, ROOT, console_of, make_dead_letters, offsets_of, with_backlog
-from process.server import wait_until
+from support.waiting import wait_until
 from trmq.client.admin import BrokerInfo
 from trmq.console.picture import Picture
 from trmq.survey.reports import BrokerReport

@@ -9,7 +9,7 @@ from host.console.rig import AS_ROOT, PATIENCE_S, ROOT, add_shop, console_of, ma
 from interop import jvm
 from interop.access import SETTINGS
 from interop.cluster import Cluster
-from process.server import wait_until
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.skipif(not jvm.available(), reason=jvm.MISSING)]
 

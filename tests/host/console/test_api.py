@@ -10,7 +10,7 @@ import pytest
 import trmq.sync
 import trmq.testing
 from host.console.rig import ACCESS, AS_ROOT, PATIENCE_S, ROOT, console_of, make_dead_letters
-from process.server import wait_until
+from support.waiting import wait_until
 from trmq.console.fields import BODY_CHARACTERS_MAX, PAGE
 from trmq.remoting import parse_address
 

@@ -9,7 +9,8 @@ import trustme
 
 from host.console.rig import ACCESS, PATIENCE_S, command
 from interop.cluster import base_port
-from process.server import trmq, wait_until
+from process.server import trmq
+from support.waiting import wait_until
 from trmq.remoting import parse_address
 
 pytestmark = pytest.mark.slow

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -12,7 +11,7 @@ import pytest
 
 from interop.cluster import Cluster
 from interop.jvm import Driver, DriverError
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 _names = count(1)
 
@@ -74,7 +73,9 @@ def test_a_topic_is_created_by_the_first_send(java: Driver, group: str) -> None:
     name = f"made_by_send_{next(_names)}"
     (result,) = java(do="send", topic=name, messages=numbered(1))
     assert result["status"] == "SEND_OK"
-    wait_for(lambda: java(do="queues", topic=name), "the topic has a route")  # a consumer that finds none asks again after 30 s
+    wait_until(
+        lambda: java(do="queues", topic=name), "the topic has a route", despite=(OSError, DriverError)
+    )  # a consumer that finds none asks again after 30 s
     java(do="subscribe", topic=name, group=group, member="m")
     assert keys(java(do="received", member="m", count=1, seconds=30)) == ["key-0"]
     java(do="stop", member="m")
@@ -129,7 +130,7 @@ def test_an_orderly_failure_blocks_its_queue_and_is_not_overtaken(java: Driver, 
     got = java(do="received", member="m", count=3, seconds=30)
     assert {m["body"] for m in got} == {"0"}
     java(do="received", member="m", count=0, heal=True)
-    wait_until(lambda: any(m["body"] == "2" for m in java(do="received", member="m", count=0)), 30)
+    wait_until(lambda: any(m["body"] == "2" for m in java(do="received", member="m", count=0)), "the member has message 2", 30, pause=0.1)
     got = java(do="received", member="m", count=0)
     java(do="stop", member="m")
     bodies = [m["body"] for m in got]
@@ -144,7 +145,11 @@ def test_two_members_share_the_queues(java: Driver, topic: str, group: str) -> N
     sent = java(do="async", topic=topic, messages=[{"body": "x", "keys": f"shared-{i}"} for i in range(400)])
     assert {r["status"] for r in sent} == {"SEND_OK"}
     received = {member: [] for member in ("a", "b")}
-    wait_until(lambda: sum(len(received.update({m: shared(java, m)}) or received[m]) for m in received) >= 400)
+    wait_until(
+        lambda: sum(len(received.update({m: shared(java, m)}) or received[m]) for m in received) >= 400,
+        "the members have all messages",
+        pause=0.1,
+    )
     for member in ("a", "b"):
         java(do="stop", member=member)
     assert Counter(keys(received["a"] + received["b"])) == Counter(f"shared-{i}" for i in range(400))
@@ -164,17 +169,8 @@ def wait_for_sharing(java: Driver, topic: str, group: str) -> None:
         java(do="send", topic=topic, messages=[{"body": "probe", "keys": "probe"} for _ in range(4)])
         return all(java(do="received", member=member, count=1, seconds=0.5) for member in ("a", "b"))
 
-    wait_until(both)
+    wait_until(both, "both members get messages", pause=0.1)
     java(do="received", member="a", count=10**6, seconds=1)
-
-
-def wait_until(condition: Callable[[], bool], seconds: float = 60) -> None:
-    import time
-
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end, f"not so after {seconds} s"
-        time.sleep(0.1)
 
 
 def test_broadcasting_gives_every_member_everything(java: Driver, topic: str, group: str) -> None:
@@ -217,7 +213,7 @@ def test_reconsume_later_comes_back_and_ends_in_the_dead_letter_topic(java: Driv
             return False
         return bool(dead)
 
-    wait_until(arrived)
+    wait_until(arrived, "the messages arrive", pause=0.1)
     java(do="stop", member="m")
     assert [(m["body"], m["properties"]["UNIQ_KEY"], m["properties"]["RETRY_TOPIC"]) for m in dead] == [("poison", sent["id"], topic)]
     assert dead[0]["properties"]["ORIGIN_MESSAGE_ID"] == sent["offset_id"]

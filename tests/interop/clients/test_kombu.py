@@ -6,7 +6,7 @@ from kombu import Connection, Exchange, Queue
 
 import kombu_trmq  # noqa: F401
 from interop.cluster import Cluster
-from process.server import wait_until
+from support.waiting import wait_until
 
 
 def test_a_sender_follows_the_bindings_of_a_worker(cluster: Cluster) -> None:

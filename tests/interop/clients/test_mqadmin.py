@@ -6,9 +6,8 @@ One JVM runs all commands (a start costs a second); the consumer and the produce
 from __future__ import annotations
 
 import re
-import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 
@@ -17,6 +16,7 @@ import pytest
 from interop import jvm
 from interop.cluster import Cluster
 from interop.mqadmin import Mqadmin
+from support.waiting import wait_until
 
 _names = count(1)
 
@@ -38,21 +38,13 @@ def topic(mqadmin: Mqadmin, broker: str) -> str:
     """A new topic with four queues, known to the name server."""
     name = f"admin_topic_{next(_names)}"
     assert "success" in mqadmin("updateTopic", "-b", broker, "-t", name, "-r", "4", "-w", "4")
-    until(lambda: name in mqadmin("topicList"))
+    wait_until(lambda: name in mqadmin("topicList"), "the topic is listed", pause=0.1)
     return name
 
 
 @pytest.fixture
 def group() -> str:
     return f"admin_group_{next(_names)}"
-
-
-def until(seen: Callable[[], object], seconds: float = 30) -> None:
-    """Poll until the condition holds, because routes and statistics follow a change with a delay."""
-    end = time.monotonic() + seconds
-    while not seen():
-        assert time.monotonic() < end, "not seen in time"
-        time.sleep(0.1)
 
 
 def column(text: str, *start: str) -> list[str]:
@@ -71,17 +63,17 @@ def sent_id(text: str) -> str:
 def test_topics(mqadmin: Mqadmin, broker: str) -> None:
     name = f"admin_topic_{next(_names)}"
     mqadmin("updateTopic", "-c", "DefaultCluster", "-t", name, "-r", "3", "-w", "5", "-p", "6", "-a", "+message.type=FIFO")
-    until(lambda: name in mqadmin("topicList"))
+    wait_until(lambda: name in mqadmin("topicList"), "the topic is listed", pause=0.1)
     assert column(mqadmin("topicList", "-c"), "DefaultCluster", name)
     route = mqadmin("topicRoute", "-t", name)
     assert re.search(r'"readQueueNums":3,\s*"topicSysFlag":0,\s*"writeQueueNums":5', route)
     assert f'0:"{broker}"' in route
     assert mqadmin("topicClusterList", "-t", name).strip() == "DefaultCluster"
     mqadmin("updateTopicPerm", "-b", broker, "-t", name, "-p", "4")
-    until(lambda: re.search(r'"perm":4', mqadmin("topicRoute", "-t", name)))
+    wait_until(lambda: re.search(r'"perm":4', mqadmin("topicRoute", "-t", name)), "the route is read-only", pause=0.1)
     assert '"queueId":2' in mqadmin("allocateMQ", "-t", name, "-i", "10.0.0.1,10.0.0.2")
     mqadmin("deleteTopic", "-c", "DefaultCluster", "-t", name)
-    until(lambda: name not in mqadmin("topicList"))
+    wait_until(lambda: name not in mqadmin("topicList"), "the topic is gone", pause=0.1)
     assert "CODE: 17" in mqadmin("topicRoute", "-t", name, fails=True)
 
 
@@ -131,14 +123,18 @@ def test_consumption(mqadmin: Mqadmin, java: jvm.Driver, topic: str, group: str,
     inner = "CLIENT_INNER_PRODUCER"  # every Java client has it, and a consumer's heartbeat registers it at once
     assert "JAVA" in mqadmin("producerConnection", "-g", inner, "-t", topic)
     assert inner in mqadmin("producer", "-b", broker)
-    until(lambda: topic in (told := mqadmin("consumerProgress", "-g", group)) and "Consume Diff Total: 0" in told)
+    wait_until(
+        lambda: topic in (told := mqadmin("consumerProgress", "-g", group)) and "Consume Diff Total: 0" in told,
+        "the group has no lag",
+        pause=0.1,
+    )
     assert column(mqadmin("consumerProgress", "-g", group), topic, "broker-a", "0")[3:5] == ["3", "3"]
     assert group in mqadmin("consumerProgress")
     status = mqadmin("consumerStatus", "-g", group)
     assert "Rebalance OK" in status
     assert "Same subscription" in status
     assert group in mqadmin("brokerConsumeStats", "-b", broker)
-    until(lambda: group in mqadmin("statsAll", "-t", topic))
+    wait_until(lambda: group in mqadmin("statsAll", "-t", topic), "the statistics name the group", pause=0.1)
 
     found = mqadmin("queryMsgByKey", "-t", topic, "-k", "k3")
     unique = found.splitlines()[-1].split()[0]

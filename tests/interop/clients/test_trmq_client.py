@@ -9,8 +9,9 @@ import pytest
 import trio
 
 import trmq
-from interop.client_helpers import PATIENCE, connect, take, until, until_counted, until_route
+from interop.client_helpers import PATIENCE, connect, take, until_counted, until_route
 from interop.cluster import Cluster
+from support.waiting import wait_until_async
 
 
 @pytest.fixture
@@ -139,9 +140,11 @@ async def test_two_members_share_the_queues(cluster: Cluster, topic: str, group:
         got: dict[str, list[str]] = {"a": [], "b": []}
         async with mq.consumer(topic, group=group) as a:
             await a.assigned()
-            await until(lambda: len([q for q in a.queues if q.topic == topic]) == 4)
+            await wait_until_async(lambda: len([q for q in a.queues if q.topic == topic]) == 4, "the first member has all queues")
             async with other.consumer(topic, group=group) as b, trio.open_nursery() as nursery:
-                await until(lambda: all(len([q for q in c.queues if q.topic == topic]) == 2 for c in (a, b)))
+                await wait_until_async(
+                    lambda: all(len([q for q in c.queues if q.topic == topic]) == 2 for c in (a, b)), "each member has two queues"
+                )
 
                 async def consume(name: str, consumer: trmq.Consumer) -> None:
                     async for message in consumer:
@@ -152,9 +155,9 @@ async def test_two_members_share_the_queues(cluster: Cluster, topic: str, group:
                 nursery.start_soon(consume, "b", b)
                 for i in range(40):
                     await producer.send(topic, str(i))
-                await until(lambda: len(got["a"]) + len(got["b"]) >= 40)
+                await wait_until_async(lambda: len(got["a"]) + len(got["b"]) >= 40, "all messages arrive")
                 nursery.cancel_scope.cancel()
-            await until(lambda: len([q for q in a.queues if q.topic == topic]) == 4)
+            await wait_until_async(lambda: len([q for q in a.queues if q.topic == topic]) == 4, "the first member has all queues again")
         assert sorted(got["a"] + got["b"], key=int) == [str(i) for i in range(40)]
         assert len(got["a"]) == len(got["b"]) == 20
 
@@ -163,7 +166,7 @@ async def test_broadcasting_gives_every_member_everything(cluster: Cluster, topi
     async with connect(cluster, tmp_path / "a") as one, connect(cluster, tmp_path / "b") as two, one.producer(group="shop") as producer:
         await one.admin.create_topic(topic, queues=4)
         async with one.consumer(topic, group=group, broadcasting=True) as a, two.consumer(topic, group=group, broadcasting=True) as b:
-            await until(lambda: len(a.queues) == len(b.queues) == 4)
+            await wait_until_async(lambda: len(a.queues) == len(b.queues) == 4, "both members have all queues")
             for i in range(12):
                 await producer.send(topic, str(i))
             for member in (a, b):
@@ -312,8 +315,8 @@ async def test_orderly_queues_move_between_members_without_losing_order(cluster:
                     nursery.start_soon(consume, b)
                     for i in range(total // 2, total):
                         await producer.send(topic, str(i), sharding_key=str(i % 8))
-                    await until(lambda: len([q for q in b.queues if q.topic == topic]) == 2)
-                    await until(lambda: sum(map(len, seen.values())) >= total)
+                    await wait_until_async(lambda: len([q for q in b.queues if q.topic == topic]) == 2, "the second member has two queues")
+                    await wait_until_async(lambda: sum(map(len, seen.values())) >= total, "all messages arrive")
                 nursery.cancel_scope.cancel()
         for key, numbers in seen.items():
             assert numbers == sorted(numbers), f"key {key}: out of order"

@@ -16,7 +16,7 @@ from interop import jvm
 from interop.cluster import LOOPBACK, Broker, call, read_answer, request
 from interop.controlled import Controlled
 from interop.mqadmin import Mqadmin
-from interop.pair import wait_for
+from support.waiting import wait_until
 from trmq.wire.codes import RequestCode
 
 WAIT_S = 120
@@ -109,11 +109,15 @@ class Session:
             yield line, text
 
     def run(self, line: str, until: str = "") -> str:
-        words, end = Template(line).substitute(self.names).split(), time.monotonic() + WAIT_S
-        while until not in " ".join((text := self.mqadmin.output(*words)).split()):
-            assert time.monotonic() < end, f"{line} does not print {until}:\n{text}"
-            time.sleep(0.5)
-        return text
+        words = Template(line).substitute(self.names).split()
+
+        def printed() -> list[str]:
+            text = self.mqadmin.output(*words)
+            if until not in " ".join(text.split()):
+                raise LookupError(text)
+            return [text]
+
+        return wait_until(printed, f"{line} prints {until}", WAIT_S, 0.5, despite=(LookupError,))[0]
 
     def find(self, line: str, pattern: str) -> str:
         found = re.search(pattern, text := self.run(line))
@@ -145,7 +149,7 @@ class Session:
 
     def remove_slave(self) -> None:
         self.slave.kill()
-        wait_for(lambda: self.names["slave"] not in self.run("topicRoute -t orders"), "the slave has left the route", WAIT_S)
+        wait_until(lambda: self.names["slave"] not in self.run("topicRoute -t orders"), "the slave has left the route", WAIT_S)
 
     def send_lite(self) -> None:
         self.run("updateTopic -b $broker -t sessions -r 1 -w 1 -a +message.type=LITE,+lite.topic.expiration=60")
@@ -183,7 +187,7 @@ class Session:
 
     def remove_second_group(self) -> None:
         self.second.kill()
-        wait_for(lambda: "broker-b" not in self.run("clusterList"), "the name server has forgotten the group", WAIT_S)
+        wait_until(lambda: "broker-b" not in self.run("clusterList"), "the name server has forgotten the group", WAIT_S)
 
     def start_elected(self) -> None:
         self.group.start_brokers([self.one, self.two])
@@ -203,12 +207,12 @@ class Session:
 
     def leave_only_a_stale_slave(self) -> None:
         """The master dies while its slave is outside the SyncStateSet."""
-        wait_for(lambda: self.group.view("broker-e").master == self.three.port, "the election ends", WAIT_S)
+        wait_until(lambda: self.group.view("broker-e").master == self.three.port, "the election ends", WAIT_S)
         self._wait_in_sync(self.three, self.one)
         self.one.pause()
         self._wait_in_sync(self.three)
         self.three.kill()
-        wait_for(lambda: self.group.view("broker-e").master is None, "the group has no master", WAIT_S)
+        wait_until(lambda: self.group.view("broker-e").master is None, "the group has no master", WAIT_S)
         self.one.resume()
         self.run(SYNC_STATE, until="alive=true")
         time.sleep(2)  # time for an election that must not happen
@@ -230,7 +234,7 @@ class Session:
         self.run(f"topicRoute -t {topic}", until="brokerAddrs")
 
     def _wait_in_sync(self, *brokers: Broker) -> None:
-        wait_for(lambda: self.group.view("broker-e").in_sync == {broker.port for broker in brokers}, "the SyncStateSet changes", WAIT_S)
+        wait_until(lambda: self.group.view("broker-e").in_sync == {broker.port for broker in brokers}, "the SyncStateSet changes", WAIT_S)
 
 
 def send(broker: Broker, topic: str, body: bytes, properties: str = "") -> None:

@@ -8,6 +8,7 @@ import trmq
 from interop.cluster import Cluster, free_port
 from interop.conftest import WITH_TIMERS
 from process.metrics.scraping import Scrape, get
+from support.waiting import NotInTime
 
 ABSENT = r"target_info|otel_scope_info|rocketmq_(pop_.*|timer_(message_snapshot|dequeue_lag|enqueue_latency_milliseconds))"
 WITHOUT_TOPIC = {"rocketmq_half_messages", "rocketmq_timing_messages"}
@@ -47,7 +48,7 @@ def after_some_work(kind, folder):
                     found[:] = [Scrape(get(port)[1])]
                     return all(map(found[0], EQUAL)) and found[0]("rocketmq_consumer_lag_messages", topic="orders") == 2
 
-                with suppress(RuntimeError):  # the comparison says what is missing
+                with suppress(NotInTime):  # the comparison says what is missing
                     cluster.broker.wait_until(complete, "all metrics", 90, 0.2)
                 return found[0]
     finally:

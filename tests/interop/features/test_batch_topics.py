@@ -13,9 +13,10 @@ import trio
 
 from interop.client_helpers import connect, take
 from interop.cluster import Cluster, Group
-from interop.jvm import Driver
+from interop.jvm import Driver, DriverError
 from interop.mqadmin import Mqadmin
-from interop.pair import Pair, wait_for
+from interop.pair import Pair
+from support.waiting import wait_until
 from trmq.log.check.check import check_store
 from trmq.real_host.disk import RealDisk
 
@@ -56,7 +57,7 @@ def wait_until_read(java: Driver, topic: str, keys: list[str], broker_id: int = 
     def scan() -> list[tuple[int, str]]:
         return [(m["offset"], m["keys"]) for m in java(do="scan", topic=topic, group="scan", at=broker_id, **QUEUE, **{"from": 0})]
 
-    wait_for(lambda: len(scan()) >= len(keys), f"broker {broker_id} has the messages of {topic}")
+    wait_until(lambda: len(scan()) >= len(keys), f"broker {broker_id} has the messages of {topic}", despite=(OSError, DriverError))
     assert scan() == list(enumerate(keys))
 
 

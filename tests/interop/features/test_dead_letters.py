@@ -10,7 +10,7 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.cluster import Cluster
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 
 @pytest.fixture(scope="module", params=["trmq", pytest.param("apache", marks=pytest.mark.long)])
@@ -31,13 +31,13 @@ def prepare(mq: trmq.sync.Client, name: str) -> None:
 
 
 def resend(mq: trmq.sync.Client, name: str) -> None:
-    wait_for(lambda: mq.admin.dead_letters(name), "the message is a dead letter")
+    wait_until(lambda: mq.admin.dead_letters(name), "the message is a dead letter")
     letters = mq.admin.dead_letters_of(name)
     (letter,) = letters
     assert (letter.origin_topic, letter.body) == (name, b"poison")
-    wait_for(lambda: letters.resend(letter, dry_run=True).outcome == "would resend", "the group reads its retry topic")
+    wait_until(lambda: letters.resend(letter, dry_run=True).outcome == "would resend", "the group reads its retry topic")
     assert letters.resend(letter).outcome == "resent"
-    wait_for(lambda: letters.resend(letter, dry_run=True).outcome == "already resent", "the copy is in the key index")
+    wait_until(lambda: letters.resend(letter, dry_run=True).outcome == "already resent", "the copy is in the key index")
 
 
 def test_our_consumer_follows_the_policy_and_gets_a_resent_message(cluster: Cluster) -> None:
@@ -66,7 +66,7 @@ def test_the_java_consumer_gets_its_retries_and_a_resent_message(cluster: Cluste
             level = int(cluster.kind == "apache")
             java(do="subscribe", topic="java", group="java", member="m", failing=["k"], max_reconsume=2, retry_level=level)
             assert len(java(do="received", member="m", count=3, seconds=60)) == 3
-            wait_for(lambda: mq.admin.dead_letters("java"), "the message is a dead letter")
+            wait_until(lambda: mq.admin.dead_letters("java"), "the message is a dead letter")
             java(do="received", member="m", count=3, seconds=0, heal=True)
             resend(mq, "java")
             got = java(do="received", member="m", count=4, seconds=60)

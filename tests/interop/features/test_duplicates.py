@@ -8,8 +8,9 @@ from pathlib import Path
 
 from interop.cluster import Group, call, commit_log_end, ha_status
 from interop.jvm import Driver
-from interop.pair import Pair, wait_for
+from interop.pair import Pair
 from interop.stores import Log
+from support.waiting import wait_until
 from trmq.wire.codes import RequestCode
 
 
@@ -24,13 +25,13 @@ def test_the_retries_of_unanswered_sends_get_the_answers_of_their_first_copies(t
         java(do="load", topic=pair.topic, producer="loader", threads=4, size=5000, timeout=120_000)  # the client compresses these bodies
         pair.wait_acked_again()
         slave.pause()
-        wait_for(lambda: unacknowledged_bytes(master.port), "a send waits for the slave")
+        wait_until(lambda: unacknowledged_bytes(master.port), "a send waits for the slave")
         end = commit_log_end(master.port)
         master.pause()
         slave.resume()
-        wait_for(lambda: commit_log_end(slave.port) >= end, "the slave has the unanswered sends")
+        wait_until(lambda: commit_log_end(slave.port) >= end, "the slave has the unanswered sends")
         assert call(slave.port, RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": "ASYNC_MASTER", "brokerId": "0"})[0] == 0
-        wait_for(lambda: f'"0":"127.0.0.1:{slave.port}"' in route(group, pair.topic), "the name server has the new master")
+        wait_until(lambda: f'"0":"127.0.0.1:{slave.port}"' in route(group, pair.topic), "the name server has the new master")
         java(do="send", topic="other", producer="loader", messages=[{"body": "a new topic makes the client ask for the addresses"}])
         master.kill()
         pair.wait_acked_again()

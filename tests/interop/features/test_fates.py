@@ -11,8 +11,8 @@ import trmq.sync
 from host.console.rig import chromium, console_of
 from interop.cluster import Cluster
 from interop.fates import LASTING, Case, by_remoting, provoked, remoting_client
-from interop.pair import wait_for
 from support.programs import need
+from support.waiting import wait_until
 from trmq.cli import run
 
 
@@ -24,10 +24,10 @@ def wait_for_fate(case: Case, cluster: Cluster, capfd: pytest.CaptureFixture[str
         fate = json.loads(out)["fate"] if out else {"waiting": None, "groups": []}
         told = [fate["waiting"]] if fate["waiting"] else fate["groups"]
         if [(one["state"], case.words in one["text"]) for one in told] != [(case.state, True)]:
-            raise OSError(f"{told} {err}")  # `wait_for` tries again, and shows the last one
+            raise OSError(f"{told} {err}")  # `wait_until` tries again, and shows the last one
         return True
 
-    wait_for(is_told, str(case))
+    wait_until(is_told, str(case))
 
 
 def see_in_a_browser(cases: list[Case], cluster: Cluster) -> None:

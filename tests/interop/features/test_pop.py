@@ -11,7 +11,7 @@ import trmq.sync
 from interop import jvm
 from interop.client_helpers import PATIENCE
 from interop.cluster import WITH_TIMERS, Cluster
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 from .test_transactions import started
 
@@ -67,7 +67,7 @@ def test_the_simple_consumer_pops(served: tuple[str, str]) -> None:
             dead.nack(delay_level=-1)
             consumer.ack(acked)
             consumer.change_invisible_time(last, 600)
-            wait_for(lambda: mq.admin.dead_letters("workers"), "the dead-letter topic has a route")
+            wait_until(lambda: mq.admin.dead_letters("workers"), "the dead-letter topic has a route")
             for body, waiting, seconds in (b"again", again, 0.5), (b"last", last, latest):
                 consumer.change_invisible_time(waiting, seconds)
                 (message,) = consumer.receive(4, timeout=PATIENCE)

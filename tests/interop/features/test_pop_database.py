@@ -12,7 +12,7 @@ import trmq.sync
 from interop.client_helpers import PATIENCE
 from interop.cluster import WITH_TIMERS, Group, slaves_at
 from interop.mqadmin import Mqadmin
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 from .test_timers import stopped_at_last
 
@@ -36,7 +36,7 @@ def test_a_takeover_of_the_store_repeats_the_messages_from_the_first_without_an_
                     popped += consumer.receive(32, timeout=PATIENCE)
                 consumer.ack(*popped[:100])
                 offsets = apache.store / "config/consumerOffset.json"
-                wait_for(lambda: re.search(r'"T@g":\{\s*"?0"?:(99\d|1000)', offsets.read_text()), "the offset has passed message 970")
+                wait_until(lambda: re.search(r'"T@g":\{\s*"?0"?:(99\d|1000)', offsets.read_text()), "the offset has passed message 970")
                 apache.kill()
                 apache.start_and_wait()
                 consumer.ack(*popped[100:970], *popped[971:])
@@ -59,12 +59,12 @@ def test_a_slave_warns_and_its_remedy_brings_the_popped_messages_into_the_log(tm
                 producer.send("T", "open")
                 assert consumer.receive(timeout=PATIENCE)
             address = f"127.0.0.1:{slave.port}"
-            wait_for(lambda: "popConsumerKVServiceEnable" in slave.output(), "the slave warns")
-            wait_for(lambda: slaves_at(apache.port, 0), "the slave follows nevertheless")
+            wait_until(lambda: "popConsumerKVServiceEnable" in slave.output(), "the slave warns")
+            wait_until(lambda: slaves_at(apache.port, 0), "the slave follows nevertheless")
             mqadmin("updateBrokerConfig", "-b", f"127.0.0.1:{apache.port}", "-k", "popConsumerKVServiceEnable", "-v", "false")
             mqadmin("exportPopRecord", "-b", f"127.0.0.1:{apache.port}")
-            wait_for(lambda: slaves_at(apache.port, 0), "the slave has the log")
-            wait_for(lambda: '"T@g"' in (slave.store / "config/consumerOffset.json").read_text(), "the slave has the offset")
+            wait_until(lambda: slaves_at(apache.port, 0), "the slave has the log")
+            wait_until(lambda: '"T@g"' in (slave.store / "config/consumerOffset.json").read_text(), "the slave has the offset")
             apache.kill()
             mq.admin.change_role(address, "ASYNC_MASTER")
         with trmq.sync.connect(group.name_server) as mq, mq.simple_consumer("T", group="g") as consumer:

@@ -16,7 +16,7 @@ from interop import jvm
 from interop.cluster import Cluster
 from interop.grpc_clients.servers import serving
 from process.server import trmq as command
-from process.server import wait_until
+from support.waiting import wait_until
 
 PATIENCE_S = 120
 PROTOCOLS = {"remoting": "215", "grpc": "42900"}

@@ -14,7 +14,7 @@ import trmq.sync
 from interop import jvm
 from interop.cluster import Group, call, slaves_at
 from interop.mqadmin import Mqadmin
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 from .test_timers import stopped_at_last
 
@@ -88,7 +88,7 @@ def test_a_broker_finishes_a_remapping_and_mqadmin_can_make_the_next(tmp_path: P
 
     with stopped_at_last(group):
         group.start()
-        wait_for(lambda: slaves_at(leader.port), "the slave follows")
+        wait_until(lambda: slaves_at(leader.port), "the slave follows")
         with closing(Mqadmin(group, tmp_path / "mqadmin")) as mqadmin, trmq.sync.connect(group.name_server) as mq:
             mqadmin("updateStaticTopic", "-b", "broker-a", "-t", "Static", "-qn", "1")
             with mq.producer(timeout=30) as producer:
@@ -97,7 +97,7 @@ def test_a_broker_finishes_a_remapping_and_mqadmin_can_make_the_next(tmp_path: P
                 moved = mapping() | {"epoch": mapping()["epoch"] + 1000, "hostedQueues": {"0": parts}}
                 shape = {"readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
                 assert call(leader.port, 513, {"topic": "Static", "defaultTopic": "TBW102"} | shape, json.dumps(moved).encode())[0] == 0
-                wait_for(lambda: mapping()["hostedQueues"]["0"][1]["logicOffset"] == 10_000, "the move is finished", 90)
+                wait_until(lambda: mapping()["hostedQueues"]["0"][1]["logicOffset"] == 10_000, "the move is finished", 90)
                 assert producer.send("Static", "finished").offset == 10_000
                 mqadmin("remappingStaticTopic", "-b", "broker-a", "-t", "Static")
                 assert producer.send("Static", "back").offset == 20_000

@@ -12,8 +12,8 @@ from interop import jvm
 from interop.cluster import Cluster
 from interop.grpc_clients.servers import serving
 from process.server import trmq as command
-from process.server import wait_until
 from support.programs import need
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.clients.test_java_client import wait_until
 from interop.cluster import Broker, Cluster, Group, call
+from support.waiting import wait_until
 from trmq.common.record import decode_records
 
 TIMERS: dict[str, Any] = {
@@ -66,7 +66,12 @@ def topic_of(broker: Broker) -> list[tuple[str, int]]:
 def wait_for_checkpoint(broker: Broker) -> None:
     """Until Apache's progress in this store has passed the present time."""
     now_ms, check = time.time() * 1000, broker.store / "config" / "timercheck"
-    wait_until(lambda: check.exists() and int.from_bytes(check.read_bytes()[:8]) > now_ms, 90)
+    wait_until(
+        lambda: check.exists() and int.from_bytes(check.read_bytes()[:8]) > now_ms,
+        "the timers' checkpoint has passed this moment",
+        90,
+        pause=0.1,
+    )
 
 
 class Timers:
@@ -87,7 +92,7 @@ class Timers:
                 producer.recall(producer.send("T", "recalled", delay=recalled))
 
     def wait_for(self, broker: Broker, *bodies: str) -> None:
-        wait_until(lambda: set(bodies) <= dict(topic_of(broker)).keys(), 180)
+        wait_until(lambda: set(bodies) <= dict(topic_of(broker)).keys(), "the timers are delivered", 180, pause=0.1)
 
     def each_came_once(self, broker: Broker) -> None:
         self.wait_for(broker, *self.due)

@@ -6,8 +6,9 @@ from contextlib import ExitStack
 
 import trmq.sync
 from interop import jvm
-from process.server import Server, wait_until
+from process.server import Server
 from process.server import trmq as command
+from support.waiting import wait_until
 
 TOPICS, OLD, FETCHED_MAX = ("purged", "aged"), 2000, 1100
 """The consumer stops pulling a queue when it has a little more than 1,000 of its messages."""

@@ -13,8 +13,8 @@ import pytest
 import trmq
 import trmq.sync
 from interop import jvm
-from interop.clients.test_java_client import wait_until
 from interop.cluster import Cluster
+from support.waiting import wait_until
 
 DISCARDED = "TRANS_CHECK_MAX_TIME_TOPIC"
 QUICK = {"transactionTimeOut": 1500, "transactionCheckInterval": 1500, "transactionOpBatchInterval": 100}
@@ -59,9 +59,14 @@ def test_java_and_python_commit_roll_back_and_answer_checks(kind: str, tmp_path:
                 for body in "committed", "checked", "refused":
                     with suppress(KeyError), producer.transaction("Paid", body):
                         {"committed": True}[body]
-                wait_until(lambda: counts(mq, DISCARDED) and "UC-immune" in counts(mq), 90)
+                wait_until(
+                    lambda: counts(mq, DISCARDED) and "UC-immune" in counts(mq),
+                    "one transaction is discarded, and the immune one is committed",
+                    90,
+                    pause=0.1,
+                )
             mq.admin.resume_transaction(read(mq, DISCARDED)["UUUUC"][0].offset_message_id)
-            wait_until(lambda: "UUUUC" in counts(mq), 60)
+            wait_until(lambda: "UUUUC" in counts(mq), "the last check commits", 60, pause=0.1)
         finally:
             java.kill()
             java.communicate()
@@ -90,7 +95,7 @@ def test_either_broker_continues_with_the_others_open_transactions(writer: str, 
                         transaction.leave_open()
                     elif body == "rolled back":
                         transaction.rollback()
-            wait_until(lambda: asked.count(b"open") > 1, 60)
+            wait_until(lambda: asked.count(b"open") > 1, "the open transaction is checked again", 60, pause=0.1)
     asked.clear()
 
     def check(message: trmq.Received) -> bool:
@@ -99,6 +104,6 @@ def test_either_broker_continues_with_the_others_open_transactions(writer: str, 
 
     with started(reader, tmp_path / "reader", store=store, transactionCheckMax=1000) as (mq, _):
         with mq.producer(group="shop", checker=check, check_topics=["Paid"]):
-            wait_until(lambda: len(counts(mq)) == 4, 60)
+            wait_until(lambda: len(counts(mq)) == 4, "four transactions are committed", 60, pause=0.1)
             time.sleep(5)  # further checks would come now
         assert (sorted(set(asked) - {b"rolled back"}), set(counts(mq).values())) == ([b"open", b"open too"], {1})

@@ -12,7 +12,7 @@ import pytest
 
 import trmq.sync
 from interop.jvm import DriverError
-from interop.pair import now_ms, wait_for
+from support.waiting import now_ms, wait_until
 
 from .drivers import LONG_S, Client, Driver, Message
 
@@ -48,7 +48,7 @@ class Stage:
 
     def dead_letters(self) -> list[bytes]:
         """Apache's broker stores a dead letter again if the client repeats its call, as it does after 3 s without a response."""
-        wait_for(lambda: self.mq.admin.dead_letters(self.name), "a dead letter")
+        wait_until(lambda: self.mq.admin.dead_letters(self.name), "a dead letter")
         letters = [(message.message_id, message.body) for message in stored(self.mq, f"%DLQ%{self.name}")]
         return [body for _, body in (dict.fromkeys(letters) if self.apache_broker else letters)]
 
@@ -91,7 +91,7 @@ def stored(mq: trmq.sync.Client, topic: str) -> list[trmq.Received]:
     count = sum(queue.max_offset for queue in mq.admin.topic_stats(topic))
     found: list[trmq.Received] = []
     with mq.reader(topic) as reader:
-        wait_for(lambda: found.extend(reader.getmany(timeout=1)) or len(found) >= count, f"all of {topic} is read")
+        wait_until(lambda: found.extend(reader.getmany(timeout=1)) or len(found) >= count, f"all of {topic} is read")
     return found
 
 
@@ -167,7 +167,7 @@ def only_a_message_without_an_ack_comes_again(stage: Stage) -> None:
 def an_open_transaction_is_checked(stage: Stage) -> None:
     producer, consumer = stage.producer("TRANSACTION"), stage.open("simple")
     sent = {producer.send(end, transaction="open", properties={"check": end})["id"]: end for end in ("rollback", "commit")}
-    wait_for(lambda: {m["id"]: m["body"] for m in list(producer.heard)} == sent, "both checks")
+    wait_until(lambda: {m["id"]: m["body"] for m in list(producer.heard)} == sent, "both checks")
     assert {m["topic"] for m in producer.heard} == {stage.name}
     assert set(bodies(consumer.take(1) + consumer.receive())) == {"commit"}
 
@@ -239,7 +239,7 @@ def a_higher_priority_comes_first(stage: Stage) -> None:
     producer = stage.producer("PRIORITY", 5)
     for priority in (2, 4, 1, 3):  # the Node client cannot send 0
         producer.send(str(priority), priority=priority)
-    wait_for(lambda: sum(queue.max_offset for queue in stage.mq.admin.topic_stats(stage.name)) == 4, "all are in their queues")
+    wait_until(lambda: sum(queue.max_offset for queue in stage.mq.admin.topic_stats(stage.name)) == 4, "all are in their queues")
     found = stage.open("simple").take(4, batch=1)
     assert bodies(found) == list("4321")
     if stage.driver.language != "go":  # it does not show the priority

@@ -16,7 +16,7 @@ from interop.access import ROOT, SETTINGS
 from interop.cluster import Cluster
 from interop.jvm import DriverError
 from interop.mqadmin import Mqadmin
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 from .drivers import LANGUAGES, Driver
 from .servers import serving
@@ -73,14 +73,14 @@ def test_the_tools_show_a_consumer_until_it_closes(door: str, tmp_path: Path) ->
         driver.open("producer", endpoint, "orders").send("one", tag="paid")
         consumer = driver.open("simple", endpoint, "orders", group="billing", filter="paid")
         consumer.take(1)
-        wait_for(lambda: mq.admin.members("billing"), "the group has a member")
+        wait_until(lambda: mq.admin.members("billing"), "the group has a member")
         part_of_id = f"@{driver.process.pid}@"
         show = [sys.executable, "-m", "trmq", "group", "show", "billing", "-n", cluster.name_server]
         assert part_of_id in subprocess.run(show, capture_output=True, text=True, check=True).stdout
         shown = mqadmin("consumerConnection", "-g", "billing")
         assert all(word in shown for word in (part_of_id, "JAVA", "orders", "paid")), shown
         consumer("close")
-        wait_for(lambda: not mq.admin.members("billing"), "the member is gone")
+        wait_until(lambda: not mq.admin.members("billing"), "the member is gone")
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +96,7 @@ def tools(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, trmq.
 
 
 def member_of(mq: trmq.sync.Client, group: str) -> str:
-    wait_for(lambda: mq.admin.members(group), "the group has a member")
+    wait_until(lambda: mq.admin.members(group), "the group has a member")
     return mq.admin.members(group)[0]["clientId"]
 
 
@@ -153,4 +153,4 @@ def test_mqadmin_asks_a_push_consumer(
             sent = producer.send(name, b"direct", properties={"failures": str(failures)})
             assert result in mqadmin.output("queryMsgById", "-t", name, "-i", sent.offset_message_id, "-g", name, "-d", client_id)
         producer.send(name, b"after", tag="paid")
-        wait_for(lambda: "after" in bodies(consumer.heard), "the consumer still works")
+        wait_until(lambda: "after" in bodies(consumer.heard), "the consumer still works")

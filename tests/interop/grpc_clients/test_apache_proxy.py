@@ -15,7 +15,8 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.cluster import LOOPBACK, Cluster, ServerProcess, free_ports
-from interop.pair import wait_for
+from interop.jvm import DriverError
+from support.waiting import wait_until
 
 from .drivers import Driver, program
 from .servers import listens
@@ -77,7 +78,11 @@ def played(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         mq.admin.create_topic("warm", queues=1, attributes={"message.type": "NORMAL"})
         endpoint = stack.enter_context(apache_proxy(cluster))
         driver = stack.enter_context(closing(Driver("java", cluster.folder / "java")))
-        wait_for(lambda: driver.open("producer", endpoint, "warm").send("first"), "the cold proxy and client carry a message")
+        wait_until(
+            lambda: driver.open("producer", endpoint, "warm").send("first"),
+            "the cold proxy and client carry a message",
+            despite=(OSError, DriverError),
+        )
         threads = stack.enter_context(ThreadPoolExecutor(SIDE_BY_SIDE))
         yield {story: threads.submit(Stage(driver, endpoint, mq, story.__name__[:40], apache=True).play, story) for story in selected}
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trmq.sync
 from interop.cluster import Cluster, ServerProcess, free_ports
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 from .balancers import BALANCERS, WITH_TLS, balancing
 from .drivers import Driver
@@ -62,7 +62,7 @@ class Line:
         return sum(queue.lag for queue in mq.admin.progress(self.topic))
 
     def check(self, mq: trmq.sync.Client) -> None:
-        wait_for(lambda: set(self.jobs) >= set(self.acknowledged) and not self.lag(mq), f"all of {self.topic} is finished")
+        wait_until(lambda: set(self.jobs) >= set(self.acknowledged) and not self.lag(mq), f"all of {self.topic} is finished")
         print(self.topic, len(self.acknowledged), "sends,", next(self._numbers) - len(self.acknowledged), "failed")
         assert mq.admin.dead_letters(self.topic) == 0, self.topic
         assert set(Counter(self.jobs).values()) == {1}, self.topic
@@ -101,7 +101,7 @@ def restart_in_turn(endpoints: dict[int, ServerProcess], loads: list[Load]) -> i
     """Until the long jobs have ended. Each client finishes some jobs between two restarts. Returns their number."""
     for restarts, (port, server) in enumerate(cycle(endpoints.items())):
         for load, before in [(load, len(load.plain.jobs)) for load in loads]:
-            wait_for(lambda: len(load.plain.jobs) >= before + JOBS_A_RESTART, f"{load.plain.topic} goes on", PATIENCE_S)  # noqa: B023
+            wait_until(lambda: len(load.plain.jobs) >= before + JOBS_A_RESTART, f"{load.plain.topic} goes on", PATIENCE_S)  # noqa: B023
         if all(sum(job.startswith("a") for job in load.fifo.jobs) > 1 for load in loads):
             return restarts
         assert server.stop() == 0, server.output()

@@ -18,8 +18,8 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.cluster import Cluster, call
-from interop.pair import now_ms, wait_for
 from support.source_tree import ROOT
+from support.waiting import now_ms, wait_until
 
 from . import more_drivers, stories
 from .drivers import Client
@@ -114,7 +114,7 @@ def test_a_spring_application_sends_with_its_template_and_consumes_in_both_ways(
         for found in template.take(3, ack=False), listener.hear(3):
             assert {m["id"]: (m["body"], m["order"], m["delayed"]) for m in found} == sent
         groups = "template", "listener"
-        wait_for(lambda: sum(queue.consumer_offset for group in groups for queue in mq.admin.progress(group, "orders")) == 6, "all acks")
+        wait_until(lambda: sum(queue.consumer_offset for group in groups for queue in mq.admin.progress(group, "orders")) == 6, "all acks")
 
 
 def test_the_extra_grpc_brings_the_libraries_that_unpack_bodies() -> None:

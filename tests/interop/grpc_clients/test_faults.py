@@ -14,7 +14,7 @@ import trmq.sync
 from interop.cluster import Cluster, Group
 from interop.elections import Voting, elected_master
 from interop.jvm import DriverError
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 from .drivers import LANGUAGES, Driver, Message
 from .servers import serving
@@ -65,7 +65,7 @@ class Load:
 
     def wait_for_bodies(self, wanted: set[str]) -> None:
         for kind, body in product(self.seen, wanted):
-            wait_for(partial(self.has, kind, body), f"the {kind} consumer of {self.topic} has {body!r}", STALL_S)
+            wait_until(partial(self.has, kind, body), f"the {kind} consumer of {self.topic} has {body!r}", STALL_S)
 
     def check(self, mq: trmq.sync.Client) -> None:
         """Apart from repeats, the store and each consumer have all numbers in order."""

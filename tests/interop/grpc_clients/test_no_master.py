@@ -9,7 +9,8 @@ import pytest
 
 import trmq.sync
 from interop.cluster import Group, slaves_at
-from interop.pair import wait_for
+from interop.jvm import DriverError
+from support.waiting import wait_until
 
 from .drivers import Driver
 from .servers import serving
@@ -23,7 +24,7 @@ def test_a_simple_and_a_push_consumer_are_served_by_the_slave(tmp_path: Path) ->
     master = group.add("master", brokerRole="SYNC_MASTER")
     group.add("slave", brokerRole="SLAVE", brokerId=1)
     with closing(Driver("java", tmp_path / "java")) as driver, serving(group, proxy=True) as endpoint:
-        wait_for(lambda: slaves_at(master.port), "the slave follows")
+        wait_until(lambda: slaves_at(master.port), "the slave follows")
         with trmq.sync.connect(group.name_server) as mq, mq.producer() as producer:
             mq.admin.create_topic("T", queues=2)
             driver.warm_up(endpoint, "T")
@@ -34,9 +35,13 @@ def test_a_simple_and_a_push_consumer_are_served_by_the_slave(tmp_path: Path) ->
             assert {message["body"] for message in simple.take(len(BEFORE))} == BEFORE
             assert {message["body"] for message in push.hear(len(BEFORE))} == BEFORE
             master.start_and_wait()
-            wait_for(lambda: slaves_at(master.port), "the slave follows again")
+            wait_until(lambda: slaves_at(master.port), "the slave follows again")
             producer.send("T", "after")
             later: list[str] = []
-            wait_for(lambda: later.extend(one["body"] for one in simple.take(1)) or "after" in later, "the simple consumer goes on")
-            wait_for(lambda: any(message["body"] == "after" for message in push.heard), "the push consumer goes on")
+            wait_until(
+                lambda: later.extend(one["body"] for one in simple.take(1)) or "after" in later,
+                "the simple consumer goes on",
+                despite=(OSError, DriverError),
+            )
+            wait_until(lambda: any(message["body"] == "after" for message in push.heard), "the push consumer goes on")
             print("repeats:", len(later) - 1, "simple,", len(push.heard) - len(BEFORE) - 1, "push")

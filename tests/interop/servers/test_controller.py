@@ -12,10 +12,10 @@ import pytest
 from interop.clients.test_mqadmin import Mqadmin
 from interop.cluster import Broker, call, commit_log_end
 from interop.controlled import Controlled
-from interop.jvm import Driver
-from interop.pair import wait_for
+from interop.jvm import Driver, DriverError
 from interop.stores import Log, check_equal, offset_of
 from process.server import SEND, send_fields
+from support.waiting import wait_until
 
 APPLY_BROKER_ID = 1013
 
@@ -69,7 +69,7 @@ def test_mqadmin_moves_the_master_of_trmqs_brokers_and_lists_their_epochs(tmp_pa
             group.wait_in_sync(slave, master)
             mqadmin("electMaster", "-a", address, "-c", "DefaultCluster", "-bn", "broker-a", "-b", str(group.view().ids[master.port]))
             group.wait_in_sync(master, slave)
-            wait_for(partial(has_two_copies, master), "the slave follows its new master")
+            wait_until(partial(has_two_copies, master), "the slave follows its new master")
             ends.append((group.view().epoch, commit_log_end(master.port)))
         assert f"#MasterAddr\t127.0.0.1:{one.port}\n" in mqadmin("getSyncStateSet", "-a", address, "-c", "DefaultCluster")
         text = mqadmin("getBrokerEpoch", "-b", "broker-a")
@@ -91,7 +91,7 @@ def test_apaches_brokers_fail_over_and_mqadmin_moves_the_master_back(controller:
             acked.extend(answer for answer in answers if answer["status"] == "SEND_OK")
             return answers[-1]["status"] == "SEND_OK" and int(answers[-1]["offset_id"][8:16], 16) == master.port
 
-        wait_for(stored, f"{master.folder.name} takes messages")
+        wait_until(stored, f"{master.folder.name} takes messages", despite=(OSError, DriverError))
 
     with ExitStack() as stack:
         stack.callback(group.stop)
@@ -121,7 +121,7 @@ def test_apaches_brokers_fail_over_and_mqadmin_moves_the_master_back(controller:
         assert group.view()[:2] == (one.port, 3)
         send_to(one)
         group.wait_in_sync(one, two)
-        wait_for(lambda: commit_log_end(one.port) == commit_log_end(two.port), "the slave has caught up")
+        wait_until(lambda: commit_log_end(one.port) == commit_log_end(two.port), "the slave has caught up")
 
         assert "still alive" in mqadmin("cleanBrokerMetadata", "-a", address, *target, "-b", "2", fails=True)
         two.kill()

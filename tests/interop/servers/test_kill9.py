@@ -10,7 +10,7 @@ import pytest
 
 from interop.cluster import Cluster, commit_log_end, puts
 from interop.jvm import Driver, DriverError
-from process.server import wait_until
+from support.waiting import wait_until
 from trmq import kernel
 
 ROUNDS, LONG_ROUNDS = 3, 50

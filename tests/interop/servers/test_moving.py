@@ -8,8 +8,8 @@ import signal
 import pytest
 
 from interop.moving import PLAIN, move_in, site, steps
-from interop.pair import now_ms, wait_for
 from interop.unnoticed import proxy_of
+from support.waiting import now_ms, wait_until
 from trmq_specs.clause import checks
 
 
@@ -47,7 +47,7 @@ def kill_master(cluster, name):
     """Returns the time from the kill until the dead broker is back."""
     killed_at = now_ms()
     (dead := cluster.master(name)).kill()
-    wait_for(lambda: cluster.master(name), f"{name} has a new master")
+    wait_until(lambda: cluster.master(name), f"{name} has a new master")
     dead.start_and_wait()
     return range(killed_at - 3_000, now_ms())
 
@@ -67,9 +67,9 @@ def test_a_group_replaces_another_although_masters_die_and_commands_are_interrup
         old = cluster.start_voters("a", "trmq")
         with proxy_of(cluster) as (_, proxy), cluster.application("java-5", timers=True, proxy=proxy) as shop:
             new = cluster.start_voters("b", "trmq")
-            wait_for(lambda: cluster.succeeds(*adding[2][0]), "the new group is whole")
+            wait_until(lambda: cluster.succeeds(*adding[2][0]), "the new group is whole")
             running = cluster.begin(*add)
-            wait_for(lambda: '"b"' in cluster.run("topic", "show", PLAIN, "-o", "json"), "the new group has the topic")
+            wait_until(lambda: '"b"' in cluster.run("topic", "show", PLAIN, "-o", "json"), "the new group has the topic")
             kill_master(cluster, "b")
             interrupt(running, signal.SIGINT)
             print(cluster.run(*add))
@@ -81,7 +81,7 @@ def test_a_group_replaces_another_although_masters_die_and_commands_are_interrup
             print(cluster.run(*drain))
             for broker in old:
                 broker.kill()
-            wait_for(lambda: cluster.succeeds(*draining[3][0]), "the drained group is retired")
+            wait_until(lambda: cluster.succeeds(*draining[3][0]), "the drained group is retired")
 
             cluster.check_the_end(shop, new)
             # Java gives a send with a queue selector only one try.

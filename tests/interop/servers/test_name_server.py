@@ -11,7 +11,8 @@ import trio
 
 import trmq
 from interop.cluster import Group
-from process.server import Peer, wait_until
+from process.server import Peer
+from support.waiting import wait_until
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import DataVersion, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode

@@ -9,7 +9,8 @@ import pytest
 import trmq.sync
 from interop.cluster import WITH_TIMERS, Group, call, slaves_at
 from interop.features.test_timers import stopped_at_last
-from interop.pair import ALL_TOPICS, wait_for
+from interop.pair import ALL_TOPICS
+from support.waiting import wait_until
 
 DELETE_TOPIC = 215
 
@@ -21,7 +22,7 @@ def test_the_former_master_shows_the_hidden_topic_again_but_not_a_deleted_one(tm
     apache = group.add("apache", "apache", brokerRole="SLAVE", brokerId=1, **WITH_TIMERS["apache"])
     with stopped_at_last(group):
         group.start()
-        wait_for(lambda: slaves_at(own.port), "the slave follows")
+        wait_until(lambda: slaves_at(own.port), "the slave follows")
         with trmq.sync.connect(group.name_server) as mq, mq.producer() as producer:
             for topic in "Hidden", "Deleted":
                 mq.admin.create_topic(topic, queues=2)
@@ -31,9 +32,9 @@ def test_the_former_master_shows_the_hidden_topic_again_but_not_a_deleted_one(tm
             apache.settings |= {"brokerRole": "ASYNC_MASTER", "brokerId": 0}
             apache.start_and_wait()
             assert b'"Hidden"' not in call(apache.port, ALL_TOPICS)[2]
-            wait_for(lambda: "of topic Deleted" in own.output() and "of topic Hidden" in own.output(), "the log names the topics")
+            wait_until(lambda: "of topic Deleted" in own.output() and "of topic Hidden" in own.output(), "the log names the topics")
             assert call(apache.port, DELETE_TOPIC, {"topic": "Deleted"})[0] == 0
-            wait_for(lambda: b'"Deleted"' not in call(own.port, ALL_TOPICS)[2], "the slave has seen the deletion")
+            wait_until(lambda: b'"Deleted"' not in call(own.port, ALL_TOPICS)[2], "the slave has seen the deletion")
             apache.kill()
             mq.admin.change_role(address, "ASYNC_MASTER")
         assert b'"Deleted"' not in call(own.port, ALL_TOPICS)[2]

@@ -14,8 +14,8 @@ from interop.cluster import LOOPBACK, WITH_TIMERS, Group
 from interop.elections import WINDOW, three_brokers
 from interop.mapped_ports import OUTER_IP, mapped
 from interop.mqadmin import Mqadmin
-from interop.pair import wait_for
 from interop.unnoticed import play, proxy_of
+from support.waiting import wait_until
 
 OUTER_PORT, PORTS_OF_A_PAIR = 19000, 12
 IN_TIME_MS = 2000
@@ -45,15 +45,17 @@ def test_a_client_that_reaches_only_the_mapped_ports_sends_consumes_and_runs_mqa
         create_topics("outside", master.port, LOOPBACK)
         mqadmin = stack.enter_context(closing(Mqadmin(group, tmp_path / "mqadmin", name_server=outer, prefix=there)))
         application = stack.enter_context(closing(Application("java-5", "outside", outer, tmp_path / "application", prefix=there)))
-        wait_for(lambda: len(application.read().received) >= 30, "the application sends and consumes", 120)
+        wait_until(lambda: len(application.read().received) >= 30, "the application sends and consumes", 120)
         application.end_sends()
-        wait_for(lambda: not application.read().missing(), "it has every acknowledged message")
+        wait_until(lambda: not application.read().missing(), "it has every acknowledged message")
 
         assert re.findall(r"broker-a +(\d) +(\S+) +V5", mqadmin("clusterList")) == [("0", f"{OUTER_IP}:19010"), ("1", f"{OUTER_IP}:19011")]
         assert f"to {OUTER_IP}:19010 success" in mqadmin("updateTopic", "-c", "DefaultCluster", "-t", "made")
-        wait_for(lambda: "made" in mqadmin("topicList").split(), "the name server lists the topic")
+        wait_until(lambda: "made" in mqadmin("topicList").split(), "the name server lists the topic")
         assert "SEND_OK" in mqadmin("sendMessage", "-t", "made", "-p", "hello", "-k", "greeting")
-        wait_for(lambda: re.search(r"\n[0-9A-F]{32}", mqadmin.output("queryMsgByKey", "-t", "made", "-k", "greeting")), "its key is found")
+        wait_until(
+            lambda: re.search(r"\n[0-9A-F]{32}", mqadmin.output("queryMsgByKey", "-t", "made", "-k", "greeting")), "its key is found"
+        )
         assert "outside-plain" in mqadmin("consumerConnection", "-g", "outside-plain")
         assert "outside-plain" in mqadmin("consumerProgress", "-g", "outside-plain")
         assert "brokerRole" in mqadmin("getBrokerConfig", "-b", f"{OUTER_IP}:19011")

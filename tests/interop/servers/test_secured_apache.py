@@ -10,7 +10,7 @@ import trmq.sync
 from interop.access import ROOT, SETTINGS
 from interop.cluster import Group, slaves_at
 from interop.features.test_timers import stopped_at_last
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 AS_ROOT = SETTINGS | {
     "innerClientAuthenticationCredentials": '{"accessKey":"root","secretKey":"root-secret"}',
@@ -25,7 +25,7 @@ def test_a_slave_and_the_client_recognise_the_master_as_apaches(tmp_path: Path, 
     group.add("own", "trmq", brokerRole="SLAVE", brokerId=1, **AS_ROOT)
     with stopped_at_last(group):
         group.start()
-        wait_for(lambda: slaves_at(master.port), "the slave follows")
+        wait_until(lambda: slaves_at(master.port), "the slave follows")
         with trmq.sync.connect(group.name_server, credentials=ROOT) as mq, mq.producer() as producer:
             mq.admin.create_topic("orders", queues=1)
             assert producer.send("orders", "x").status is trmq.SendStatus.SEND_OK

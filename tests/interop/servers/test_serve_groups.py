@@ -7,7 +7,7 @@ from pathlib import Path
 
 from interop import jvm
 from process.groups import serving
-from process.server import wait_until
+from support.waiting import wait_until
 
 
 def test_one_message_creates_its_topic_in_all_groups(tmp_path: Path, java_home: Path) -> None:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from interop.clients.test_java_client import wait_until
 from interop.cluster import WITH_TIMERS, Cluster
 from interop.jvm import Driver
+from support.waiting import wait_until
 
 DIRECTIONS = [("trmq", "apache"), ("apache", "trmq")]
 
@@ -33,7 +33,7 @@ def test_same_messages_offsets_and_keys(tmp_path: Path, java_home: Path, writer:
         if how == "clean stop":
             first.broker.stop(90)
         else:
-            wait_until(lambda: saved_offsets(store) == 500)  # both write consumer offsets every 5 s only
+            wait_until(lambda: saved_offsets(store) == 500, "the offsets are saved")  # both write consumer offsets every 5 s only
             first.kill_broker()
         first.stop()
 

@@ -16,8 +16,9 @@ import trio
 import trmq
 from interop.cluster import Broker, Group, call, slaves_at
 from interop.jvm import Driver
-from interop.pair import QUEUES, Pair, now_ms, wait_for
+from interop.pair import QUEUES, Pair
 from process.stalls import Stalls
+from support.waiting import now_ms, wait_until
 
 QUERY_OFFSET = 14
 GROUPS = ("gj", "gt")
@@ -154,7 +155,7 @@ class Committed:
         def said() -> list[int]:
             return [total for at, b, g, total in self.seen if b == broker and g == group and at >= moment]
 
-        wait_for(said, f"{broker} says the offsets of {group}")
+        wait_until(said, f"{broker} says the offsets of {group}")
         return said()[0]
 
     def close(self) -> None:
@@ -178,7 +179,7 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
         consumers.append(JavaConsumer(java, poll=poll_ms))
         keys = send(java, "before", 5_000)
         assert keys["SEND_OK"] == 5_000
-        wait_for(lambda: all(committed.at("master", name, safely_before(now_ms(), stalls)) for name in GROUPS), "both have committed")
+        wait_until(lambda: all(committed.at("master", name, safely_before(now_ms(), stalls)) for name in GROUPS), "both have committed")
         total = 5_000
         while (more := UNREAD - total + most_received(consumers)) > 500:
             assert total < 50_000, "the consumers are too fast for this test"
@@ -200,7 +201,9 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
                 f"{has} on the slave"
             )
             assert has >= had > 0, "a committed offset went back by more than the interval"
-        wait_for(lambda: all(committed.at("slave", name, now_ms()) >= total for name in GROUPS), "the slave takes commits without a master")
+        wait_until(
+            lambda: all(committed.at("slave", name, now_ms()) >= total for name in GROUPS), "the slave takes commits without a master"
+        )
 
         master.start_and_wait()
         back = now_ms()
@@ -210,8 +213,8 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
         for name in GROUPS:
             had = committed.at("slave", name, back)
             assert had >= total, "the slave keeps its commits when the master returns"
-            wait_for(
-                lambda had=had, name=name: committed.at("master", name, now_ms()) >= had,  # type: ignore[misc]
+            wait_until(
+                lambda had=had, name=name: committed.at("master", name, now_ms()) >= had,
                 f"the master learns what {name} committed to the slave: {had}",
             )
         for probe in count():
@@ -222,10 +225,10 @@ def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path,
             assert running_ms(stalls, back, now_ms()) < 60_000, f"trmq's consumer did not return to the master: {own.served_by}"
             time.sleep(0.2)
         print(f"trmq's consumer: reads from the master again {(now_ms() - back) / 1000:.1f} s after it was back")
-        wait_for(lambda: running_ms(stalls, back, now_ms()) > poll_ms + 1_000, "the Java client has refreshed its route", 120)
+        wait_until(lambda: running_ms(stalls, back, now_ms()) > poll_ms + 1_000, "the Java client has refreshed its route", 120)
 
         slave.kill()
-        wait_for(lambda: slaves_at(master.port) == 0, "the master knows that it is alone")
+        wait_until(lambda: slaves_at(master.port) == 0, "the master knows that it is alone")
         begin = now_ms()
         assert send(java, "alone", 500) == {"SLAVE_NOT_AVAILABLE": 500}
         wait_all(consumers, "alone", 500)
@@ -265,7 +268,7 @@ def wait_all(consumers: Members, name: str, number: int) -> None:
         return all(wanted <= {key for key, _ in consumer.all} for consumer in consumers)
 
     try:
-        wait_for(received, f"all {number} of {name!r}", 90)
+        wait_until(received, f"all {number} of {name!r}", 90)
     except AssertionError:
         short = {consumer.name: len(wanted - {key for key, _ in consumer.all}) for consumer in consumers}
         raise AssertionError(f"messages of {name!r} never received: {short}") from None

@@ -12,7 +12,8 @@ import pytest
 from interop.cluster import call
 from interop.controlled import SYNC_STATE_DATA
 from process.cli.servers.test_dev import Dev, alive
-from process.server import Finished, wait_until
+from process.server import Finished
+from support.waiting import wait_until
 from trmq import cli
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from process.server import Finished, trmq, wait_until
+from process.server import Finished, trmq
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 import trio
 
-from process.server import Server, trmq, wait_until
+from process.server import Server, trmq
 from simulated.broker.disk.retaining import EXPIRING
 from simulated.client import lab as cluster
+from support.waiting import wait_until
 from trmq.cli.tools import topic as commands
 from trmq.cli.tools.topic_retention import retention_attributes
 from trmq.errors import ConfigError, ConnectionLost

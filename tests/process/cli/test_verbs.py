@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from process.server import CLEAN_ENV, Finished, Server, trmq, wait_until
+from process.server import CLEAN_ENV, Finished, Server, trmq
+from support.waiting import wait_until
 from trmq.common.installation import VERSION
 from trmq.sync import connect
 

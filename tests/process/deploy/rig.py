@@ -19,10 +19,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from interop import network
-from process.server import SMALL_STORE_ENV, trmq, wait_until
+from process.server import SMALL_STORE_ENV, trmq
 from support.crate import missing
 from support.programs import need
 from support.source_tree import ROOT
+from support.waiting import wait_until
 from trmq.config import BrokerConfig
 
 DEPLOY = ROOT / "deploy"

@@ -16,8 +16,8 @@ import yaml
 from interop.cluster import ServerProcess, free_ports
 from process.deploy.rig import CHART, DEPLOY, HAPROXY_FILE, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, haproxy, output
 from process.metrics.scraping import get
-from process.server import wait_until
 from support.programs import need
+from support.waiting import wait_until
 from trmq.cli.servers.server_options import parse_options
 from trmq.config import load_broker, load_namesrv
 from trmq.relay.ports import assign, port_step

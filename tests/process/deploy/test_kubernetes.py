@@ -17,9 +17,9 @@ import pytest
 
 from interop.cluster import ServerProcess, free_ports
 from process.deploy.rig import CHART, PATIENCE_S, output
-from process.server import wait_until
 from support.programs import need
 from support.source_tree import ROOT
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

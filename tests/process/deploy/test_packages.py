@@ -18,9 +18,9 @@ import pytest
 
 from interop.cluster import ServerProcess, free_ports
 from process.deploy.rig import CHART, DEPLOY, DOCKERFILE, HAPROXY_FILE, IMAGE, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, haproxy, output
-from process.server import wait_until
 from support.programs import need
 from support.source_tree import ROOT
+from support.waiting import wait_until
 from trmq.common.installation import VERSION
 
 UNITS = sorted(DEPLOY.glob("systemd/*.service"))

@@ -10,8 +10,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import trmq.sync
-from process.server import wait_until
 from support.source_tree import ROOT
+from support.waiting import wait_until
 
 from .programs import PATIENCE, python
 

@@ -14,7 +14,7 @@ from kombu import pools
 import trmq.sync
 import trmq.testing
 from kombu_trmq import topic_of
-from process.server import wait_until
+from support.waiting import wait_until
 
 from . import celery_app
 from .programs import PATIENCE, python, readme_code

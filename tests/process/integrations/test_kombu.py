@@ -24,7 +24,7 @@ import trmq.sync
 import trmq.testing
 from kombu_trmq import envelope, names, topic_of
 from process.integrations.inbox import JOBS, Inbox
-from process.server import wait_until
+from support.waiting import wait_until
 from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.names import check_group, check_topic
 

@@ -11,8 +11,9 @@ import pytest
 
 from interop.cluster import free_port
 from process.metrics.scraping import Scrape, get
-from process.server import SMALL_STORE_ENV, trmq, wait_until
+from process.server import SMALL_STORE_ENV, trmq
 from support.programs import need
+from support.waiting import wait_until
 from trmq.metrics.collector import STARTING
 
 pytestmark = pytest.mark.slow
@@ -36,7 +37,7 @@ def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path
             assert systemd.recv(100) == b"READY=1"
             port = next(int(found[1]) for line in server.stdout if (found := re.search(r"127\.0\.0\.1:(\d+)/metrics", line)))
             status = 503 if words.startswith("proxy") else 200  # its name server is not there
-            wait_until(lambda: (answer := get(port, "/readyz"))[0] == status and STARTING not in answer[1], "started")
+            wait_until(lambda: (answer := get(port, "/readyz"))[0] == status and STARTING not in answer[1], "started", despite=())
             text = get(port)[1]
     assert server.returncode == 0
     assert Scrape(text)(SERVERS[words][0]) == SERVERS[words][1]

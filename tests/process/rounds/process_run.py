@@ -28,6 +28,7 @@ from interop.stores import Log, check_equal, offset_of
 from process.rounds.draw import PROXIED, Plan, mount, nodes_of, unmount
 from process.rounds.load import GROUP, QUEUES, TOPIC, Ack, Load
 from process.rounds.proxy import BEHIND, Link
+from support.waiting import wait_until_async
 from trmq.message import MessageQueue
 from trmq_lab.bad_input import samples
 from trmq_lab.scenario import PAIRS
@@ -238,25 +239,13 @@ class ProcessRun:
 
     async def _until(self, so: Callable[[], Any], what: str) -> None:
         """Wait until `so` is true. It runs in a thread, so it may query a process."""
-        error: Exception | None = None
-        with trio.move_on_after(PATIENCE):
-            while True:
-                try:
-                    if await in_thread(so):
-                        return
-                except (OSError, AssertionError) as found:
-                    error = found
-                await trio.sleep(0.02)
-        raise Violation(f"a hang: not within {PATIENCE:g} s: {what}{f'; {error}' if error else ''}")
+        await wait_until_async(partial(in_thread, so), what, PATIENCE, despite=(OSError, AssertionError))
 
     async def _acked_again(self, when: str) -> None:
         """Wait until every broker group has acknowledged a message that was sent after this call."""
         begin, groups = trio.current_time(), self.groups
-        with trio.move_on_after(PATIENCE) as scope:
-            while groups - {ack.broker for ack in self.load.acks[-2000:] if ack.began >= begin}:
-                await trio.sleep(0.01)
-        if scope.cancelled_caught:
-            raise Violation(f"a hang: no send is answered SEND_OK within {PATIENCE:g} s {when}; so far {dict(self.load.statuses)}")
+        what = f"each group answers SEND_OK {when}; so far {dict(self.load.statuses)}"
+        await wait_until_async(lambda: groups <= {ack.broker for ack in self.load.acks[-2000:] if ack.began >= begin}, what, PATIENCE)
 
     async def _holds(self, name: str, acks: list[Ack]) -> None:
         """Check that each of these messages is at its offset in this node's log."""

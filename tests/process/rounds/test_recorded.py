@@ -19,7 +19,7 @@ from chaos.store_faults.image import Sent, id_of
 from interop.cluster import Group, slaves_at
 from process.rounds.recorded import Call, read
 from process.rounds.replayed import Crash, TimedAck, crashes, history_of, lost, recover
-from process.server import wait_until
+from support.waiting import wait_until
 from trmq.broker.base.settings import store_config
 from trmq.common.record import MAGIC_BLANK, decode_record
 from trmq.config import load_broker

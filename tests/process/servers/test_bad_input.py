@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from process.server import PULL, SEND, Peer, Server, frame, pull_fields, request, send_fields, wait_until
+from process.server import PULL, SEND, Peer, Server, frame, pull_fields, request, send_fields
+from support.waiting import wait_until
 
 SYSTEM_ERROR, NOT_SUPPORTED, MESSAGE_ILLEGAL, NO_PERMISSION, NO_TOPIC, OFFSET_MOVED, INVALID = 1, 3, 13, 16, 17, 21, 29
 CREATE_TOPIC, CREATE_GROUP, HEART_BEAT, MAX_OFFSET, MIN_OFFSET, BY_TIME, VIEW, UPDATE_OFFSET, LOCK = 17, 200, 34, 30, 31, 29, 33, 15, 41

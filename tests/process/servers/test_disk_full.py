@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from process.server import PULL, Server, pull_fields, wait_until
+from process.server import PULL, Server, pull_fields
+from support.waiting import wait_until
 
 UNAVAILABLE = 14
 MIB = 1 << 20
@@ -55,7 +56,7 @@ def test_full_and_free_again(disk: Path, flush: str, warning: int, refusal: str)
             assert answer.code == UNAVAILABLE, answer
             return answer.remark
 
-        remark = wait_until(refused, "the disk is full", 60)
+        remark = wait_until(refused, "the disk is full", 60, pause=0.01, despite=())
         assert refusal in remark
         full = len(server.acked)
         assert full * 200_000 < DISK - BALLAST
@@ -67,7 +68,7 @@ def test_full_and_free_again(disk: Path, flush: str, warning: int, refusal: str)
         assert server.running
 
         ballast.unlink()
-        wait_until(lambda: refused() is None, "sends go on by themselves", 30)
+        wait_until(lambda: refused() is None, "sends go on by themselves", 30, despite=())
         for _ in range(20):
             assert refused() is None
         server.end(signal.SIGKILL)

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from process.server import PULL, Server, pull_fields, request, wait_until
+from process.server import PULL, Server, pull_fields, request
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc to see what a process holds")
 

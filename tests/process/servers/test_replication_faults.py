@@ -14,8 +14,9 @@ from pathlib import Path
 
 from interop.cluster import Broker, Group, commit_log_end, slaves_at
 from interop.stores import Log, check_equal
-from process.server import PULL, SEND, Answer, Peer, pull_fields, send_fields, trmq, wait_until
+from process.server import PULL, SEND, Answer, Peer, pull_fields, send_fields, trmq
 from process.servers.test_disk_full import KEEP, disk  # noqa: F401  # a fixture
+from support.waiting import wait_until
 from trmq.common.record import decode_records
 
 OK, UNAVAILABLE, NO_SLAVE, SLAVE_TIMEOUT = 0, 14, 11, 12
@@ -180,7 +181,7 @@ def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:  # noqa: 
                 codes[send(master, b"m" * 200_000, peer=peer).code] += 1
                 return bool(codes[NO_SLAVE] + codes[SLAVE_TIMEOUT])
 
-            wait_until(short, "the slave's disk is full", 60)
+            wait_until(short, "the slave's disk is full", 60, pause=0.01, despite=())
             assert set(codes) <= {OK, NO_SLAVE, SLAVE_TIMEOUT}
             for _ in range(5):
                 assert send(master, b"m" * 200_000, peer=peer).code in (NO_SLAVE, SLAVE_TIMEOUT)
@@ -188,7 +189,7 @@ def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:  # noqa: 
             assert slave.running
             assert bodies(slave) == bodies(master)[: codes[OK]]
             ballast.unlink()
-            wait_until(lambda: send(master, b"again", peer=peer).code == OK, "it catches up and acknowledges", 60)
+            wait_until(lambda: send(master, b"again", peer=peer).code == OK, "it catches up and acknowledges", 60, despite=())
         assert bodies(slave) == bodies(master)
         slave.stop()
         check_equal(master.store, slave.store)
@@ -212,12 +213,12 @@ def test_a_full_disk_on_the_master(disk: Path, tmp_path: Path) -> None:  # noqa:
                 codes[send(master, b"m" * 200_000, peer=peer).code] += 1
                 return codes[UNAVAILABLE] > 3
 
-            wait_until(full, "the master's disk is full", 60)
+            wait_until(full, "the master's disk is full", 60, pause=0.01, despite=())
             assert set(codes) <= {OK, UNAVAILABLE}
             assert len(bodies(master)) == len(bodies(slave)) == codes[OK]
             assert slaves_at(master.port, 0) == 1
             ballast.unlink()
-            wait_until(lambda: send(master, b"again", peer=peer).code == OK, "it takes messages again", 60)
+            wait_until(lambda: send(master, b"again", peer=peer).code == OK, "it takes messages again", 60, despite=())
         assert bodies(slave) == bodies(master)
         master.kill()
         os.sync()
@@ -240,7 +241,7 @@ def test_name_servers_go_one_by_one(tmp_path: Path) -> None:
                 group.name_servers[1].kill()
                 for n in range(3, 20):
                     assert send(master, b"%d" % n, peer=producer).code == OK
-                    wait_until(lambda n=n: consumer.ask(PULL, pull_fields("t", 0, n)).code == OK, "the slave has it")  # type: ignore[misc]
+                    wait_until(lambda n=n: consumer.ask(PULL, pull_fields("t", 0, n)).code == OK, "the slave has it", despite=())  # type: ignore[misc]
             master.kill()
         master.start()
         connected(master)
@@ -271,7 +272,7 @@ def test_a_paused_slave(tmp_path: Path) -> None:
         print(f"{grown >> 20} MiB more memory after 200 MB")
         assert grown < 32 * MIB
         slave.resume()
-        wait_until(lambda: send(master, b"again").code == OK, "it catches up and acknowledges", 60)
+        wait_until(lambda: send(master, b"again").code == OK, "it catches up and acknowledges", 60, despite=())
         slave.stop()
         check_equal(master.store, slave.store, 200 * 1_000_000)
 

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 
 from interop.cluster import base_port
-from process.server import SMALL_STORE_ENV, trmq, wait_until
+from process.server import SMALL_STORE_ENV, trmq
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,8 @@ import pytest
 
 from interop.cluster import call, free_port
 from process.cli.apache_files import APACHE_BROKER
-from process.server import CLEAN_ENV, SMALL_STORE_ENV, Server, trmq, wait_until
+from process.server import CLEAN_ENV, SMALL_STORE_ENV, Server, trmq
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,9 @@ import pytest
 
 from interop.cluster import free_port
 from process.groups import serving
-from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq, wait_until
+from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq
 from simulated.tls.certificates import Authority
+from support.waiting import wait_until
 from trmq.cli.servers.running import grpc_line
 from trmq.cli.servers.serve_groups import group_count, plan_groups
 from trmq.cli.servers.server_options import parse_options
