@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 from itertools import cycle, islice
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from support.waiting import NotInTime, wait_until
 
@@ -268,6 +268,12 @@ class Group:
             name = f"namesrv{i or ''}"
             options = command(kind, "namesrv", folder / f"{name}.conf", folder / name, jvm_options["namesrv"])
             self.name_servers.append(ServerProcess(options, folder / name, environment(kind, folder / name)))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     def add(self, name: str, kind: str = "", store: Path | None = None, **settings: Any) -> Broker:
         """A broker that is not started yet; its folder is `name`."""

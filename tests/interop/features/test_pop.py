@@ -11,9 +11,8 @@ import trmq.sync
 from interop import jvm
 from interop.client_helpers import PATIENCE
 from interop.cluster import WITH_TIMERS, Cluster
+from interop.features.paid import started
 from support.waiting import wait_until
-
-from .test_transactions import started
 
 EXPECTED = {
     "nothing to notify": "false",

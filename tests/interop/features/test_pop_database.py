@@ -14,8 +14,6 @@ from interop.cluster import WITH_TIMERS, Group, slaves_at
 from interop.mqadmin import Mqadmin
 from support.waiting import wait_until
 
-from .test_timers import stopped_at_last
-
 pytestmark = pytest.mark.long
 DATABASE = {"popConsumerKVServiceInit": "true", "popConsumerKVServiceEnable": "true", "flushConsumerOffsetInterval": 200}
 
@@ -25,7 +23,7 @@ def test_a_takeover_of_the_store_repeats_the_messages_from_the_first_without_an_
     group = Group(tmp_path, "trmq")
     apache = group.add("apache", "apache", **DATABASE, **WITH_TIMERS["apache"])
     heir = group.add("heir", "trmq", apache.store)
-    with stopped_at_last(group):
+    with group:
         group.start(apache)
         with trmq.sync.connect(group.name_server) as mq, mq.producer() as producer:
             mq.admin.create_topic("T", queues=1)
@@ -51,7 +49,7 @@ def test_a_slave_warns_and_its_remedy_brings_the_popped_messages_into_the_log(tm
     group = Group(tmp_path, "trmq")
     apache = group.add("apache", "apache", **DATABASE, **WITH_TIMERS["apache"])
     slave = group.add("slave", "trmq", brokerRole="SLAVE", brokerId=1)
-    with stopped_at_last(group):
+    with group:
         group.start()
         with trmq.sync.connect(group.name_server) as mq, closing(Mqadmin(group, tmp_path / "mqadmin")) as mqadmin:
             mq.admin.create_topic("T", queues=1)

@@ -16,8 +16,6 @@ from interop.cluster import Group, call, slaves_at
 from interop.mqadmin import Mqadmin
 from support.waiting import wait_until
 
-from .test_timers import stopped_at_last
-
 QUEUES = [trmq.MessageQueue("Static", "__syslo__global__", number) for number in range(2)]
 MESSAGES = {0: "before", 1: "trmq before", 10_000: "trmq after", 10_001: "after"}
 
@@ -42,7 +40,7 @@ def test_clients_send_and_consume_across_a_remapping(tmp_path: Path, java_home: 
     first, second = (group.add(name, kind, brokerName=name) for name, kind in zip(("broker-a", "broker-b"), kinds.split(), strict=True))
     heir = group.add("heir", "trmq", second.store, brokerName="broker-b")
     expected = [(queue, offset, body) for queue in QUEUES for offset, body in MESSAGES.items()]
-    with stopped_at_last(group):
+    with group:
         group.start(first, second)
         options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
         with closing(Mqadmin(group, tmp_path / "mqadmin")) as mqadmin, trmq.sync.connect(group.name_server) as mq:
@@ -86,7 +84,7 @@ def test_a_broker_finishes_a_remapping_and_mqadmin_can_make_the_next(tmp_path: P
     def mapping() -> dict:
         return json.loads(call(leader.port, 351, {"topic": "Static", "lo": "true"})[2])["mappingDetail"]
 
-    with stopped_at_last(group):
+    with group:
         group.start()
         wait_until(lambda: slaves_at(leader.port), "the slave follows")
         with closing(Mqadmin(group, tmp_path / "mqadmin")) as mqadmin, trmq.sync.connect(group.name_server) as mq:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,17 +24,9 @@ TIMERS: dict[str, Any] = {
 }
 
 
-@contextmanager
-def stopped_at_last(group: Group) -> Iterator[None]:
-    try:
-        yield
-    finally:
-        group.stop()
-
-
 @pytest.mark.parametrize("kind", ["trmq", pytest.param("apache", marks=pytest.mark.long)])
 def test_the_java_client_sends_and_recalls(tmp_path: Path, java_home: Path, kind: str) -> None:
-    with stopped_at_last(cluster := Cluster(kind, tmp_path, **TIMERS).start()):
+    with Cluster(kind, tmp_path, **TIMERS).start() as cluster:
         with trmq.sync.connect(cluster.name_server) as mq:
             mq.admin.create_topic("Timers", queues=1)
         options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
@@ -107,7 +97,7 @@ def test_a_store_goes_from_apache_to_trmq_and_back(tmp_path: Path, java_home: Pa
     group, store = Group(tmp_path, **TIMERS), tmp_path / "store"
     first, second, third = (group.add(f"{number}", kind, store) for number, kind in enumerate(("apache", "trmq", "apache")))
     timers = Timers(group)
-    with stopped_at_last(group):
+    with group:
         group.start(first)
         timers.send("apache", 40, 1, 100, recalled=90)
         timers.wait_for(first, "apache 1")
@@ -132,7 +122,7 @@ def test_a_promoted_slave_of_the_other_kind_goes_on(tmp_path: Path, java_home: P
     group = Group(tmp_path, **TIMERS)
     master, slave = group.add("master", master_kind), group.add("slave", slave_kind, brokerRole="SLAVE", brokerId=1)
     timers = Timers(group)
-    with stopped_at_last(group):
+    with group:
         group.start()
         timers.send("timer", 100, 1, recalled=95)
         timers.wait_for(master, "timer 1")

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,26 +12,13 @@ import pytest
 import trmq
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster
+from interop.features.paid import started
 from support.waiting import wait_until
 
 DISCARDED = "TRANS_CHECK_MAX_TIME_TOPIC"
-QUICK = {"transactionTimeOut": 1500, "transactionCheckInterval": 1500, "transactionOpBatchInterval": 100}
 PATIENT = {"transactionTimeOut": 5000, "transactionCheckInterval": 5000}
 """For a test that counts checks: the broker checks again if a producer has not answered within these times."""
 APACHE = pytest.param("apache", marks=pytest.mark.long)
-
-
-@contextmanager
-def started(kind: str, folder: Path, **settings: object) -> Iterator[tuple[trmq.sync.Client, str]]:
-    cluster = Cluster(kind, folder, **(QUICK | settings)).start()
-    try:
-        with trmq.sync.connect(cluster.name_server) as mq:
-            mq.admin.create_topic("Paid", queues=1)
-            yield mq, cluster.name_server
-        cluster.broker.stop(90)
-    finally:
-        cluster.stop()
 
 
 def read(mq: trmq.sync.Client, topic: str) -> dict[str, list[trmq.Received]]:

@@ -15,13 +15,13 @@ from pathlib import Path
 
 import trmq.sync
 from interop.cluster import Cluster, ServerProcess, free_ports
+from interop.grpc_clients.repeating import repeating
 from support.waiting import wait_until
 
 from .balancers import BALANCERS, WITH_TLS, balancing
 from .drivers import Driver
 from .servers import listens
 from .stories import stored
-from .test_faults import repeating
 
 LANGUAGES = ("java", "go", "python")
 PAIRS = list(product(BALANCERS, LANGUAGES))

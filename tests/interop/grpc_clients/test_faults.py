@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -13,7 +11,7 @@ from pathlib import Path
 import trmq.sync
 from interop.cluster import Cluster, Group
 from interop.elections import Voting, elected_master
-from interop.jvm import DriverError
+from interop.grpc_clients.repeating import repeating
 from support.waiting import wait_until
 
 from .drivers import LANGUAGES, Driver, Message
@@ -23,8 +21,6 @@ from .stories import stored
 FAILOVERS = 30
 ORDERS = ("a", "b")
 """The message groups of each language."""
-PACE_S = 0.1
-"""Between two requests of one thread, so that the load leaves the servers some CPU."""
 AHEAD = 3
 """A sender is at most so many messages ahead of its consumers. A backlog would make each round longer than the last."""
 INVISIBLE_S = 2
@@ -84,26 +80,6 @@ def wait_for_progress(loads: list[Load]) -> None:
     wanted = [{f"{order} {count + 1}" for order, count in load.acknowledged.items()} for load in loads]
     for load, bodies in zip(loads, wanted, strict=True):
         load.wait_for_bodies(bodies)
-
-
-@contextmanager
-def repeating(steps: list[Callable[[], None]]) -> Iterator[None]:
-    """Each step runs again and again in a thread, also after its client has failed."""
-
-    def repeat(step: Callable[[], None]) -> None:
-        while not ended.wait(PACE_S):
-            with suppress(DriverError):
-                step()
-
-    ended = threading.Event()
-    with ThreadPoolExecutor(len(steps)) as threads:
-        running = [threads.submit(repeat, step) for step in steps]
-        try:
-            yield
-        finally:
-            ended.set()
-            for one in running:
-                one.result()
 
 
 @contextmanager

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from interop.clients.test_mqadmin import Mqadmin
 from interop.cluster import Broker, call, commit_log_end
 from interop.controlled import Controlled
 from interop.jvm import Driver, DriverError
+from interop.mqadmin import Mqadmin
 from interop.stores import Log, check_equal, offset_of
 from process.server import SEND, send_fields
 from support.waiting import wait_until

@@ -8,7 +8,6 @@ import pytest
 
 import trmq.sync
 from interop.cluster import WITH_TIMERS, Group, call, slaves_at
-from interop.features.test_timers import stopped_at_last
 from interop.pair import ALL_TOPICS
 from support.waiting import wait_until
 
@@ -20,7 +19,7 @@ def test_the_former_master_shows_the_hidden_topic_again_but_not_a_deleted_one(tm
     group = Group(tmp_path, "trmq")
     own = group.add("own", "trmq", brokerRole="SYNC_MASTER")
     apache = group.add("apache", "apache", brokerRole="SLAVE", brokerId=1, **WITH_TIMERS["apache"])
-    with stopped_at_last(group):
+    with group:
         group.start()
         wait_until(lambda: slaves_at(own.port), "the slave follows")
         with trmq.sync.connect(group.name_server) as mq, mq.producer() as producer:

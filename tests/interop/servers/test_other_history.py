@@ -6,8 +6,7 @@ from pathlib import Path
 
 from interop.cluster import Group, call
 from interop.jvm import Driver
-
-from .test_takeover import JavaConsumer, Members, OwnConsumer, send, wait_all
+from interop.servers.slow_consumers import JavaConsumer, Members, OwnConsumer, send, wait_all
 
 
 def test_consumers_get_all_that_the_new_master_stores(tmp_path: Path, java_home: Path) -> None:

@@ -9,7 +9,6 @@ import pytest
 import trmq.sync
 from interop.access import ROOT, SETTINGS
 from interop.cluster import Group, slaves_at
-from interop.features.test_timers import stopped_at_last
 from support.waiting import wait_until
 
 AS_ROOT = SETTINGS | {
@@ -23,7 +22,7 @@ def test_a_slave_and_the_client_recognise_the_master_as_apaches(tmp_path: Path, 
     group = Group(tmp_path, "trmq")
     master = group.add("apache", "apache", brokerRole="SYNC_MASTER", **AS_ROOT)
     group.add("own", "trmq", brokerRole="SLAVE", brokerId=1, **AS_ROOT)
-    with stopped_at_last(group):
+    with group:
         group.start()
         wait_until(lambda: slaves_at(master.port), "the slave follows")
         with trmq.sync.connect(group.name_server, credentials=ROOT) as mq, mq.producer() as producer:

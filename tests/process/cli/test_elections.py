@@ -11,7 +11,7 @@ import pytest
 
 from interop.cluster import call
 from interop.controlled import SYNC_STATE_DATA
-from process.cli.servers.test_dev import Dev, alive
+from process.cli.dev import Dev, alive
 from process.server import Finished
 from support.waiting import wait_until
 from trmq import cli

@@ -18,7 +18,7 @@ from interop.cluster import ServerProcess, free_ports
 from interop.elections import elected_master, three_brokers
 from process.metrics.scraping import get
 from process.server import PULL, SEND, Peer, Server, pull_fields, send_fields, trmq
-from process.servers.test_disk_full import DISK, KEEP, MIB, disk  # noqa: F401
+from process.small_disk import DISK, KEEP, MIB
 from support.programs import need
 from support.source_tree import ROOT
 from trmq.wire.codes import RequestCode
@@ -242,7 +242,7 @@ def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_alerts_of_one_broker(tmp_path, disk):  # noqa: F811
+def test_the_alerts_of_one_broker(tmp_path, disk):
     ports = free_ports(1)
     settings = KEEP | {"cleanFileForciblyEnable": "true", "mappedFileSizeCommitLog": MIB, "maxMessageSize": MIB // 2}
     with ExitStack() as stack:

@@ -4,41 +4,16 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from process.server import PULL, Server, pull_fields
+from process.small_disk import DISK, KEEP, MIB
 from support.waiting import wait_until
 
 UNAVAILABLE = 14
-MIB = 1 << 20
-DISK, BALLAST = 40 * MIB, 16 * MIB
-KEEP = {
-    "cleanFileForciblyEnable": "false",
-    "diskMaxUsedSpaceRatio": 100,
-    "cleanResourceInterval": 100,
-    "mappedFileSizeCommitLog": 4 * MIB,
-    "mappedFileSizeConsumeQueue": 20_000,
-    "maxHashSlotNum": 1_000,
-    "maxIndexNum": 20_000,
-}
-"""Small files, and retention deletes none of them, so the test controls the free space."""
-
-
-@pytest.fixture
-def disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 40 MiB in memory."""
-    folder = tmp_path / "disk"
-    folder.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", f"size={DISK}", "tmpfs", str(folder)]
-    done = None if os.name == "nt" or os.geteuid() else subprocess.run(command, capture_output=True)
-    if done is None or done.returncode:
-        pytest.skip("SKIPPED LOUDLY: a full disk needs a file system of its own, and only root may mount one")
-    yield folder
-    subprocess.run(["umount", "-l", str(folder)], check=True)
+BALLAST = 16 * MIB
 
 
 @pytest.mark.parametrize(("warning", "refusal"), [(100, "no space left to write to commitlog"), (90, "disk")])

@@ -15,7 +15,7 @@ from pathlib import Path
 from interop.cluster import Broker, Group, commit_log_end, slaves_at
 from interop.stores import Log, check_equal
 from process.server import PULL, SEND, Answer, Peer, pull_fields, send_fields, trmq
-from process.servers.test_disk_full import KEEP, disk  # noqa: F401  # a fixture
+from process.small_disk import KEEP
 from support.waiting import wait_until
 from trmq.common.record import decode_records
 
@@ -166,7 +166,7 @@ def test_a_slave_that_is_longer_than_its_master_is_never_served(tmp_path: Path) 
         check_equal(master.store, slave.store)
 
 
-def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:  # noqa: F811
+def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:
     """The master stores messages and answers that no slave has them. With free space the slave catches up by itself."""
     with pair(tmp_path, start_slave=False, **KEEP) as (_, master, slave):
         ballast = disk / "ballast"
@@ -196,7 +196,7 @@ def test_a_full_disk_on_the_slave(disk: Path, tmp_path: Path) -> None:  # noqa: 
         slave.kill()
 
 
-def test_a_full_disk_on_the_master(disk: Path, tmp_path: Path) -> None:  # noqa: F811
+def test_a_full_disk_on_the_master(disk: Path, tmp_path: Path) -> None:
     """Sends are refused, but stored messages are served and replicated. With free space both brokers continue."""
     with pair(tmp_path, start_slave=False, **KEEP) as (_, master, slave):
         master.stop()
