@@ -30,7 +30,8 @@ from pairs import JVM_APACHE, SETTINGS, listens  # noqa: E402
 
 import trmq  # noqa: E402
 from interop import jvm  # noqa: E402
-from interop.cluster import Cluster, free_ports  # noqa: E402
+from process.rig.cluster import Cluster  # noqa: E402
+from process.rig.ports import free_ports  # noqa: E402
 
 TITLES = {"trio": "trmq", "aio": "trmq.aio", "sync": "trmq.sync", "grpc": "gRPC client", "cpp": "C++ binding"}
 PACKAGES = {"grpc": "rocketmq-python-client==5.1.2", "cpp": "rocketmq==0.4.4"}

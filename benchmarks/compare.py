@@ -18,7 +18,10 @@ from ordinary import ORDINARY
 from sides import Kind, Window, prepared
 from turns import Line, Result, Results, Turns, add_options, kinds_of, report
 
-from interop.cluster import Cluster, ServerProcess, call
+from process.rig.cluster import Cluster
+from process.rig.ports import is_free
+from process.rig.probes import call
+from process.rig.processes import ServerProcess
 
 SYNC_FLUSH = (("flushDiskType", "SYNC_FLUSH"),)
 SQL = Line("sql", "SQL92 filter that selects half of a backlog", "sql", settings=(("enablePropertyFilter", "true"),), count=320_000)
@@ -62,7 +65,6 @@ def start_and_memory(kind: Kind, one_process: bool) -> Window:
     `one_process` is the README's command, `trmq serve`. Otherwise, and for Apache, a name server and a broker start one after the other.
     """
     with prepared(kind, "single", {}) as cluster:
-        assert isinstance(cluster, Cluster)
         nodes = [cluster.ns, cluster.broker]
         begin = time.perf_counter()
         try:
@@ -70,7 +72,9 @@ def start_and_memory(kind: Kind, one_process: bool) -> Window:
                 nodes = [serve_both(kind, cluster)]
                 nodes[0].wait_until(lambda: send_once(cluster.port) == 0, "broker", pause=0.002)
             else:
-                cluster.start_quickly(lambda: send_once(cluster.port) == 0)
+                cluster.choose_ports()
+                cluster.ns.start().wait_until(lambda: not is_free(cluster.ns_port), "name server", pause=0.002)
+                cluster.broker.start().wait_until(lambda: send_once(cluster.port) == 0, "broker", pause=0.002)
             first_ack = time.perf_counter() - begin
             time.sleep(3)
             memory = sum(resident(node.process.pid, "VmRSS") for node in nodes if node.process is not None)

@@ -26,7 +26,8 @@ from pathlib import Path
 import flat
 from ordinary import ORDINARY
 
-from interop.cluster import Cluster, call
+from process.rig.cluster import Cluster
+from process.rig.probes import call
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode
 

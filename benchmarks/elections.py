@@ -20,8 +20,8 @@ from ordinary import shape_of
 from sides import ELECTED, Kind, generator, prepared
 from turns import Line, Turns, add_options, kinds_of, report
 
-from interop.cluster import Broker, Group, call
-from interop.elections import RUNTIME_INFO, elected_master
+from process.rig.nodes import Broker
+from process.rig.probes import RUNTIME_INFO, call
 from support.waiting import wait_until
 
 PROFILED = """
@@ -41,12 +41,11 @@ main()
 
 def profile(mode: str, options: argparse.Namespace) -> None:
     with prepared(Kind("trmq", options.python), mode, {}) as group:
-        assert isinstance(group, Group)
         for broker in group.brokers:
             broker.command[1:3] = ["-c", PROFILED, str(broker.folder / "profile")]
         group.start()
         for threads in options.threads.split(","):
-            master = elected_master(group)
+            master = group.wait_for_master()
             roles = {"master": master, "slave": next(broker for broker in group.brokers if broker is not master)}
             for broker in roles.values():
                 send_signal(broker, signal.SIGUSR1)
@@ -56,7 +55,7 @@ def profile(mode: str, options: argparse.Namespace) -> None:
             subprocess.run(load, stdout=subprocess.DEVNULL, check=True)
             messages = stored(master) - before
             profiles = {role: take_profile(broker) for role, broker in roles.items()}
-            assert elected_master(group) is master, "the master changed during the load"
+            assert group.wait_for_master() is master, "the master changed during the load"
             for role, stats in profiles.items():
                 calls = stats.total_calls / messages  # type: ignore[attr-defined]  # missing in the stubs
                 print(f"=== {mode}, {threads} threads, {role}: {messages:,} messages, {calls:.0f} calls a message")

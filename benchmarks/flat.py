@@ -24,7 +24,7 @@ from pairs import BATCH, OK, SEND, Connection, messages_in, part, send_fields
 from sides import Kind, prepared, touch_memory
 from turns import cells, machine
 
-from interop.cluster import Cluster, call
+from process.rig.probes import call
 from support.waiting import wait_until
 
 IN_FLIGHT = 256
@@ -99,7 +99,6 @@ class State:
         self.turn_size = TURN if stored else LONG_TURN
         print(f"filling: {self.text}", file=sys.stderr, flush=True)
         cluster = stack.enter_context(prepared(Kind(options.kind, options.python), "single", {"serverChannelMaxIdleTimeSeconds": 3600}))
-        assert isinstance(cluster, Cluster)
         self.broker, self.count = cluster.start().broker, 0
         self.topics = {f"sent{number}": queues // topics for number in range(topics)}
         self.queues = [(topic, queue) for queue in range(queues // topics) for topic in self.topics]

@@ -134,7 +134,7 @@ def idle_windows(kind: Kind, options: argparse.Namespace) -> list[Window]:
         servers.start()
         load = "idle", "--consumers", str(IDLE_CONSUMERS), "--groups", str(IDLE_GROUPS), "--endpoint", servers.endpoint
         expect(client := start_client(stack, *load), "ready")
-        pids, windows = [pid_of(node) for node in (servers.cluster.broker, *servers.cluster.name_servers)], []
+        pids, windows = [pid_of(node) for node in (servers.cluster.broker, *servers.cluster.name_servers) if node.process], []
         print(f"the broker of {kind.title} has pid {pids[0]}", file=sys.stderr)
         time.sleep(IDLE_AFTER_S + IDLE_WINDOW_S)
         for _ in range(options.pairs or 3):

@@ -14,7 +14,9 @@ from pairs import OK, Connection, create_topic, listens
 from sides import Kind, Side, classes, prepared
 
 from interop import jvm
-from interop.cluster import Cluster, ServerProcess, call, free_ports
+from process.rig.ports import free_ports
+from process.rig.probes import call
+from process.rig.processes import ServerProcess
 
 TOPIC = "bench"
 QUEUES = 8
@@ -50,13 +52,11 @@ class Servers:
 
     def __init__(self, stack: ExitStack, kind: Kind) -> None:
         cluster = stack.enter_context(prepared(kind, "single", {}))
-        assert isinstance(cluster, Cluster)
         cluster.choose_ports()
         self.cluster, broker = cluster, cluster.broker
         self.grpc_port, remoting_port = free_ports(2)
         self.endpoint = f"127.0.0.1:{self.grpc_port}"
         if kind.system == "trmq":
-            cluster.name_servers.clear()
             del broker.settings["namesrvAddr"]
             broker.env["NAMESRV_ADDR"] = ""
             broker.command += ["--namesrv-port", str(cluster.ns_port), "--grpc-port", str(self.grpc_port)]
@@ -71,7 +71,7 @@ class Servers:
     def start(self) -> None:
         """Returns when the gRPC port listens and the topic has a route."""
         cluster, broker = self.cluster, self.cluster.broker
-        if cluster.name_servers:
+        if "namesrvAddr" in broker.settings:
             cluster.start_name_servers()
         broker.start()
         broker.wait_until(lambda: listens(self.grpc_port) and listens(cluster.port), "broker", 180, pause=0.005)
@@ -80,7 +80,7 @@ class Servers:
         broker.wait_until(lambda: call(cluster.ns_port, ROUTE, {"topic": TOPIC})[0] == OK, "route", pause=0.005)
 
     def memory(self) -> float:
-        return sum(resident(pid_of(node), "VmRSS") for node in (self.cluster.broker, *self.cluster.name_servers))
+        return sum(resident(pid_of(node), "VmRSS") for node in self.cluster.nodes if node.process)
 
 
 class GrpcSide(Side):

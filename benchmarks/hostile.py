@@ -15,7 +15,6 @@ import multiprocessing
 import selectors
 import socket
 import struct
-import subprocess
 import sys
 import tempfile
 import time
@@ -30,7 +29,8 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src"), str(ROOT / "benchmarks")
 
 from flat import create, request, send_request  # noqa: E402
 
-from interop.cluster import free_port  # noqa: E402
+from process.rig.ports import free_port  # noqa: E402
+from process.rig.processes import ServerProcess  # noqa: E402
 
 SENDERS, EVERY_S = 64, 0.05
 MIB = 1 << 20
@@ -319,7 +319,7 @@ def memory_mib(pid: int) -> int:
     return int(status.partition("VmHWM:")[2].split()[0]) // 1024
 
 
-def start(folder: Path, ports: Ports) -> subprocess.Popen[str]:
+def start(folder: Path, ports: Ports) -> ServerProcess:
     """`trmq serve`: broker and name server in one process. Returns when both listen."""
     command = [
         sys.executable,
@@ -335,11 +335,8 @@ def start(folder: Path, ports: Ports) -> subprocess.Popen[str]:
         "--namesrv-port",
         str(ports.names),
     ]
-    server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    assert server.stdout is not None
-    for line in server.stdout:
-        if line.startswith("The broker["):
-            break
+    server = ServerProcess(command, folder).start()
+    server.line(r"^The broker\[")
     return server
 
 
@@ -370,7 +367,6 @@ def main() -> None:
                 print(rows[-1], flush=True)
         finally:
             server.kill()
-            server.wait()
     if options.markdown:
         options.markdown.write_text("Command: `python benchmarks/hostile.py " + " ".join(sys.argv[1:]) + "`\n\n" + "\n".join(rows) + "\n")
 

@@ -24,8 +24,7 @@ from ordinary import ORDINARY
 ROOT = Path(__file__).parent.parent
 sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
 
-from interop import jvm  # noqa: E402
-from interop.cluster import SMALL, ServerProcess, free_port  # noqa: E402
+from process.rig.cluster import Cluster  # noqa: E402
 from support.waiting import wait_until  # noqa: E402
 
 JVM_APACHE = {
@@ -40,7 +39,7 @@ SEND, BATCH, PULL, CREATE_TOPIC, RUNTIME_INFO, MAX_OFFSET, CLUSTER_INFO, HA_STAT
 FOUND = OK = 0
 
 
-class Pair:
+class Pair(Cluster):
     """Start the parts one by one or all with `start`; all files are in `folder`. `profile` names a file for the profile of one role."""
 
     def __init__(
@@ -53,27 +52,14 @@ class Pair:
         profile: tuple[str, Path] | None = None,
         **both: Any,
     ) -> None:
-        self.kind, self.folder, self.profile = kind, folder, profile
-        self.ns_port, self.port, self.slave_port = free_port(), free_port(), free_port()
-        folder.mkdir(parents=True, exist_ok=True)
-        common = SMALL | SETTINGS | {"namesrvAddr": self.name_server} | both
-        self.ns = self._node("namesrv", "namesrv", {"listenPort": self.ns_port})
-        self.master = self._node(
-            "master",
-            "broker",
-            common | _place(folder / "master", self.port) | {"brokerRole": "SYNC_MASTER", "inSyncReplicas": 2} | (master or {}),
-        )
-        self.slave = self._node(
-            "slave", "broker", common | _place(folder / "slave", self.slave_port) | {"brokerRole": "SLAVE", "brokerId": 1} | (slave or {})
-        )
-
-    @property
-    def name_server(self) -> str:
-        return f"127.0.0.1:{self.ns_port}"
-
-    @property
-    def nodes(self) -> tuple[ServerProcess, ServerProcess, ServerProcess]:
-        return self.ns, self.master, self.slave
+        super().__init__(kind, folder, "pair", jvm_options=JVM_APACHE, **(SETTINGS | both))
+        self.master, self.slave = self.brokers
+        self.master.settings |= {"inSyncReplicas": 2} | (master or {})
+        self.slave.settings |= slave or {}
+        self.choose_ports()
+        for node in self.nodes:
+            if profile is not None and profile[0] == node.name:
+                node.command[1:1] = "-m", "cProfile", "-o", str(profile[1])
 
     def start(self) -> Pair:
         """Start the three processes in turn; returns when a send was acknowledged by both brokers."""
@@ -83,8 +69,7 @@ class Pair:
         return self
 
     def start_master(self) -> None:
-        self.ns.start()
-        self.ns.wait_until(lambda: listens(self.ns_port), f"{self.kind} name server")
+        self.start_name_servers()
         self.master.start()
         self.master.wait_until(self.registered, f"{self.kind} master")
 
@@ -105,34 +90,13 @@ class Pair:
 
     def wait_for_copy(self, seconds: float = 60) -> None:
         """Wait until the slave's log ends where the master's does."""
-        with Connection(self.port) as master, Connection(self.slave_port) as slave:
+        with Connection(self.port) as master, Connection(self.slave.port) as slave:
             wait_until(lambda: log_end(slave) == log_end(master), f"{self.kind}: the slave holds what the master holds", seconds, 0.01)
 
     def empty_slave(self) -> None:
         """Kill the slave and delete its store."""
         self.slave.kill()
-        shutil.rmtree(self.folder / "slave", ignore_errors=True)
-        self.slave.folder.mkdir(parents=True, exist_ok=True)
-
-    def kill(self) -> None:
-        for node in reversed(self.nodes):
-            node.kill()
-
-    def _node(self, name: str, role: str, conf: dict[str, Any]) -> ServerProcess:
-        path = self.folder / f"{name}.conf"
-        path.write_text("".join(f"{key}={value}\n" for key, value in conf.items()))
-        folder = self.folder / "output" / name
-        if self.kind == "apache":
-            main = {"namesrv": "org.apache.rocketmq.namesrv.NamesrvStartup", "broker": "org.apache.rocketmq.broker.BrokerStartup"}[role]
-            java = ["java", *JVM_APACHE[role], f"-Duser.home={folder}", "-cp", f"{jvm.jars()}/*"]
-            return ServerProcess([*java, main, "-c", str(path)], folder, {"ROCKETMQ_HOME": str(folder)})
-        profiler = ["-m", "cProfile", "-o", str(self.profile[1])] if self.profile is not None and self.profile[0] == name else []
-        verb = "namesrv" if role == "namesrv" else "serve"
-        return ServerProcess([sys.executable, *profiler, "-m", "trmq", verb, "-c", str(path)], folder, {})
-
-
-def _place(store: Path, port: int) -> dict[str, Any]:
-    return {"listenPort": port, "haListenPort": port + 1, "storePathRootDir": store, "storePathCommitLog": store / "commitlog"}
+        shutil.rmtree(self.slave.store, ignore_errors=True)
 
 
 @contextmanager
@@ -143,7 +107,7 @@ def pair(kind: str, **settings: Any) -> Iterator[Pair]:
         try:
             yield made
         finally:
-            made.kill()
+            made.kill_all()
 
 
 class Connection:

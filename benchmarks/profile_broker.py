@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import pstats
-import subprocess
 import sys
 import tempfile
 import time
@@ -24,7 +23,9 @@ import flat  # noqa: E402
 from ordinary import Shape, add_shape_options, shape_of  # noqa: E402
 from pairs import Connection, Pair, create_topic, fill, log_end  # noqa: E402
 
-from interop.cluster import call, free_ports, is_free  # noqa: E402
+from process.rig.ports import free_ports  # noqa: E402
+from process.rig.probes import RUNTIME_INFO, call  # noqa: E402
+from process.rig.processes import ServerProcess  # noqa: E402
 from support.waiting import wait_until  # noqa: E402
 
 
@@ -70,16 +71,13 @@ def profile_single(folder: Path, stats: Path, messages: int, shape: Shape) -> No
         "--namesrv-port",
         str(ns_port),
     ]
-    process = subprocess.Popen(command)
+    process = ServerProcess(command, Path(folder)).start()
     try:
-        while is_free(port):
-            pass
-        call(port, 28)
+        process.wait_until(lambda: call(port, RUNTIME_INFO), "the broker")
         flat.create(port, "one", 4)
         flat.Pipe(port, shape).send(messages, "one", 4)
     finally:
-        process.terminate()
-        process.wait()
+        process.end()
 
 
 def profile_pair(folder: Path, stats: Path, role: str, messages: int, shape: Shape) -> None:
@@ -110,7 +108,7 @@ def profile_catch_up(folder: Path, stats: Path, role: str, size: int) -> None:
             nodes.master.wait_until(nodes.registered, "master")
         begin = time.perf_counter()
         nodes.slave.start()
-        wait_until(lambda: copied(nodes.slave_port, end), "the slave copies the log", 300, 0.01)
+        wait_until(lambda: copied(nodes.slave.port, end), "the slave copies the log", 300, 0.01)
         print(f"{end / 1e6:.0f} MB in {time.perf_counter() - begin:.2f} s from the slave's start, with the {role} under the profiler")
     finally:
         stop(nodes)

@@ -27,9 +27,11 @@ from sides import Kind, classes, prepared
 import trmq.sync
 from interop import jvm
 from interop.applications import Application, create_topics
-from interop.cluster import LOOPBACK, Cluster, Group, ServerProcess, read_answer, request
-from interop.elections import elected_master
 from interop.unnoticed import Failovers, proxy_of
+from process.rig.cluster import Cluster
+from process.rig.ports import LOOPBACK
+from process.rig.probes import read_answer, request
+from process.rig.processes import ServerProcess
 from support.waiting import now_ms, wait_until
 from trmq.real_host import raise_file_limit
 from trmq.relay.ports import port_step
@@ -41,7 +43,6 @@ POLL_MS = 30_000
 @contextmanager
 def behind_proxy() -> Iterator[tuple[Cluster, ServerProcess, str]]:
     with prepared(Kind("trmq"), "single", {}) as cluster:
-        assert isinstance(cluster, Cluster)
         cluster.start()
         with proxy_of(cluster) as (proxy, address):
             yield cluster, proxy, address
@@ -110,9 +111,8 @@ def failover(options: argparse.Namespace) -> None:
     """The kills are spread evenly over the time between two route polls."""
     for system in ("trmq", "apache"):
         with prepared(Kind(system), "vote", {}) as group, ExitStack() as stack:
-            assert isinstance(group, Group)
             group.start()
-            master, applications = elected_master(group), []
+            master, applications = group.wait_for_master(), []
             for name, address in (("direct", group.name_server), ("proxy", stack.enter_context(proxy_of(group))[1])):
                 create_topics(name, master.port, master.ip)
                 applications.append(stack.enter_context(closing(Application("java-5", name, address, group.folder / f"java-{name}"))))

@@ -40,7 +40,6 @@ import takeover
 import turns
 from pairs import FOUND, OK, Connection, Pair, create_topic, fill, listens, log_end, messages_in, pair, pull, reported, send
 
-from interop.cluster import ServerProcess
 from support.waiting import wait_until
 
 KINDS = ("trmq", "apache")
@@ -68,7 +67,7 @@ def catch_up(kinds: list[str], runs: int, mib: int) -> Rounds:
                 create_topic(master, "stored")
                 fill(nodes.port, "stored", lambda _, end: end >= size)
                 for _ in range(runs):
-                    plain = plain_copy(nodes.folder / "master", log_end(master))
+                    plain = plain_copy(nodes.master.store, log_end(master))
                     found.setdefault("copy", []).append(show("catchup", "plain copy", plain))
                     found.setdefault(kind, []).append(show("catchup", kind, catch_up_once(nodes, master)))
                     nodes.empty_slave()
@@ -96,7 +95,7 @@ def catch_up_once(nodes: Pair, master: Connection) -> Figures:
     assert connected is not None
     assert first is not None
     copied = end - first_offset
-    with Connection(nodes.slave_port) as slave:
+    with Connection(nodes.slave.port) as slave:
         assert log_end(slave) == end, "the slave reported more than it has"
         wait_until(lambda: messages_in(slave, "stored") == wanted, "the slave's queues are as long as the master's", 300, 0.01)
     readable = time.perf_counter()
@@ -179,10 +178,8 @@ def start_pair(kind: str, together: bool) -> float:
 def start_two() -> float:
     """`trmq serve` with its own name server as the master, and a slave, both at once."""
     with pair("trmq") as nodes:
-        command = [sys.executable, "-m", "trmq", "serve", "-c", str(nodes.folder / "serve.conf"), "--namesrv-port", str(nodes.ns_port)]
-        lines = (nodes.folder / "master.conf").read_text().splitlines()
-        (nodes.folder / "serve.conf").write_text("\n".join(line for line in lines if not line.startswith("namesrvAddr=")) + "\n")
-        nodes.master = ServerProcess(command, nodes.folder / "output" / "serve", {})
+        del nodes.master.settings["namesrvAddr"]
+        nodes.master.command += ["--namesrv-port", str(nodes.ns_port)]
         begin = time.perf_counter()
         nodes.master.start()
         nodes.slave.start()
@@ -211,7 +208,7 @@ def new_topics(kinds: list[str], count: dict[str, int]) -> Rounds:
     for kind in kinds:
         with pair(kind, slave={"slaveReadEnable": "true"} if kind == "apache" else {}) as nodes:
             nodes.start()
-            with Connection(nodes.port) as master, Connection(nodes.slave_port) as slave:
+            with Connection(nodes.port) as master, Connection(nodes.slave.port) as slave:
                 for number in range(count[kind]):
                     for way in ("created", "first send"):
                         figures = {"readable_ms": new_topic(master, slave, f"new-{number}-{way[:5]}", way == "created")}

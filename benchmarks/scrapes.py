@@ -24,7 +24,9 @@ from pairs import OK, ORDINARY, SEND, Connection, create_topic, send, send_field
 from sides import Kind, prepared, touch_memory
 from turns import mean_ratio
 
-from interop.cluster import Cluster, free_port, request
+from process.rig.cluster import Cluster
+from process.rig.ports import free_port
+from process.rig.probes import request
 from trmq.common.record import decode_records
 
 TOPICS, QUEUES = 1000, 10

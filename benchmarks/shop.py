@@ -22,7 +22,8 @@ from turns import Line, Turns, add_options, kinds_of, report
 
 import trmq.sync
 from interop.access import ROOT, SETTINGS
-from interop.cluster import LOOPBACK, Cluster, call
+from process.rig.ports import LOOPBACK
+from process.rig.probes import call
 from simulated.tls.certificates import Authority
 from support.waiting import wait_until
 
@@ -85,7 +86,6 @@ class SecureShopSide(ShopSide):
 
     def configure(self) -> list[str]:
         cluster = self.cluster
-        assert isinstance(cluster, Cluster)
         tls = {"tls.config.file": Authority(cluster.folder / "ca").properties(LOOPBACK), "tls.server.mode": "permissive"}
         java_options = [f"-D{key}={value}" for key, value in tls.items()]
         for node in cluster.ns, cluster.broker:

@@ -20,9 +20,8 @@ from typing import Any
 from pairs import JVM_APACHE, ROOT, RUNTIME_INFO, SETTINGS, Connection, Pair
 
 from interop import jvm
-from interop.cluster import Cluster, Group, ServerProcess
-from interop.controlled import Controlled
-from interop.elections import elected_master, three_brokers
+from process.rig.cluster import Cluster
+from process.rig.processes import ServerProcess
 
 Window = dict[str, Any]
 """One line of the output of `Bench.java`, and `compiling`: the share of a core that the compilers of the JVMs took."""
@@ -52,40 +51,31 @@ class Kind:
         """Call this before the processes start."""
         for node in nodes if self.system == "trmq" else ():
             node.command[0] = self.python
-            node.env["PYTHONPATH"] = str(self.tree / "src")  # a server imports only `trmq`
+            node.use_checkout(self.tree / "src")  # a server imports only `trmq`
             node.env["PYTHONDONTWRITEBYTECODE"] = ""  # an installed package has its bytecode
             if self.name == "pure":
                 node.env["TRMQ_PURE_PYTHON"] = "1"
 
 
-def servers_of(cluster: Group | Pair) -> list[ServerProcess]:
-    if isinstance(cluster, Pair):
-        return list(cluster.nodes)
-    return [*cluster.brokers, *cluster.name_servers, *(cluster.controllers if isinstance(cluster, Controlled) else ())]
-
-
 @contextmanager
-def prepared(kind: Kind, layout: str, settings: dict[str, Any]) -> Iterator[Group | Pair]:
+def prepared(kind: Kind, layout: str, settings: dict[str, Any]) -> Iterator[Cluster]:
     """Servers that are not started yet. `layout` is "single", "pair", "controller" or "vote". At the end, their stores are deleted."""
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # or `timeout` would leave the servers running
     with tempfile.TemporaryDirectory(prefix="bench-") as name:
         folder, settings = Path(name), SETTINGS | settings
-        cluster: Group | Pair
-        if layout == "single":
-            cluster = Cluster(kind.system, folder, jvm_options=JVM_APACHE, **settings)
-        elif layout == "pair":
+        cluster: Cluster
+        if layout == "pair":
             cluster = Pair(kind.system, folder, **settings)
         else:
             controller = {"controller": kind.system} if layout == "controller" else {}
             if controller == {"controller": "apache"}:  # so that it can be stopped: idle, it takes a part of a core from the other side
                 settings["controllerHeartBeatTimeoutMills"] = 60_000
-            cluster = three_brokers(layout, folder, kind=kind.system, jvm_options=JVM_APACHE, **controller, **settings)
-        kind.apply(*servers_of(cluster))
+            cluster = Cluster(kind.system, folder, layout, jvm_options=JVM_APACHE, **controller, **settings)
+        kind.apply(*cluster.nodes)
         try:
             yield cluster
         finally:
-            for node in servers_of(cluster):
-                node.kill()
+            cluster.kill_all()
 
 
 def classes() -> Path:
@@ -100,12 +90,11 @@ def classes() -> Path:
     return target
 
 
-def broker_pids(cluster: Group | Pair) -> str:
-    brokers = (cluster.master, cluster.slave) if isinstance(cluster, Pair) else cluster.brokers
-    return "+".join(str(broker.process.pid) for broker in brokers if broker.process is not None)
+def broker_pids(cluster: Cluster) -> str:
+    return "+".join(str(broker.process.pid) for broker in cluster.brokers if broker.process is not None)
 
 
-def generator(cluster: Group | Pair, *options: str) -> list[str]:
+def generator(cluster: Cluster, *options: str) -> list[str]:
     """The command that loads this cluster."""
     java = ["java", "-Xms256m", "-Xmx1g", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError", f"-Duser.home={cluster.folder}"]
     java += ["-Drocketmq.log.level=error", "-Drocketmq.client.rebalance.minInterval=10"]  # or each new consumer waits for a second
@@ -132,7 +121,7 @@ class Side:
         self.cluster = cluster = stack.enter_context(prepared(kind, layout, settings))
         java_options = self.configure()
         cluster.start()
-        self.port = cluster.port if isinstance(cluster, Pair | Cluster) else elected_master(cluster).port
+        self.port = cluster.wait_for_master().port if cluster.elects else cluster.port
         self.prepare(load)
         java, *rest = generator(cluster, *load, "--turns", "1")
         command = [java, *java_options, *rest]
@@ -157,7 +146,7 @@ class Side:
     def _compile_seconds(self) -> float:
         """The CPU time of the just-in-time compilers in the client and in Apache's servers."""
         total = 0
-        for process in self.client, *(node.process for node in servers_of(self.cluster)):
+        for process in self.client, *(node.process for node in self.cluster.nodes):
             assert process is not None
             for thread in Path(f"/proc/{process.pid}/task").iterdir():
                 with suppress(OSError):  # it has ended
@@ -168,7 +157,7 @@ class Side:
     def _stoppable(self) -> list[ServerProcess]:
         """Servers in which a stop would cause an election only idle. A window counts no CPU time from outside of it."""
         idle = self.layout == "vote" or (self.layout == "controller" and self.kind.system == "trmq")
-        return [] if idle else servers_of(self.cluster)
+        return [] if idle else [*self.cluster.brokers, *self.cluster.name_servers, *self.cluster.controllers]
 
     def pause(self) -> None:
         self.client.send_signal(signal.SIGSTOP)
@@ -200,5 +189,5 @@ class Side:
         """The run counts only if the slave has the whole log, or the master is still the same."""
         if isinstance(self.cluster, Pair):
             self.cluster.wait_for_copy()
-        elif self.layout in ELECTED and elected_master(self.cluster).port != self.port:
+        elif self.layout in ELECTED and self.cluster.wait_for_master().port != self.port:
             raise SystemExit(f"the master of {self.kind.title} has changed during the load")

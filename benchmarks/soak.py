@@ -39,8 +39,9 @@ from soak_judge import Judge, Sample, growth  # noqa: E402
 from soak_load import LIMITED, LITE, RATES, SPECIAL, STATIC, TOPICS, USER  # noqa: E402
 
 import trmq.sync  # noqa: E402
-from interop.cluster import Broker, ServerProcess  # noqa: E402
-from interop.elections import Voting  # noqa: E402
+from process.rig.cluster import Cluster  # noqa: E402
+from process.rig.nodes import Broker  # noqa: E402
+from process.rig.processes import ServerProcess  # noqa: E402
 from support.waiting import wait_until  # noqa: E402
 from trmq.wire.bodies import encode_body  # noqa: E402
 from trmq.wire.bodies.mapping import Part, QueueMapping  # noqa: E402
@@ -85,10 +86,9 @@ class Soak:
         authority.cert_pem.write_to_path(folder / "ca.pem")
         authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(folder / "server.pem")
         tls = {"tls.server.mode": "enforcing", "tls.server.certPath": folder / "server.pem", "tls.client.trustCertPath": folder / "ca.pem"}
-        self.group = Voting(folder, bindAddress="127.0.0.1", **SETTINGS, **tls)
+        self.group = Cluster("trmq", folder, "vote", bindAddress="127.0.0.1", **SETTINGS, **tls)
         self.group.choose_ports()
-        keys = tls | {"listenPort": self.group.ns_ports[0], "bindAddress": "127.0.0.1"}
-        (folder / "namesrv.conf").write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+        self.group.ns.settings = tls | {"bindAddress": "127.0.0.1"}
         self.survivor, *self.others = self.group.brokers
         self.client = ServerProcess([sys.executable, "-m", "", str(folder), self.group.name_server, str(seed)], folder / "client", {})
         self.watched = {"broker": self.survivor, "name server": self.group.name_servers[0], "client": self.client}
@@ -185,7 +185,7 @@ class Soak:
             at = self.admin.masters()[0].address
             if self.admin.broker_runtime(at).get("haInSync") != "3":
                 return None
-            return next(broker for broker in self.group.brokers if address(broker) == at)
+            return next(broker for broker in self.group.brokers if broker.address == at)
 
         return self.until("the group is complete", complete)
 
@@ -194,7 +194,7 @@ class Soak:
             if (master := self.master()) is not broker:
                 self.faults.append((round(self.now(), 1), f"transfer to {broker.folder.name}"))
                 try:
-                    self.admin.elections.transfer(address(master), address(broker))
+                    self.admin.elections.transfer(master.address, broker.address)
                 except trmq.TrmqError:
                     self.judge.error("transfer")
                     raise
@@ -311,10 +311,6 @@ class Soak:
             "samples": self.samples,
             "details": self.details,
         }
-
-
-def address(broker: Broker) -> str:
-    return f"{broker.ip}:{broker.port}"
 
 
 def interrupt(number: int, _: object) -> None:

@@ -36,7 +36,7 @@ def takeover(kind: str, consumer: str, number: int) -> dict[str, float]:
         nodes.slave.start()
         nodes.wait_for_ack()
         nodes.wait_for_copy()
-        with Connection(nodes.slave_port) as slave:
+        with Connection(nodes.slave.port) as slave:
             wait_until(lambda: pull(slave, "backlog")[0] == FOUND, "the topic is on the slave", 90, 0.05)
         trace = Trace(nodes, consumer)
         try:

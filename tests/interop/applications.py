@@ -19,8 +19,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from process.rig.probes import call
+
 from . import jvm
-from .cluster import call
 
 CLIENTS = ("java-5", "java-4", "go")
 QUEUES = {"ordered": 1, "plain": 4}

@@ -8,9 +8,8 @@ from pathlib import Path
 import trio
 
 import trmq
+from process.rig.cluster import Cluster
 from support.waiting import wait_until_async
-
-from .cluster import Cluster
 
 PATIENCE = 60.0
 """The timeout of a scenario in seconds. A healthy run is much faster."""

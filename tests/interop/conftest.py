@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
+
 from . import jvm
-from .cluster import WITH_TIMERS, Cluster
 
 
 def needs_java(item: pytest.Item) -> bool:

@@ -7,11 +7,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from process.rig.nodes import Broker
 from trmq.replica.epochs import EpochList
 from trmq_specs.clause import REGISTRY, Verdict
 from trmq_specs.history import Event, FinalRead, History, MasterBegan, QueueListed, SendAcknowledged, SendAttempted
 
-from .cluster import Broker
 from .stores import Log, Record, offset_of, records_at
 
 Answer = dict[str, Any]

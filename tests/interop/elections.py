@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 import socket
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
 
@@ -16,19 +14,19 @@ import trio
 
 import trmq
 from interop.jvm import DriverError
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import commit_log_end, read_answer, request
 from process.server import SEND, send_fields
 from support.waiting import now_ms, wait_until
 
 from . import election_log
-from .cluster import Broker, Group, call, commit_log_end, free_ports, read_answer, request
-from .controlled import Controlled
 from .election_log import Answer, port_of
 from .jvm import Driver
 from .network import Network
 from .stores import check_equal
 
 TOPIC = "t"
-CLUSTER_INFO, RUNTIME_INFO = 106, 28
 PAUSE_S = 0.005
 """Between two sends of one sender."""
 RETRY_S = 20
@@ -37,55 +35,6 @@ POLL_MS = 1000
 WINDOW = {"duplicateWindowKeys": 100_000}
 STORED = (0, 10, 11, 12)
 """The response codes that clients take for a success."""
-
-
-class Voting(Group):
-    """Three brokers that vote. Apache's use DLedger."""
-
-    def __init__(self, folder: Path, **settings: Any) -> None:
-        super().__init__(folder, enableDLegerCommitLog="true", dLegerGroup="broker-a", **settings)
-        for number in range(3):
-            self.add(f"n{number}", dLegerSelfId=f"n{number}")
-
-    def choose_ports(self) -> None:
-        super().choose_ports()
-        places = zip(self.brokers, free_ports(len(self.brokers)), strict=True)
-        peers = ";".join(f"n{number}-{broker.ip}:{port}" for number, (broker, port) in enumerate(places))
-        for broker in self.brokers:
-            broker.settings["dLegerPeers"] = peers
-
-    def start_brokers(self, brokers: Sequence[Broker]) -> None:
-        """All at once: under DLedger, a broker registers only after an election."""
-        for broker in brokers:
-            broker.start()
-        for broker in brokers:
-            broker.wait_until(broker.answers, f"{broker.kind} broker", 180, pause=0.1)
-
-
-def three_brokers(mode: str, folder: Path, **settings: Any) -> Group:
-    if mode == "vote":
-        return Voting(folder, **settings)
-    group = Controlled(folder, **settings)
-    for name in ("one", "two", "three"):
-        group.add(name)
-    return group
-
-
-def elected_master(group: Group) -> Broker:
-    """Wait until a master is registered, and waits for all other brokers."""
-    found: list[Broker] = []
-
-    def complete() -> bool:
-        ids = {int(port): int(id) for id, port in re.findall(rb'[{,]"?(\d+)"?:"[\d.]+:(\d+)"', call(group.ns_ports[0], CLUSTER_INFO)[2])}
-        found[:] = [broker for broker in group.brokers if ids.get(broker.port) == 0]
-        if found and isinstance(group, Controlled):
-            return group.view()[0:3:2] == (found[0].port, {broker.port for broker in group.brokers})
-        if found and found[0].kind == "apache":
-            return len(ids) == len(group.brokers)
-        return bool(found) and b'"haInSync":"3"' in call(found[0].port, RUNTIME_INFO, ip=found[0].ip)[2]
-
-    wait_until(complete, "the group is complete", 120)
-    return found[0]
 
 
 class OwnLoad(threading.Thread):
@@ -166,7 +115,7 @@ class Witness:
 class Rounds:
     """The group must be running. `pauses` has the ms without an acknowledgement in each round, by fault and client."""
 
-    def __init__(self, group: Group, java: Driver, network: Network | None = None) -> None:
+    def __init__(self, group: Cluster, java: Driver, network: Network | None = None) -> None:
         self.group, self.java, self.network = group, java, network
         self.own = OwnLoad(group.name_server)
         self.answers: dict[str, list[Answer]] = {"trmq": self.own.answers, "Java": []}
@@ -176,7 +125,7 @@ class Rounds:
         self._checked = dict.fromkeys(self.answers, 0)
 
     def begin(self, poll_ms: int) -> None:
-        elected_master(self.group)
+        self.group.wait_for_master()
         wait_until(
             lambda: self.java(do="send", topic=TOPIC, poll=poll_ms, timeout=3000, messages=[{"body": "x"}]),
             "a first message",
@@ -191,7 +140,7 @@ class Rounds:
 
     def play(self, fault: str) -> None:
         """`interop.rounds` lists the faults."""
-        old = elected_master(self.group)
+        old = self.group.wait_for_master()
         for client in self.answers:
             self._answer_from(client, now_ms(), lambda port: port == old.port)
         if fault in ("kill", "stop"):
@@ -219,7 +168,7 @@ class Rounds:
         if fault == "cut":
             self.network.isolate(master)
         else:
-            ports = [node.port for node in self.group.controllers] if isinstance(self.group, Controlled) else []
+            ports = [node.port for node in self.group.controllers]
             self.network.cut(master, self._others(master), ports + (self.group.ns_ports if fault == "cut-servers" else []))
         return self.network.heal
 
@@ -254,7 +203,7 @@ class Rounds:
 
     def check(self) -> None:
         """End the load, and check each acknowledged message in every log and at the consumer."""
-        master, brokers = elected_master(self.group), self.group.brokers
+        master, brokers = self.group.wait_for_master(), self.group.brokers
         ended = self.java(do="load_stop")
         self.answers["Java"] += ended["answers"]
         self.own.sends = False
@@ -285,7 +234,7 @@ class Rounds:
         self.counts["stored more than once, as P-EL-R1 allows"], self.counts["delivered more than once"] = len(twice), len(again)
 
 
-def play(group: Group, faults: Sequence[str], network: Network | None = None, poll_ms: int = POLL_MS) -> Rounds:
+def play(group: Cluster, faults: Sequence[str], network: Network | None = None, poll_ms: int = POLL_MS) -> Rounds:
     """Start the group, play the rounds, check them, and stop the group.
 
     A round ends with a poll of the Java client. With a long `poll_ms`, the faults are spread evenly over the time until the next poll.

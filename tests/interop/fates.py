@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster
 from interop.grpc_clients import drivers
 from interop.grpc_clients.servers import serving
+from process.rig.cluster import Cluster
 from process.server import trmq as command
 from support.waiting import wait_until
 

@@ -16,7 +16,7 @@ One broker's clock is always eight hours ahead or behind. No timer may come earl
 operator's step. A manual group is a synchronous pair: `kill`, `wipe` and `clock` promote the slave, and `NEED_ELECTIONS` are left out.
 
 Retention may delete unread messages, so the producers pause before it until the consumers have caught up. Each tenth round replaces a
-consumer. Brokers have the settings of `SETTINGS` and `cluster.SMALL`, and a tmpfs each. A failed run keeps its stores and logs.
+consumer. Brokers have the settings of `SETTINGS` and the rig's `SMALL`, and a tmpfs each. A failed run keeps its stores and logs.
 """
 
 from __future__ import annotations
@@ -37,14 +37,15 @@ from math import inf
 from pathlib import Path
 
 import trmq.sync
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import call
 from support.waiting import now_ms, wait_until
 from trmq.config import updates
 from trmq.wire.codes import RequestCode
 
 from . import jvm, network, wrong_clock
-from .cluster import Broker, Group, call
-from .controlled import Controlled
-from .elections import POLL_MS, elected_master, three_brokers
+from .elections import POLL_MS
 from .healing_judge import JAVA_GROUPS, Judge
 from .healing_load import Load
 from .unnoticed import proxy_of
@@ -114,12 +115,8 @@ def set_clock(broker: Broker, ahead_s: int) -> None:
 class Rounds:
     """Each fault is a method. It gets the broker to strike."""
 
-    def __init__(self, group: Group, net: network.Network, load: Load, dice: random.Random) -> None:
+    def __init__(self, group: Cluster, net: network.Network, load: Load, dice: random.Random) -> None:
         self.group, self.net, self.load, self.judge, self.dice = group, net, load, load.judge, dice
-
-    @staticmethod
-    def master_of(group: Group) -> Broker:
-        return elected_master(group)
 
     def move_wrong_clock(self, victim: Broker) -> None:
         for broker in self.group.brokers:
@@ -129,7 +126,7 @@ class Rounds:
     def play(self, number: int, fault: str) -> None:
         if number % 3 == 1:  # not in each round, because Go may need 30 s to find a new master
             self._until_more("handled by go")
-        master, began = self.master_of(self.group), now_ms()
+        master, began = self.group.wait_for_master(), now_ms()
         slaves = [broker for broker in self.group.brokers if broker is not master]
         victim = self.dice.choice(slaves if fault == "retention" else [master] * 4 + slaves)
         print(f"{began} round {number}: {fault}, {'master' if victim is master else 'slave'} {victim.folder.name}", flush=True)
@@ -142,7 +139,7 @@ class Rounds:
 
     def until_healed(self) -> None:
         """All brokers have caught up, and all clients but Go's make progress."""
-        _, end = log_ends(self.master_of(self.group))
+        _, end = log_ends(self.group.wait_for_master())
         wait_until(lambda: all(log_ends(broker)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S)
         self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in JAVA_GROUPS))
 
@@ -172,7 +169,7 @@ class Rounds:
     def clock(self, victim: Broker) -> None:
         self.move_wrong_clock(victim)
         self._until_more("sent timer")
-        self.kill(self.master_of(self.group))
+        self.kill(self.group.wait_for_master())
 
     def kill_all(self, victim: Broker) -> None:
         for broker in (victims := self.dice.sample(self.group.brokers, self.dice.randint(2, len(self.group.brokers)))):
@@ -183,7 +180,7 @@ class Rounds:
             broker.wait_until(broker.answers, "the broker", HEAL_S, pause=0.1)
 
     def servers(self, victim: Broker) -> None:
-        for server in (*self.group.name_servers, *getattr(self.group, "controllers", ()), victim):
+        for server in (*self.group.name_servers, *self.group.controllers, victim):
             server.kill()
         self.group.start_name_servers()
         victim.start_and_wait()
@@ -197,7 +194,7 @@ class Rounds:
         if self.dice.random() < 0.5:
             self.net.isolate(victim)
         else:
-            ports = [node.port for node in self.group.controllers] if isinstance(self.group, Controlled) else []
+            ports = [node.port for node in self.group.controllers]
             self.net.cut(victim, [broker for broker in self.group.brokers if broker is not victim], ports)
         self._last()
         self.net.heal()
@@ -208,7 +205,7 @@ class Rounds:
         for broker in self.dice.sample(self.group.brokers, 3):
             assert broker.stop(HEAL_S) == 0
             broker.start_and_wait()
-            self.master_of(self.group)
+            self.group.wait_for_master()
         self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction")
         self.judge.violations += [f"in a rolling restart: {failure}" for failure in self.judge.failures[before:]]
 
@@ -239,13 +236,6 @@ class Rounds:
 
 
 class ManualRounds(Rounds):
-    @staticmethod
-    def master_of(group: Group) -> Broker:
-        master = next(broker for broker in group.brokers if not broker.settings["brokerId"])
-        in_sync = b'"haInSync":"2"'
-        wait_until(lambda: in_sync in call(master.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=master.ip)[2], "the slave follows", HEAL_S)
-        return master
-
     def kill_all(self, victim: Broker) -> None:
         self.judge.locks_lost_ms = now_ms()
         super().kill_all(victim)
@@ -268,15 +258,7 @@ class ManualRounds(Rounds):
         time.sleep(self.dice.uniform(0, 5))
 
 
-def manual_pair(folder: Path) -> Group:
-    group = Group(folder)
-    group.settings = SETTINGS
-    group.add("one", brokerRole="SYNC_MASTER", brokerId=0)
-    group.add("two", brokerRole="SLAVE", brokerId=1)
-    return group
-
-
-def create_topics(group: Group, master: Broker) -> None:
+def create_topics(group: Cluster, master: Broker) -> None:
     with trmq.sync.connect(group.name_server) as mq:
         for topic in ("work", "orders", "ballast"):
             mq.admin.create_topic(topic, queues=4)
@@ -293,7 +275,11 @@ def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -
     folder = Path(tempfile.mkdtemp(prefix=f"healing-{mode}-"))
     print(f"{mode}: --seed {seed}; stores and logs are in {folder}", flush=True)
     kind, drain_ms = ManualRounds if mode == "manual" else Rounds, poll_ms + min(5000, 2 * poll_ms)
-    group = manual_pair(folder) if mode == "manual" else three_brokers(mode, folder, handOverDrainMs=drain_ms, **SETTINGS)
+    group = (
+        Cluster("trmq", folder, "pair", **SETTINGS)
+        if mode == "manual"
+        else Cluster("trmq", folder, mode, handOverDrainMs=drain_ms, **SETTINGS)
+    )
     for broker in group.brokers:
         own_clock(broker)
     with ExitStack() as stack:
@@ -302,7 +288,7 @@ def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -
             stack.enter_context(own_disk(broker))
         stack.callback(group.stop)
         group.start()
-        create_topics(group, kind.master_of(group))
+        create_topics(group, group.wait_for_master())
         address = stack.enter_context(proxy_of(group))[1] if proxy else group.name_server
         rounds = kind(group, net, stack.enter_context(closing(Load(address, folder, poll_ms))), random.Random(seed))
         rounds.move_wrong_clock(rounds.dice.choice(group.brokers))

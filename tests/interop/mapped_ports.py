@@ -9,7 +9,8 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
-from .cluster import LOOPBACK
+from process.rig.ports import LOOPBACK
+
 from .network import ENV, UNSHARE
 
 OUTER_IP = "127.0.0.9"

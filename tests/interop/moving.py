@@ -16,6 +16,9 @@ from contextlib import closing, contextmanager
 from itertools import pairwise, product
 from pathlib import Path
 
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker, NameServer, start_together
+from process.rig.probes import call
 from process.server import CLEAN_ENV, SEND, send_fields, trmq
 from support.manual_pages import section
 from support.waiting import now_ms, wait_until
@@ -23,7 +26,6 @@ from trmq.wire.codes import RequestCode
 
 from . import jvm
 from .applications import Application, Send
-from .cluster import Broker, Group, ServerProcess, call, command, environment, free_ports
 
 NAME, PLAIN, ORDERED = "shop", "shop-plain", "shop-ordered"
 QUEUES, SHARDING_KEYS, DEAD_LETTERS = 4, 7, 3
@@ -56,29 +58,22 @@ class Shop(Application):
         return [later for own in by_key for earlier, later in pairwise(own) if later < earlier]
 
 
-class Site(Group):
+class Site(Cluster):
     """Two name servers, so that they can be exchanged one after the other."""
 
     def __init__(self, folder: Path, kind: str) -> None:
-        super().__init__(folder, kind, name_servers=2, **KEYS)
-        self.ns_ports = free_ports(2)
+        super().__init__(kind, folder, groups=0, name_servers=2, **KEYS)
+        self.choose_ports()
 
     def start_voters(self, name: str, kind: str) -> list[Broker]:
-        peers = ";".join(f"n{number}-127.0.0.1:{port}" for number, port in enumerate(free_ports(3)))
-        keys = {"enableDLegerCommitLog": "true", "dLegerGroup": name, "dLegerPeers": peers} | (WITH_TIMERS if kind == "apache" else {})
-        return self.start_group(name, [self.add(f"{name}-{at}", kind, brokerName=name, dLegerSelfId=f"n{at}", **keys) for at in range(3)])
+        return self.start_group(name, self.add_group(name, "vote", kind, **(WITH_TIMERS if kind == "apache" else {})))
 
     def start_pair(self, name: str, kind: str) -> list[Broker]:
-        roles = {0: "SYNC_MASTER", 1: "SLAVE"}
-        return self.start_group(name, [self.add(f"{name}-{at}", kind, brokerName=name, brokerId=at, brokerRole=roles[at]) for at in roles])
+        return self.start_group(name, self.add_group(name, "pair", kind))
 
     def start_group(self, name: str, brokers: list[Broker]) -> list[Broker]:
-        for broker in brokers:
-            broker.choose_ports()
-            broker.settings["namesrvAddr"] = self.name_server
-            broker.start()
-        for broker in brokers:
-            broker.wait_until(broker.answers, f"a broker of {name}", 180)
+        self.place(brokers)
+        start_together(brokers)
         wait_until(lambda: self.takes_a_send(name), f"{name} has a master with enough slaves", 120)
         return brokers
 
@@ -101,15 +96,16 @@ class Site(Group):
 
     def begin(self, *words: object) -> subprocess.Popen[str]:
         words = sys.executable, "-m", "trmq", *map(str, words)
-        return subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=CLEAN_ENV | {"NAMESRV_ADDR": self.name_server})
+        return subprocess.Popen(
+            words, stdout=subprocess.PIPE, text=True, start_new_session=True, env=CLEAN_ENV | {"NAMESRV_ADDR": self.name_server}
+        )
 
     def exchange_name_server(self, number: int) -> None:
         old, folder = self.name_servers[number], self.folder / f"trmq-namesrv{number}"
         old.kill()
-        words = command("trmq", "namesrv", old.folder.with_suffix(".conf"), folder, None)
-        self.name_servers[number] = new = ServerProcess(words, folder, environment("trmq", folder))
-        new.start()
-        new.wait_until(lambda: call(self.ns_ports[number], 106), "trmq's name server")
+        self.name_servers[number] = new = NameServer("trmq", folder, {})
+        new.port = old.port
+        new.start_and_wait()
 
     def create_topic_and_group(self, name: str) -> None:
         """Without an offset, Java's consumer starts at the end. At Apache's broker it then skips a message that beats its first pull."""

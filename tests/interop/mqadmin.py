@@ -10,8 +10,9 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
+from process.rig.cluster import Cluster
+
 from . import jvm
-from .cluster import Group
 
 NOISE = " |-"
 """Marks the logging library's own status lines."""
@@ -20,7 +21,7 @@ NOISE = " |-"
 class Mqadmin:
     """`mqadmin("topicList", "-c")` returns what the command printed; a Java exception in it fails the test."""
 
-    def __init__(self, cluster: Group, folder: Path, *, name_server: str = "", prefix: Sequence[str] = ()) -> None:
+    def __init__(self, cluster: Cluster, folder: Path, *, name_server: str = "", prefix: Sequence[str] = ()) -> None:
         """`prefix` has the words that run the JVM elsewhere."""
         folder.mkdir(parents=True, exist_ok=True)
         self.process = subprocess.Popen(

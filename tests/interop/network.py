@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
-from .cluster import LOOPBACK, Broker
+from process.rig.nodes import Broker
+from process.rig.ports import LOOPBACK
 
 MISSING = "cuts need unshare, nsenter and ip, and a Linux that lets users make network namespaces with veth"
 INSIDE = "TRMQTEST_OWN_NETWORK"

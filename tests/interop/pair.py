@@ -10,9 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import call, commit_log_end, slaves_at
 from support.waiting import now_ms, wait_until
 
-from .cluster import Broker, Group, call, commit_log_end, slaves_at
 from .jvm import Driver, DriverError
 from .stores import Log, Record, check_equal, offset_of
 
@@ -30,7 +32,7 @@ class Pair:
     millisecond of an interval prove nothing.
     """
 
-    def __init__(self, group: Group, master: Broker, slave: Broker, java: Driver, topic: str = "t") -> None:
+    def __init__(self, group: Cluster, master: Broker, slave: Broker, java: Driver, topic: str = "t") -> None:
         self.group, self.master, self.slave, self.java, self.topic = group, master, slave, java, topic
         self.answers: list[dict[str, Any]] = []
         self.alone: list[tuple[int, int]] = []

@@ -21,8 +21,10 @@ from contextlib import closing
 from itertools import cycle, islice
 from pathlib import Path
 
+from process.rig.cluster import Cluster
+
 from . import jvm, network
-from .elections import POLL_MS, WINDOW, Rounds, play, table, three_brokers
+from .elections import POLL_MS, WINDOW, Rounds, play, table
 
 FAULTS = ("kill", "pause", "cut", "kill", "cut-peers", "stop", "kill", "cut-servers")
 
@@ -30,7 +32,7 @@ FAULTS = ("kill", "pause", "cut", "kill", "cut-peers", "stop", "kill", "cut-serv
 def run(mode: str, faults: list[str], *, window: bool, poll_ms: int) -> Rounds:
     folder = Path(tempfile.mkdtemp(prefix=f"rounds-{mode}-"))
     print(f"{mode}: stores and logs are in {folder}", flush=True)
-    group = three_brokers(mode, folder, **(WINDOW if window else {}))
+    group = Cluster("trmq", folder, mode, **(WINDOW if window else {}))
     with closing(network.Network(group.brokers)) as net:
         rounds = play(group, faults, net, poll_ms)
     shutil.rmtree(folder)

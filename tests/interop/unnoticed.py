@@ -23,12 +23,16 @@ from pathlib import Path
 from statistics import median
 
 import trmq.sync
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.ports import LOOPBACK, free_port
+from process.rig.probes import call
+from process.rig.processes import ServerProcess
 from support.waiting import now_ms, wait_until
 
 from . import election_log, jvm, network
 from .applications import CLIENTS, Application, Send, create_topics, program
-from .cluster import LOOPBACK, Broker, Group, ServerProcess, call, free_port
-from .elections import WINDOW, elected_master, three_brokers
+from .elections import WINDOW
 
 FAULTS = ("kill", "stop", "transfer", "pause", "cut")
 STOP_S = 5
@@ -38,7 +42,7 @@ PROXY_PORTS = 48
 
 
 @contextmanager
-def proxy_of(group: Group, *options: str, name: str = "proxy") -> Iterator[tuple[ServerProcess, str]]:
+def proxy_of(group: Cluster, *options: str, name: str = "proxy") -> Iterator[tuple[ServerProcess, str]]:
     """Run `trmq proxy` in front of a running group. Yields the process and its name server address."""
     port, home = free_port(above=PROXY_PORTS), group.folder / name
     command = [sys.executable, "-m", "trmq", "proxy", "--namesrv", group.name_server, "--remoting-port", str(port), *options]
@@ -55,7 +59,7 @@ def proxy_of(group: Group, *options: str, name: str = "proxy") -> Iterator[tuple
 class Failovers:
     """`pauses` has the ms without an acknowledgement and `failed` the failed sends, by fault, application and way."""
 
-    def __init__(self, group: Group, applications: Sequence[Application], net: network.Network | None) -> None:
+    def __init__(self, group: Cluster, applications: Sequence[Application], net: network.Network | None) -> None:
         self.group, self.applications, self.net = group, applications, net
         self.pauses: defaultdict[tuple[str, str, str], list[int]] = defaultdict(list)
         self._acked: defaultdict[tuple[str, str, str], list[list[Send]]] = defaultdict(list)
@@ -82,11 +86,11 @@ class Failovers:
             wait_until(lambda one=one: {"sync-0", "async-0"} <= one.read().received.keys(), f"{one.name} consumes", 120)
 
     def play(self, fault: str) -> None:
-        old, began = elected_master(self.group), now_ms()
+        old, began = self.group.wait_for_master(), now_ms()
         with ExitStack() as healing:
             self._strike(old, fault, healing)
             self.served_by_another(old, began)
-        elected_master(self.group)
+        self.group.wait_for_master()
         self.delivered()
         ended = now_ms()
         self.served_by_another(old, ended)
@@ -129,7 +133,7 @@ class Failovers:
         for one in self.applications:
             wait_until(lambda one=one: not one.read().missing(), f"{one.name} has every acknowledged message", 120)
             assert one.out_of_order() == []
-        copies = election_log.copies_of(elected_master(self.group))
+        copies = election_log.copies_of(self.group.wait_for_master())
         assert len(copies) >= sum(len(one.acked(way)) for one in self.applications for way in one.ways)
         assert {key: records for key, records in copies.items() if len(records) > 1} == {}, "the window must recognise every retry"
         assert all("Traceback" not in broker.output() for broker in self.group.brokers)
@@ -153,13 +157,13 @@ class Failovers:
         return "\n".join(lines)
 
 
-def play(group: Group, faults: Sequence[str], clients: Sequence[str], net: network.Network | None = None) -> Failovers:
+def play(group: Cluster, faults: Sequence[str], clients: Sequence[str], net: network.Network | None = None) -> Failovers:
     """Start the group, its proxy and the applications, play the faults, check them, and stop everything."""
     with ExitStack() as stack:
         stack.callback(group.stop)
         group.start()
         _, address = stack.enter_context(proxy_of(group))
-        master = elected_master(group)
+        master = group.wait_for_master()
         for client in clients:
             create_topics(client, master.port, master.ip)
         applications = [stack.enter_context(closing(Application(client, client, address, group.folder / client))) for client in clients]
@@ -190,7 +194,7 @@ def main() -> None:
     for mode in options.modes.split(","):
         folder = Path(tempfile.mkdtemp(prefix=f"unnoticed-{mode}-"))
         print(f"{mode}: stores and logs are in {folder}", flush=True)
-        group = three_brokers(mode, folder, **WINDOW)
+        group = Cluster("trmq", folder, mode, **WINDOW)
         with closing(network.Network(group.brokers)) as net:
             print(play(group, list(islice(cycle(faults), options.rounds)), clients, net).table(), flush=True)
         shutil.rmtree(folder)

@@ -5,9 +5,6 @@ from __future__ import annotations
 import json
 import re
 import signal
-import socket
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -16,7 +13,8 @@ from itertools import count
 import trio
 
 import trmq
-from interop.cluster import is_free
+from process.rig.ports import free_ports
+from process.server import Command
 from support.manual_pages import DOCS
 from support.waiting import wait_until
 
@@ -27,27 +25,13 @@ WAIT_S = 120
 KEYS = {"mappedFileSizeCommitLog": 1 << 20, "flushConsumerOffsetInterval": 200, "slaveTimeout": 30_000, "voterElectionTimeoutMs": 3000}
 
 
-def claim_ports(servers):
-    """A socket that keeps other sites out of a block of ports, also while a broker is down, and a port in it for each server.
-
-    The blocks lie between those of `free_ports` and the ephemeral ones. A broker on port p also takes p-2 and p+1."""
-    size = 1 + 4 * servers
-    for first in range(30_010, 32_768 - size, size):
-        with suppress(OSError):
-            claim = socket.create_server(("127.0.0.1", first))
-            if all(map(is_free, range(first + 1, first + size))):
-                return claim, range(first + 3, first + size, 4)
-            claim.close()
-    raise AssertionError("no block of ports is free")
-
-
 class Site:
     """Group "a", with the brokers n0, n1 and so on. `mode` is vote, controller or manual."""
 
     def __init__(self, folder, mode):
-        self.folder, self.running = folder, {}
+        self.folder, self.running, self.boot_lines = folder, {}, {}
         self.brokers = ["n0", "n1", "n2"][: 3 if mode == "vote" else 2]
-        self._claim, ports = claim_ports(8)
+        ports = free_ports(8)
         names, controller, *votes = ports[:5]
         self.namesrv, self.ports = f"127.0.0.1:{names}", dict(zip(self.brokers, ports[5:], strict=False))
         self.words = {"names": ["namesrv", "--set", f"listenPort={names}"]}
@@ -64,23 +48,20 @@ class Site:
 
     def start(self, *names, source=None):
         """`source` is the folder with the package of another release."""
-        env = SMALL_STORE_ENV | {f"TRMQ_{key}": str(value) for key, value in KEYS.items()} | ({"PYTHONPATH": str(source)} if source else {})
+        env = SMALL_STORE_ENV | {f"TRMQ_{key}": str(value) for key, value in KEYS.items()}
         for name in names:
-            with open(self.folder / f"{name}.out", "w") as out, open(self.folder / f"{name}.log", "a") as log:
-                words = [sys.executable, "-m", "trmq", *map(str, self.words[name]), "--store", self.folder / name]
-                self.running[name] = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=out, stderr=log, env=env)
+            self.running[name] = server = Command(self.folder / "logs" / name, *self.words[name], "--store", self.folder / name, env=env)
+            if source:
+                server.use_checkout(source)
+            server.start()
         for name in names:
-            wait_until(lambda name=name: self.boot_line(name), f"{name} starts", WAIT_S)
-
-    def boot_line(self, name):
-        assert self.running[name].poll() is None, (self.folder / f"{name}.log").read_text()
-        return (self.folder / f"{name}.out").read_text()
+            self.boot_lines[name] = self.running[name].line()
 
     def stop(self, *names, how=signal.SIGKILL):
         for name in names:
             self.running[name].send_signal(how)
         for name in names:
-            assert self.running[name].wait(WAIT_S) == 0 or how == signal.SIGKILL
+            assert self.running[name].exit_code(WAIT_S) == 0 or how == signal.SIGKILL
             del self.running[name]
 
     def destroy(self, *names):
@@ -90,7 +71,6 @@ class Site:
 
     def close(self):
         self.stop(*self.running)
-        self._claim.close()
 
     def step(self, heading, number, *more, nth=0, **values):
         """Run the `nth` command of a numbered step. `values` replace its words in capitals."""

@@ -5,21 +5,18 @@ from __future__ import annotations
 import json
 import os
 import re
-import signal
 import socket
 import struct
 import subprocess
-import sys
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple, Self
 
+from process.rig.processes import TRMQ, ServerProcess
 from trmq.common.record import decode_records
 
 SEND, PULL, BROKER_RUNTIME = 310, 11, 28
-START_SECONDS_MAX = 30
 CLEAN_ENV = {name: value for name, value in os.environ.items() if not re.match("TRMQ_(?!PURE_PYTHON$)|NAMESRV_ADDR", name)}
 """The environment without the variables that configure trmq. A process under test runs on the same path as the tests, kernel or Python."""
 SMALL_STORE = {"mappedFileSizeCommitLog": 16 << 20, "mappedFileSizeConsumeQueue": 120_000, "maxHashSlotNum": 50_000, "maxIndexNum": 200_000}
@@ -56,8 +53,10 @@ class Finished(NamedTuple):
 
 def trmq(*arguments: object, stdin: bytes = b"", seconds: float = 60, env: Mapping[str, str] | None = None) -> Finished:
     """Run a command to its end."""
-    command = [sys.executable, "-m", "trmq", *map(str, arguments)]
-    done = subprocess.run(command, input=stdin, capture_output=True, timeout=seconds, env=CLEAN_ENV | dict(env or {}))
+    command = [*TRMQ, *map(str, arguments)]
+    done = subprocess.run(
+        command, input=stdin, capture_output=True, timeout=seconds, start_new_session=True, env=CLEAN_ENV | dict(env or {})
+    )
     return Finished(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
@@ -169,15 +168,21 @@ class Peer:
         return bytes(data)
 
 
-class Server:
+class Command(ServerProcess):
+    """`trmq WORDS` with exactly this environment, and with standard error apart."""
+
+    def __init__(self, folder: Path, *words: object, env: Mapping[str, str] = SMALL_STORE_ENV) -> None:
+        super().__init__([*TRMQ, *words], folder, inherited=env, errors_apart=True)
+
+
+class Server(Command):
     """`trmq serve` with a name server of its own on free ports, and with small files. `acked` is every (queue, offset, body) that was
     answered SEND_OK."""
 
     def __init__(self, folder: Path, *options: str, topic: str = "Acked", **settings: object) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self.folder, self.store, self.topic = folder, folder / "store", topic
+        super().__init__(folder)
+        self.store, self.topic = folder / "store", topic
         self.options = [*options, *(part for name, value in settings.items() for part in ("--set", f"{name}={value}"))]
-        self.process: subprocess.Popen[str] | None = None
         self.port = self.ns_port = 0
         self.acked: list[tuple[int, int, bytes]] = []
 
@@ -185,73 +190,24 @@ class Server:
     def name_server(self) -> str:
         return f"127.0.0.1:{self.ns_port}"
 
-    @property
-    def pid(self) -> int:
-        assert self.process is not None
-        return self.process.pid
-
-    def start(self, *, stderr: int | None = None, under: Sequence[str] = ()) -> Server:
-        """`stderr`: a file descriptor for standard error, instead of the file that `errors` reads. `under` runs the command."""
-        command = [
-            sys.executable,
-            "-m",
-            "trmq",
-            "serve",
-            "--store",
-            str(self.store),
-            "--listen-port",
-            "0",
-            "--namesrv-port",
-            "0",
-            "--log-level",
-            "warning",
-        ]
-        with open(self.folder / "stderr", "ab") as errors:
-            self.process = subprocess.Popen(
-                [*under, *command, *self.options],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=stderr or errors,
-                text=True,
-                env=SMALL_STORE_ENV,
-                start_new_session=True,
-            )
-        watchdog = threading.Timer(START_SECONDS_MAX, self.process.kill)
-        watchdog.start()
+    def start(self, *, under: Sequence[str] = (), **options: Any) -> Self:
+        """Returns when it is ready. `under` runs the command."""
+        places = "--store", str(self.store), "--listen-port", "0", "--namesrv-port", "0"
+        self.command = [*under, *TRMQ, "serve", *places, "--log-level", "warning", *self.options]
+        super().start(**options)
         try:
             self.ns_port = self._port(r"The Name Server boot success\. serializeType=JSON, address 127\.0\.0\.1:(\d+)")
             self.port = self._port(r"The broker\[\S+, 127\.0\.0\.1:(\d+)\] boot success\.")
-        finally:
-            watchdog.cancel()
+        except BaseException:
+            self.kill()
+            raise
         return self
 
     def _port(self, ready: str) -> int:
-        assert self.process is not None
-        assert self.process.stdout is not None
-        line = self.process.stdout.readline()
+        line = self.line()
         found = re.match(ready, line)
         assert found, f"{line!r} where a readiness line was expected; {self.errors()}"
         return int(found[1])
-
-    def errors(self) -> str:
-        return (self.folder / "stderr").read_text()
-
-    @property
-    def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
-    def end(self, number: int = signal.SIGTERM, seconds: float = 30) -> int:
-        """Signal the process and wait for its end; its exit code."""
-        assert self.process is not None
-        if self.running:
-            self.process.send_signal(number)
-        try:
-            return self.process.wait(seconds)
-        finally:
-            self.process.kill()
-            self.process.wait()
-            assert self.process.stdout is not None
-            self.process.stdout.close()
 
     def peer(self, timeout: float = 20) -> Peer:
         return Peer(self.port, timeout)

@@ -8,7 +8,7 @@ import trmq.sync
 from host.console.rig import AS_ROOT, PATIENCE_S, ROOT, add_shop, console_of, make_dead_letters, with_backlog
 from interop import jvm
 from interop.access import SETTINGS
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.skipif(not jvm.available(), reason=jvm.MISSING)]

@@ -8,7 +8,7 @@ import pytest
 import trustme
 
 from host.console.rig import ACCESS, PATIENCE_S, command
-from interop.cluster import base_port
+from process.rig.ports import base_port
 from process.server import trmq
 from support.waiting import wait_until
 from trmq.remoting import parse_address

@@ -13,8 +13,8 @@ import trmq
 import trmq.aio
 from interop import jvm
 from interop.client_helpers import PATIENCE
-from interop.cluster import Cluster
 from process.integrations.examples import EXAMPLES, Example
+from process.rig.cluster import Cluster
 
 
 async def through_java(mq: trmq.Client, consumer: trmq.Consumer, java: asyncio.subprocess.Process) -> None:

@@ -11,7 +11,7 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.client_helpers import PATIENCE
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from trmq import ConfigError, Sql
 
 TOPICS = "sql subscribed assigned suspended counted sized partial start asked ns%asked v2 ns%traced"

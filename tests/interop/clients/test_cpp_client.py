@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from interop import jvm
-from interop.cluster import Cluster
 from interop.unnoticed import proxy_of
+from process.rig.cluster import Cluster
 
 WHEEL = "rocketmq==0.4.4"
 PROGRAM = """

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from interop.cluster import Cluster
 from interop.jvm import Driver, DriverError
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 _names = count(1)
@@ -304,8 +304,8 @@ def test_offsets_survive_a_restart_of_consumer_and_broker(tmp_path: Path, java_h
         java(do="subscribe", topic="again", group="g", member="m")
         assert len(java(do="received", member="m", count=20, seconds=30)) == 20
         java(do="stop", member="m", await_ms=30_000)
-        assert cluster.stop_broker() == 0, cluster.broker.output()
-        cluster.start_broker()
+        assert cluster.broker.stop() == 0, cluster.broker.output()
+        cluster.broker.start_and_wait()
         java(do="close_producers")
         sent = java(do="send", topic="again", messages=[{"body": "2", "keys": f"second-{i}"} for i in range(20)])
         assert {r["status"] for r in sent} == {"SEND_OK"}

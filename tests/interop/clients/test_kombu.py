@@ -5,7 +5,7 @@ from __future__ import annotations
 from kombu import Connection, Exchange, Queue
 
 import kombu_trmq  # noqa: F401
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 

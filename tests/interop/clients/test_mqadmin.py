@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from interop import jvm
-from interop.cluster import Cluster
 from interop.mqadmin import Mqadmin
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 _names = count(1)

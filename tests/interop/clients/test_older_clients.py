@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from interop import jvm
-from interop.cluster import Cluster, call, puts
+from process.rig.cluster import Cluster
+from process.rig.probes import call, puts
 from simulated.kernel.paths import needs_kernel
 
 Seen = dict[str, list[str]]

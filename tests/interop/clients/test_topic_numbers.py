@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from process.server import PULL, SEND, Peer, pull_fields, send_fields, trmq
 from support.waiting import wait_until
 from trmq.sync import connect

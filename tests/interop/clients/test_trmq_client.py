@@ -10,7 +10,7 @@ import trio
 
 import trmq
 from interop.client_helpers import PATIENCE, connect, take, until_counted, until_route
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from support.waiting import wait_until_async
 
 
@@ -451,8 +451,8 @@ async def test_offsets_survive_a_restart_of_consumer_and_broker(cluster: Cluster
             await producer.send(topic, f"first-{i}")
         async with mq.consumer(topic, group=group, from_where=trmq.FromWhere.FIRST) as consumer:
             assert len(await take(consumer, 20)) == 20
-        await trio.to_thread.run_sync(cluster.stop_broker)
-        await trio.to_thread.run_sync(cluster.start_broker)
+        await trio.to_thread.run_sync(cluster.broker.stop)
+        await trio.to_thread.run_sync(cluster.broker.start_and_wait)
         for i in range(20):
             await producer.send(topic, f"second-{i}")
         async with mq.consumer(topic, group=group) as consumer:
@@ -465,11 +465,11 @@ async def test_a_consumer_lives_through_a_restart_of_the_broker(cluster: Cluster
         async with mq.consumer(topic, group=group, from_where=trmq.FromWhere.FIRST) as consumer:
             await producer.send(topic, "before")
             assert [m.body for m in await take(consumer, 1)] == [b"before"]
-            await trio.to_thread.run_sync(cluster.stop_broker)
+            await trio.to_thread.run_sync(cluster.broker.stop)
             with pytest.raises(trmq.SendFailed) as failure:
                 await producer.send(topic, "nobody there", timeout=1)
             assert not failure.value.unknown, "nothing left this machine: certainly not stored"
-            await trio.to_thread.run_sync(cluster.start_broker)
+            await trio.to_thread.run_sync(cluster.broker.start_and_wait)
             with trio.fail_after(PATIENCE):
                 while True:
                     try:

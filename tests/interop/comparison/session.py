@@ -13,9 +13,11 @@ from string import Template
 from typing import Any, NamedTuple
 
 from interop import jvm
-from interop.cluster import LOOPBACK, Broker, call, read_answer, request
-from interop.controlled import Controlled
 from interop.mqadmin import Mqadmin
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.ports import LOOPBACK
+from process.rig.probes import call, read_answer, request
 from support.waiting import wait_until
 from trmq.wire.codes import RequestCode
 
@@ -65,7 +67,7 @@ class Session:
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.folder = folder
-        self.group = Controlled(folder, controller=kind, kind=kind, **SETTINGS)
+        self.group = Cluster(kind, folder, "controller", groups=0, controller=kind, **SETTINGS)
         manual = {"enableControllerMode": "false", "allAckInSyncStateSet": "false", "brokerId": 0, "brokerRole": "ASYNC_MASTER"}
         not_now = f"{(time.localtime().tm_hour + 12) % 24:02}"  # only a command may delete files
         self.broker = self.group.add("broker", **manual, **LITE, timerWheelEnable="true", deleteWhen=not_now)

@@ -5,9 +5,10 @@ from collections import defaultdict
 from contextlib import suppress
 
 import trmq
-from interop.cluster import Cluster, free_port
-from interop.conftest import WITH_TIMERS
 from process.metrics.scraping import Scrape, get
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
+from process.rig.ports import free_port
 from support.waiting import NotInTime
 
 ABSENT = r"target_info|otel_scope_info|rocketmq_(pop_.*|timer_(message_snapshot|dequeue_lag|enqueue_latency_milliseconds))"

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import trmq.sync
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 
 QUICK = {"transactionTimeOut": 1500, "transactionCheckInterval": 1500, "transactionOpBatchInterval": 100}
 

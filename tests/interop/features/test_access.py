@@ -14,7 +14,7 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.access import ROOT, SETTINGS
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 
 USER = "#UserName #Password #UserType #UserStatus\nshop {password} Normal enable"
 ENTRIES = "#Subject #PolicyType #Resource #Actions #SourceIp #Decision"

@@ -8,7 +8,8 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster, call
+from process.rig.cluster import Cluster
+from process.rig.probes import call
 
 pytestmark = pytest.mark.skipif(jvm.VERSION < "5.5.1", reason="the requests came with 5.5.1")
 

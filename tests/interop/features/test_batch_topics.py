@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from interop.client_helpers import connect, take
-from interop.cluster import Cluster, Group
 from interop.jvm import Driver, DriverError
 from interop.mqadmin import Mqadmin
 from interop.pair import Pair
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 from trmq.log.check.check import check_store
 from trmq.real_host.disk import RealDisk
@@ -141,7 +141,7 @@ def test_mqadmin_creates_a_batch_topic_and_cannot_change_its_kind(cluster: Clust
 @pytest.mark.long
 @pytest.mark.parametrize(("above", "below"), [("trmq", "apache"), ("apache", "trmq")])
 def test_a_slave_of_the_other_kind_serves_every_message(tmp_path: Path, java_home: Path, above: str, below: str) -> None:
-    group = Group(tmp_path / "g", slaveReadEnable="true")
+    group = Cluster("trmq", tmp_path / "g", groups=0, slaveReadEnable="true")
     master, slave = group.add("master", above), group.add("slave", below, brokerRole="SLAVE", brokerId=1)
     try:
         group.start(master)
@@ -158,7 +158,7 @@ def test_a_slave_of_the_other_kind_serves_every_message(tmp_path: Path, java_hom
 @pytest.mark.long
 def test_a_store_goes_from_apache_to_trmq_and_back(tmp_path: Path, java_home: Path) -> None:
     store, keys = tmp_path / "store", list(KEYS)
-    group = Group(tmp_path / "g", mappedFileSizeCommitLog=1 << 20)
+    group = Cluster("trmq", tmp_path / "g", groups=0, mappedFileSizeCommitLog=1 << 20)
     apache, ours = (group.add(kind, kind, store) for kind in ("apache", "trmq"))
 
     def roll(java: Driver) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 
 EXPIRING: dict[str, Any] = {
     "mappedFileSizeCommitLog": 1 << 20,

@@ -9,7 +9,7 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 

@@ -6,16 +6,17 @@ import json
 from collections import Counter
 from pathlib import Path
 
-from interop.cluster import Group, call, commit_log_end, ha_status
 from interop.jvm import Driver
 from interop.pair import Pair
 from interop.stores import Log
+from process.rig.cluster import Cluster
+from process.rig.probes import call, commit_log_end, ha_status
 from support.waiting import wait_until
 from trmq.wire.codes import RequestCode
 
 
 def test_the_retries_of_unanswered_sends_get_the_answers_of_their_first_copies(tmp_path: Path, java_home: Path) -> None:
-    group = Group(tmp_path / "g", duplicateWindowKeys=100_000, slaveTimeout=120_000)
+    group = Cluster("trmq", tmp_path / "g", groups=0, duplicateWindowKeys=100_000, slaveTimeout=120_000)
     master = group.add("master", brokerRole="SYNC_MASTER")
     slave = group.add("slave", brokerRole="SLAVE", brokerId=1)
     group.start(master)
@@ -48,5 +49,5 @@ def unacknowledged_bytes(port: int) -> int:
     return sum(slave["diff"] for slave in ha_status(port)["haConnectionInfo"])
 
 
-def route(group: Group, topic: str) -> str:
+def route(group: Cluster, topic: str) -> str:
     return call(group.ns_ports[0], RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true"})[2].decode()

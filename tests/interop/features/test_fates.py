@@ -9,8 +9,8 @@ import pytest
 
 import trmq.sync
 from host.console.rig import chromium, console_of
-from interop.cluster import Cluster
 from interop.fates import LASTING, Case, by_remoting, provoked, remoting_client
+from process.rig.cluster import Cluster
 from support.programs import need
 from support.waiting import wait_until
 from trmq.cli import run

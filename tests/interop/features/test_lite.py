@@ -14,7 +14,8 @@ import trio
 
 from interop import jvm
 from interop.client_helpers import PATIENCE, connect
-from interop.cluster import WITH_TIMERS, Cluster
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
 from trmq.message import java_hash
 from trmq.wire.lite import lite_shard
 

@@ -10,8 +10,9 @@ import pytest
 import trmq.sync
 from interop import jvm
 from interop.client_helpers import PATIENCE
-from interop.cluster import WITH_TIMERS, Cluster
 from interop.features.paid import started
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
 from support.waiting import wait_until
 
 EXPECTED = {

@@ -10,8 +10,10 @@ import pytest
 
 import trmq.sync
 from interop.client_helpers import PATIENCE
-from interop.cluster import WITH_TIMERS, Group, slaves_at
 from interop.mqadmin import Mqadmin
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
+from process.rig.probes import slaves_at
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.long
@@ -20,7 +22,7 @@ DATABASE = {"popConsumerKVServiceInit": "true", "popConsumerKVServiceEnable": "t
 
 def test_a_takeover_of_the_store_repeats_the_messages_from_the_first_without_an_ack(tmp_path: Path, java_home: Path) -> None:
     """The restart moves the first pops from the database's log into a table."""
-    group = Group(tmp_path, "trmq")
+    group = Cluster("trmq", tmp_path, groups=0)
     apache = group.add("apache", "apache", **DATABASE, **WITH_TIMERS["apache"])
     heir = group.add("heir", "trmq", apache.store)
     with group:
@@ -46,7 +48,7 @@ def test_a_takeover_of_the_store_repeats_the_messages_from_the_first_without_an_
 
 
 def test_a_slave_warns_and_its_remedy_brings_the_popped_messages_into_the_log(tmp_path: Path, java_home: Path) -> None:
-    group = Group(tmp_path, "trmq")
+    group = Cluster("trmq", tmp_path, groups=0)
     apache = group.add("apache", "apache", **DATABASE, **WITH_TIMERS["apache"])
     slave = group.add("slave", "trmq", brokerRole="SLAVE", brokerId=1)
     with group:

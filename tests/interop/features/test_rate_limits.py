@@ -13,8 +13,8 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster
 from interop.grpc_clients.servers import serving
+from process.rig.cluster import Cluster
 from process.server import trmq as command
 from support.waiting import wait_until
 

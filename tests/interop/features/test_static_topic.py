@@ -12,8 +12,9 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Group, call, slaves_at
 from interop.mqadmin import Mqadmin
+from process.rig.cluster import Cluster
+from process.rig.probes import call, slaves_at
 from support.waiting import wait_until
 
 QUEUES = [trmq.MessageQueue("Static", "__syslo__global__", number) for number in range(2)]
@@ -36,7 +37,7 @@ def consumed(mq: trmq.sync.Client, group: str) -> list[tuple[trmq.MessageQueue, 
 )
 def test_clients_send_and_consume_across_a_remapping(tmp_path: Path, java_home: Path, kinds: str) -> None:
     """The name server is of the first broker's kind. At the end, a trmq broker takes over the second broker's store."""
-    group = Group(tmp_path, kinds.split()[0])
+    group = Cluster(kinds.split()[0], tmp_path, groups=0)
     first, second = (group.add(name, kind, brokerName=name) for name, kind in zip(("broker-a", "broker-b"), kinds.split(), strict=True))
     heir = group.add("heir", "trmq", second.store, brokerName="broker-b")
     expected = [(queue, offset, body) for queue in QUEUES for offset, body in MESSAGES.items()]
@@ -76,7 +77,7 @@ def test_clients_send_and_consume_across_a_remapping(tmp_path: Path, java_home: 
 @pytest.mark.parametrize("kind", ["trmq", "apache"])
 def test_a_broker_finishes_a_remapping_and_mqadmin_can_make_the_next(tmp_path: Path, java_home: Path, kind: str) -> None:
     """The new leader is a SYNC_MASTER with a slave. It gets only the first request of a remapping."""
-    group = Group(tmp_path, "trmq")
+    group = Cluster("trmq", tmp_path, groups=0)
     group.add("former", kind, brokerName="broker-a")
     leader = group.add("leader", "trmq", brokerName="broker-b", brokerRole="SYNC_MASTER")
     group.add("slave", "trmq", brokerName="broker-b", brokerRole="SLAVE", brokerId=1)

@@ -9,8 +9,8 @@ import pytest
 import trmq.sync
 from host.console.rig import chromium, console_of
 from interop import jvm
-from interop.cluster import Cluster
 from interop.grpc_clients.servers import serving
+from process.rig.cluster import Cluster
 from process.server import trmq as command
 from support.programs import need
 from support.waiting import wait_until

@@ -11,7 +11,9 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Broker, Cluster, Group, call
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import call
 from support.waiting import wait_until
 from trmq.common.record import decode_records
 
@@ -67,7 +69,7 @@ def wait_for_checkpoint(broker: Broker) -> None:
 class Timers:
     """Sends with trmq's client, and knows what must arrive when."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Cluster) -> None:
         self._group = group
         self.due: dict[str, float] = {}
 
@@ -94,7 +96,7 @@ class Timers:
 @pytest.mark.long
 def test_a_store_goes_from_apache_to_trmq_and_back(tmp_path: Path, java_home: Path) -> None:
     """Trap M1. Each broker leaves delivered, pending and recalled timers. trmq's timer log has several files."""
-    group, store = Group(tmp_path, **TIMERS), tmp_path / "store"
+    group, store = Cluster("trmq", tmp_path, groups=0, **TIMERS), tmp_path / "store"
     first, second, third = (group.add(f"{number}", kind, store) for number, kind in enumerate(("apache", "trmq", "apache")))
     timers = Timers(group)
     with group:
@@ -119,7 +121,7 @@ def test_a_store_goes_from_apache_to_trmq_and_back(tmp_path: Path, java_home: Pa
 @pytest.mark.long
 @pytest.mark.parametrize(("master_kind", "slave_kind"), [("trmq", "apache"), ("apache", "trmq")])
 def test_a_promoted_slave_of_the_other_kind_goes_on(tmp_path: Path, java_home: Path, master_kind: str, slave_kind: str) -> None:
-    group = Group(tmp_path, **TIMERS)
+    group = Cluster("trmq", tmp_path, groups=0, **TIMERS)
     master, slave = group.add("master", master_kind), group.add("slave", slave_kind, brokerRole="SLAVE", brokerId=1)
     timers = Timers(group)
     with group:

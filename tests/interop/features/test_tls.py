@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 import trmq
-from interop.cluster import JVM_SMALL, LOOPBACK, Group
 from interop.jvm import Driver, DriverError
+from process.rig.cluster import Cluster
+from process.rig.nodes import JVM_SMALL
+from process.rig.ports import LOOPBACK
 from process.server import Server
 from simulated.tls.certificates import Authority
 
@@ -48,17 +50,17 @@ def test_the_java_client_works_with_servers_that_enforce_tls(ca: Authority, tmp_
 
 
 @pytest.fixture
-def mixed(ca: Authority, tmp_path: Path) -> Iterator[Group]:
+def mixed(ca: Authority, tmp_path: Path) -> Iterator[Cluster]:
     """Apache's name server. Apache's servers are permissive, because the rig asks them without TLS."""
     options = {part: [*small, "-Dtls.server.mode=permissive", *java_options(ca)] for part, small in JVM_SMALL.items()}
-    group = Group(tmp_path, "apache", jvm_options=options, timerWheelEnable="false")
+    group = Cluster("apache", tmp_path, groups=0, jvm_options=options, timerWheelEnable="false")
     yield group
     group.stop()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("master", ["apache", "trmq"])
-def test_a_mixed_group_replicates_between_listed_addresses(mixed: Group, ca: Authority, tmp_path: Path, master: str) -> None:
+def test_a_mixed_group_replicates_between_listed_addresses(mixed: Cluster, ca: Authority, tmp_path: Path, master: str) -> None:
     own = {"tls.config.file": ca.properties(LOOPBACK), "tls.server.mode": "enforcing", "haTrustedAddresses": LOOPBACK}
     keys = {"apache": {}, "trmq": own | {"haTokenRequired": "true"}}
     slave = "trmq" if master == "apache" else "apache"

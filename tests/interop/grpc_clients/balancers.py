@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from interop.cluster import LOOPBACK, ServerProcess, free_ports
+from process.rig.ports import LOOPBACK, free_ports
+from process.rig.processes import ServerProcess
 from support.source_tree import ROOT
 
 from .servers import listens

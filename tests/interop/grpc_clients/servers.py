@@ -7,7 +7,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from interop.cluster import LOOPBACK, Group, ServerProcess, free_port
+from process.rig.cluster import Cluster
+from process.rig.ports import LOOPBACK, free_port
+from process.rig.processes import ServerProcess
 
 SHORT_TIMES = "--set", "minInvisibleTimeMillsForRecv=1000"
 
@@ -18,7 +20,7 @@ def listens(port: int) -> bool:
 
 
 @contextmanager
-def serving(group: Group, *, proxy: bool) -> Iterator[str]:
+def serving(group: Cluster, *, proxy: bool) -> Iterator[str]:
     """Run the group. Yields the gRPC address of `trmq proxy` in front of it, or else of its first broker."""
     with ExitStack() as stack:
         stack.callback(group.stop)

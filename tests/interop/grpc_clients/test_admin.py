@@ -13,9 +13,9 @@ import pytest
 
 import trmq.sync
 from interop.access import ROOT, SETTINGS
-from interop.cluster import Cluster
 from interop.jvm import DriverError
 from interop.mqadmin import Mqadmin
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 from .drivers import LANGUAGES, Driver

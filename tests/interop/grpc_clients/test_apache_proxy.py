@@ -14,8 +14,10 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import LOOPBACK, Cluster, ServerProcess, free_ports
 from interop.jvm import DriverError
+from process.rig.cluster import Cluster
+from process.rig.ports import LOOPBACK, free_ports
+from process.rig.processes import ServerProcess
 from support.waiting import wait_until
 
 from .drivers import Driver, program

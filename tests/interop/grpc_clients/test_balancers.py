@@ -14,8 +14,10 @@ from itertools import count, cycle, product
 from pathlib import Path
 
 import trmq.sync
-from interop.cluster import Cluster, ServerProcess, free_ports
 from interop.grpc_clients.repeating import repeating
+from process.rig.cluster import Cluster
+from process.rig.ports import free_ports
+from process.rig.processes import ServerProcess
 from support.waiting import wait_until
 
 from .balancers import BALANCERS, WITH_TLS, balancing

@@ -17,7 +17,8 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster, call
+from process.rig.cluster import Cluster
+from process.rig.probes import call
 from support.source_tree import ROOT
 from support.waiting import now_ms, wait_until
 

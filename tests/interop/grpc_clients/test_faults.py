@@ -9,9 +9,8 @@ from itertools import product
 from pathlib import Path
 
 import trmq.sync
-from interop.cluster import Cluster, Group
-from interop.elections import Voting, elected_master
 from interop.grpc_clients.repeating import repeating
+from process.rig.cluster import Cluster
 from support.waiting import wait_until
 
 from .drivers import LANGUAGES, Driver, Message
@@ -83,13 +82,13 @@ def wait_for_progress(loads: list[Load]) -> None:
 
 
 @contextmanager
-def under_load(group: Group, *, proxy: bool) -> Iterator[list[Load]]:
+def under_load(group: Cluster, *, proxy: bool) -> Iterator[list[Load]]:
     """Judges the loads at the end."""
     with ExitStack() as stack:
         drivers = [stack.enter_context(closing(Driver(language, group.folder / language))) for language in LANGUAGES]
         endpoint = stack.enter_context(serving(group, proxy=proxy))
-        if isinstance(group, Voting):
-            elected_master(group)
+        if group.mode == "vote":
+            group.wait_for_master()
         with trmq.sync.connect(group.name_server) as mq:
             loads = [Load(driver, endpoint, mq) for driver in drivers]
         stack.enter_context(repeating([load.receive for load in loads]))
@@ -104,19 +103,19 @@ def under_load(group: Group, *, proxy: bool) -> Iterator[list[Load]]:
 def test_a_restart_after_kill_9_loses_nothing_and_keeps_the_order(tmp_path: Path) -> None:
     cluster = Cluster("trmq", tmp_path)
     with under_load(cluster, proxy=False) as loads:
-        cluster.kill_broker()
-        cluster.start_broker()
+        cluster.broker.kill()
+        cluster.broker.start_and_wait()
         wait_for_progress(loads)
 
 
 def test_failovers_behind_the_proxy_lose_nothing_and_keep_the_order(tmp_path: Path) -> None:
-    group = Voting(tmp_path)
+    group = Cluster("trmq", tmp_path, "vote")
     with under_load(group, proxy=True) as loads:
-        failovers, master = 0, elected_master(group)
+        failovers, master = 0, group.wait_for_master()
         while failovers < FAILOVERS:
             master.kill()
             master.start()
             wait_for_progress(loads)
             master.wait_until(master.answers, "the former master", pause=0.1)
-            former, master = master, elected_master(group)
+            former, master = master, group.wait_for_master()
             failovers += master is not former

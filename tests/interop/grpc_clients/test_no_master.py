@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 import trmq.sync
-from interop.cluster import Group, slaves_at
 from interop.jvm import DriverError
+from process.rig.cluster import Cluster
+from process.rig.probes import slaves_at
 from support.waiting import wait_until
 
 from .drivers import Driver
@@ -20,7 +21,7 @@ BEFORE = {str(number) for number in range(40)}
 
 @pytest.mark.long
 def test_a_simple_and_a_push_consumer_are_served_by_the_slave(tmp_path: Path) -> None:
-    group = Group(tmp_path)
+    group = Cluster("trmq", tmp_path, groups=0)
     master = group.add("master", brokerRole="SYNC_MASTER")
     group.add("slave", brokerRole="SLAVE", brokerId=1)
     with closing(Driver("java", tmp_path / "java")) as driver, serving(group, proxy=True) as endpoint:

@@ -10,7 +10,7 @@ import pytest
 
 import trmq.sync
 from interop import jvm
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from support.source_tree import ROOT
 
 from .drivers import HERE, LANGUAGES, NODE_HOME, program

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 import trmq.sync
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 
 from .drivers import LANGUAGES, Driver, program
 from .servers import serving

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import Group
 from interop.jvm import Driver
 from interop.pair import QUEUES, Pair, Rounds
 from interop.stores import Log, offset_of
+from process.rig.cluster import Cluster
 
 PATIENCE = 90.0
 """Apache's slave tries every 5 s to connect, says nothing in the first 5 s after, and its JVM takes seconds to start."""
@@ -28,7 +28,7 @@ def test_logs_are_equal_whoever_joins_and_is_killed(
     inSyncReplicas=2."""
     print(f"seed {seed}")
     above, below = DIRECTIONS[direction]
-    group = Group(tmp_path / "g", **SETTINGS)
+    group = Cluster("trmq", tmp_path / "g", groups=0, **SETTINGS)
     master = group.add("master", above, brokerRole="SYNC_MASTER", inSyncReplicas=2)
     slave = group.add("slave", below, brokerRole="SLAVE", brokerId=1)
     group.start(master)

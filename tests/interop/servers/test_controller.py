@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import Broker, call, commit_log_end
-from interop.controlled import Controlled
 from interop.jvm import Driver, DriverError
 from interop.mqadmin import Mqadmin
 from interop.stores import Log, check_equal, offset_of
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import call, commit_log_end
 from process.server import SEND, send_fields
 from support.waiting import wait_until
 
@@ -29,7 +30,7 @@ def warm_up(mqadmin: Mqadmin, address: str) -> None:
 
 
 def test_mqadmin_reads_elects_and_cleans_through_a_follower(tmp_path: Path, java_home: Path) -> None:
-    group = Controlled(tmp_path, "trmq", 2, controller_settings={"controllerElectionTimeoutMs": 10_000})
+    group = Cluster("trmq", tmp_path, "controller", groups=0, controllers=2, controller_settings={"controllerElectionTimeoutMs": 10_000})
     with ExitStack() as stack:
         stack.callback(group.stop)
         group.start()
@@ -57,7 +58,7 @@ def test_mqadmin_moves_the_master_of_trmqs_brokers_and_lists_their_epochs(tmp_pa
         """The controller keeps the set, so it shows the slave before the roles have changed. A slow slave leaves and returns."""
         return call(master.port, SEND, {key: str(value) for key, value in send_fields("t").items()}, b"x")[0] == 0
 
-    group = Controlled(tmp_path)
+    group = Cluster("trmq", tmp_path, "controller", groups=0)
     one, two = group.add("one"), group.add("two")
     with ExitStack() as stack:
         stack.callback(group.stop)
@@ -81,7 +82,7 @@ def test_mqadmin_moves_the_master_of_trmqs_brokers_and_lists_their_epochs(tmp_pa
 @pytest.mark.long
 @pytest.mark.parametrize(("controller", "count"), [("trmq", 3), ("apache", 1)])
 def test_apaches_brokers_fail_over_and_mqadmin_moves_the_master_back(controller: str, count: int, tmp_path: Path, java_home: Path) -> None:
-    group = Controlled(tmp_path, controller, count)
+    group = Cluster("trmq", tmp_path, "controller", groups=0, controller=controller, controllers=count)
     one, two = group.add("one", "apache"), group.add("two", "apache")
     acked: list[dict] = []
 

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 import trmq
-from interop.cluster import WITH_TIMERS, Cluster
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
 from process.server import trmq as run
 
 TOPICS = {

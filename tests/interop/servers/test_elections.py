@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from interop import network
-from interop.controlled import Controlled
-from interop.elections import WINDOW, play, table, three_brokers
+from interop.elections import WINDOW, play, table
+from process.rig.cluster import Cluster
 
 MODES = pytest.mark.parametrize("mode", ["vote", "controller"])
 
 
 @MODES
 def test_no_acknowledged_message_is_lost_and_none_is_stored_twice(mode: str, tmp_path: Path, java_home: Path) -> None:
-    print(table({mode: play(three_brokers(mode, tmp_path, **WINDOW), ["kill", "pause"])}))
+    print(table({mode: play(Cluster("trmq", tmp_path, mode, **WINDOW), ["kill", "pause"])}))
 
 
 @pytest.mark.long
@@ -39,7 +39,7 @@ def test_every_fault_with_cuts_of_the_network(mode: str, window: str, tmp_path: 
 def test_apaches_controller_and_brokers_take_part(names: str, tmp_path: Path, java_home: Path) -> None:
     """`names` has the kinds of the controller and of the brokers. Two kills move the master there and back."""
     controller, _, kinds = names.partition(":")
-    group = Controlled(tmp_path, controller)
+    group = Cluster("trmq", tmp_path, "controller", groups=0, controller=controller)
     for number, kind in enumerate(kinds.split(",")):
         group.add(f"broker{number}", kind)
     print(table({names: play(group, ["kill", "kill"])}))

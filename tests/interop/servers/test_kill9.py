@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import Cluster, commit_log_end, puts
 from interop.jvm import Driver, DriverError
+from process.rig.cluster import Cluster
+from process.rig.probes import commit_log_end, puts
 from support.waiting import wait_until
 from trmq import kernel
 
@@ -34,8 +35,8 @@ def test_no_acknowledged_message_is_lost(tmp_path: Path, java_home: Path, flush:
             wait_until(lambda enough=enough: sum(puts(cluster.port)) > enough, "the load has begun", 60)
             time.sleep(0.3 + pauses.random())  # real processes need real time under load
             on_kernel += puts(cluster.port)[0]
-            cluster.kill_broker()
-            cluster.start_broker()
+            cluster.broker.kill()
+            cluster.broker.start_and_wait()
             time.sleep(0.3)
             for r in java(do="load_stop")["answers"]:
                 if r["status"] == "SEND_OK":
@@ -80,9 +81,9 @@ def test_a_large_log_restarts_at_once_after_a_kill(tmp_path: Path, java_home: Pa
             time.sleep(0.2)
         java(do="load_stop")
         stored = commit_log_end(cluster.port)
-        cluster.kill_broker()
+        cluster.broker.kill()
         begin = time.monotonic()
-        cluster.start_broker()
+        cluster.broker.start_and_wait()
         took = time.monotonic() - begin
         print(f"{stored >> 20} MiB of log: registered and answering {took:.2f} s after the start of the process")
         assert commit_log_end(cluster.port) >= stored

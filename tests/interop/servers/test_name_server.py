@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import trio
 
 import trmq
-from interop.cluster import Group
+from process.rig.cluster import Cluster
 from process.server import Peer
 from support.waiting import wait_until
 from trmq.wire.bodies import encode_body
@@ -22,20 +20,11 @@ NAMES = sorted([*(f"broker-{letter}" for letter in "abcdefghijklmnopqrstuvwxyz")
 """Java's table grows twice for them. They register in this order, which trmq takes for names in one bucket."""
 
 
-@contextmanager
-def started(group: Group) -> Iterator[Group]:
-    try:
-        group.start()
-        yield group
-    finally:
-        group.stop()
-
-
-def orders_of_queues(group: Group) -> list[list[str]]:
+def orders_of_queues(group: Cluster) -> list[list[str]]:
     """The route's order after each further broker group has registered."""
     table = TopicConfigSerializeWrapper(DataVersion(1), topic_config_table={topic: TopicConfig(topic, 4, 4) for topic in "TU"})
     body, orders = encode_body(RegisterBrokerBody(topic_config_serialize_wrapper=table), quoted_keys=True), []
-    with started(group), Peer(group.ns_ports[0]) as peer:
+    with group.start(), Peer(group.ns_ports[0]) as peer:
         for port, name in enumerate(NAMES, 1):
             addresses = dict.fromkeys(("brokerAddr", "haServerAddr"), f"127.0.0.1:{port}")
             fields = {"clusterName": "C", "brokerName": name, "brokerId": "0", "compressed": "false"}
@@ -46,7 +35,9 @@ def orders_of_queues(group: Group) -> list[list[str]]:
 
 
 def test_a_route_lists_its_queues_in_apaches_order(tmp_path: Path, java_home: Path) -> None:
-    assert orders_of_queues(Group(tmp_path / "trmq")) == orders_of_queues(Group(tmp_path / "apache", "apache"))
+    assert orders_of_queues(Cluster("trmq", tmp_path / "trmq", groups=0)) == orders_of_queues(
+        Cluster("apache", tmp_path / "apache", groups=0)
+    )
 
 
 def test_apaches_name_server_keeps_a_group_that_is_down_over_a_restart(tmp_path: Path, java_home: Path) -> None:
@@ -54,9 +45,9 @@ def test_apaches_name_server_keeps_a_group_that_is_down_over_a_restart(tmp_path:
         async with trmq.connect(group.name_server) as mq:
             return {name: one.broker_addrs for name, one in (await mq.admin.name_servers.roster()).groups.items()}
 
-    group = Group(tmp_path / "g", "apache")
+    group = Cluster("apache", tmp_path / "g", groups=0)
     broker = group.add("b", "trmq", brokerName="b")
-    with started(group):
+    with group.start():
         with Peer(group.ns_ports[0]) as peer:
             wait_until(lambda: peer.ask(RequestCode.GET_KV_CONFIG, {"namespace": ROSTER, "key": "b"}).code == 0, "b is listed", 60)
         broker.stop(10)

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 import trmq.sync
-from interop.cluster import WITH_TIMERS, Group, call, slaves_at
 from interop.pair import ALL_TOPICS
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
+from process.rig.probes import call, slaves_at
 from support.waiting import wait_until
 
 DELETE_TOPIC = 215
@@ -16,7 +18,7 @@ DELETE_TOPIC = 215
 
 @pytest.mark.long
 def test_the_former_master_shows_the_hidden_topic_again_but_not_a_deleted_one(tmp_path: Path, java_home: Path) -> None:
-    group = Group(tmp_path, "trmq")
+    group = Cluster("trmq", tmp_path, groups=0)
     own = group.add("own", "trmq", brokerRole="SYNC_MASTER")
     apache = group.add("apache", "apache", brokerRole="SLAVE", brokerId=1, **WITH_TIMERS["apache"])
     with group:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from interop.cluster import Group, call
 from interop.jvm import Driver
 from interop.servers.slow_consumers import JavaConsumer, Members, OwnConsumer, send, wait_all
+from process.rig.cluster import Cluster
+from process.rig.ports import free_port
+from process.rig.probes import call
 
 
 def test_consumers_get_all_that_the_new_master_stores(tmp_path: Path, java_home: Path) -> None:
     """Before the clients look at the route, the new master has stored more than they had read beyond its log."""
-    group = Group(tmp_path / "g", mappedFileSizeCommitLog=1 << 20)
+    group = Cluster("trmq", tmp_path / "g", groups=0, mappedFileSizeCommitLog=1 << 20)
     master = group.add("master", brokerRole="SYNC_MASTER")
     slave = group.add("slave", brokerRole="SLAVE", brokerId=1)
     group.start(master)
@@ -30,7 +32,7 @@ def test_consumers_get_all_that_the_new_master_stores(tmp_path: Path, java_home:
 
         master.kill()
         slave.settings |= {"brokerRole": "SYNC_MASTER", "brokerId": 0}
-        slave.choose_ports()
+        slave.port = free_port()
         slave.start_and_wait()
         for number in range(400):
             fields = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from interop import jvm
-from interop.cluster import Cluster
+from process.rig.cluster import Cluster
 from process.server import trmq
 from trmq.common.installation import VERSION
 

@@ -10,11 +10,13 @@ import pytest
 
 from interop import network
 from interop.applications import Application, create_topics
-from interop.cluster import LOOPBACK, WITH_TIMERS, Group
-from interop.elections import WINDOW, three_brokers
+from interop.elections import WINDOW
 from interop.mapped_ports import OUTER_IP, mapped
 from interop.mqadmin import Mqadmin
 from interop.unnoticed import play, proxy_of
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
+from process.rig.ports import LOOPBACK
 from support.waiting import wait_until
 
 OUTER_PORT, PORTS_OF_A_PAIR = 19000, 12
@@ -25,7 +27,7 @@ IN_TIME_MS = 2000
 @pytest.mark.parametrize("mode", ["vote", pytest.param("controller", marks=pytest.mark.long)])
 def test_default_java_applications_notice_no_failover(mode: str, tmp_path: Path, java_home: Path) -> None:
     """`play` checks that nothing is missed, out of order or stored twice."""
-    played = play(three_brokers(mode, tmp_path, **WINDOW), ["kill", "transfer"], ["java-5", "java-4"])
+    played = play(Cluster("trmq", tmp_path, mode, **WINDOW), ["kill", "transfer"], ["java-5", "java-4"])
     print(played.table())
     in_time = [place for place, pauses in played.pauses.items() if place[2] != "selector" and max(pauses) < IN_TIME_MS]
     assert {place: played.failed[place] for place in in_time if played.failed[place]} == {}
@@ -35,7 +37,7 @@ def test_default_java_applications_notice_no_failover(mode: str, tmp_path: Path,
 def test_a_client_that_reaches_only_the_mapped_ports_sends_consumes_and_runs_mqadmin(kind: str, tmp_path: Path, java_home: Path) -> None:
     if not network.available():
         pytest.skip(network.MISSING)
-    group, outer = Group(tmp_path, kind, **WITH_TIMERS[kind]), f"{OUTER_IP}:{OUTER_PORT}"
+    group, outer = Cluster(kind, tmp_path, groups=0, **WITH_TIMERS[kind]), f"{OUTER_IP}:{OUTER_PORT}"
     master, _ = group.add("master"), group.add("slave", brokerId=1, brokerRole="SLAVE")
     with ExitStack() as stack:
         stack.callback(group.stop)

@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import Group
 from interop.jvm import Driver
 from interop.pair import Pair, Rounds
+from process.rig.cluster import Cluster
 
 
 @pytest.mark.parametrize("flush", ["ASYNC_FLUSH", "SYNC_FLUSH"])
 def test_no_acknowledged_message_is_on_one_copy_only(tmp_path: Path, java_home: Path, flush: str, seed: int, profile: str) -> None:
     """30 rounds with `--profile long`, half of them in each flush mode; `seed` draws the faults and the pauses."""
     print(f"seed {seed}")
-    group = Group(tmp_path / "g", flushDiskType=flush, mappedFileSizeCommitLog=1 << 20, slaveTimeout=1000)
+    group = Cluster("trmq", tmp_path / "g", groups=0, flushDiskType=flush, mappedFileSizeCommitLog=1 << 20, slaveTimeout=1000)
     master = group.add("master", brokerRole="SYNC_MASTER")
     slave = group.add("slave", brokerRole="SLAVE", brokerId=1)
     group.start(master)

@@ -8,7 +8,8 @@ import pytest
 
 import trmq.sync
 from interop.access import ROOT, SETTINGS
-from interop.cluster import Group, slaves_at
+from process.rig.cluster import Cluster
+from process.rig.probes import slaves_at
 from support.waiting import wait_until
 
 AS_ROOT = SETTINGS | {
@@ -19,7 +20,7 @@ AS_ROOT = SETTINGS | {
 
 
 def test_a_slave_and_the_client_recognise_the_master_as_apaches(tmp_path: Path, java_home: Path) -> None:
-    group = Group(tmp_path, "trmq")
+    group = Cluster("trmq", tmp_path, groups=0)
     master = group.add("apache", "apache", brokerRole="SYNC_MASTER", **AS_ROOT)
     group.add("own", "trmq", brokerRole="SLAVE", brokerId=1, **AS_ROOT)
     with group:

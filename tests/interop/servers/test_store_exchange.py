@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from interop.cluster import WITH_TIMERS, Cluster
 from interop.jvm import Driver
+from process.rig.cluster import Cluster
+from process.rig.nodes import WITH_TIMERS
 from support.waiting import wait_until
 
 DIRECTIONS = [("trmq", "apache"), ("apache", "trmq")]
@@ -34,7 +35,7 @@ def test_same_messages_offsets_and_keys(tmp_path: Path, java_home: Path, writer:
             first.broker.stop(90)
         else:
             wait_until(lambda: saved_offsets(store) == 500, "the offsets are saved")  # both write consumer offsets every 5 s only
-            first.kill_broker()
+            first.broker.kill()
         first.stop()
 
         second = Cluster(reader, tmp_path / "reader", store=store, **WITH_TIMERS[reader]).start()

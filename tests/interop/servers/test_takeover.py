@@ -11,10 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import Broker, Group, call, slaves_at
 from interop.jvm import Driver
 from interop.pair import QUEUES, Pair
 from interop.servers.slow_consumers import JavaConsumer, Members, OwnConsumer, running_ms, send, wait_all
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import call, slaves_at
 from process.stalls import Stalls
 from support.waiting import now_ms, wait_until
 
@@ -85,7 +87,7 @@ class Committed:
 def test_consumers_go_on_from_the_slave_and_return_to_the_master(tmp_path: Path, java_home: Path, profile: str, stalls: Stalls) -> None:
     """With `--profile long` the Java client asks for routes every 30 s as it does by default, else every 2 s; its gap follows that."""
     poll_ms = 30_000 if profile == "long" else 2_000
-    group = Group(tmp_path / "g", mappedFileSizeCommitLog=1 << 20, flushConsumerOffsetInterval=SAVE_MS)
+    group = Cluster("trmq", tmp_path / "g", groups=0, mappedFileSizeCommitLog=1 << 20, flushConsumerOffsetInterval=SAVE_MS)
     master = group.add("master", brokerRole="SYNC_MASTER")
     slave = group.add("slave", brokerRole="SLAVE", brokerId=1)
     group.start(master)

@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
-from process.server import SMALL_STORE_ENV
+from process.server import SMALL_STORE_ENV, Command
 
 
 @pytest.fixture
-def run() -> Iterator[Callable[..., subprocess.Popen[str]]]:
+def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Command]]:
     """`run("serve", ...)` starts a command. Processes that still run at the end are killed. Brokers have small files."""
-    started: list[subprocess.Popen[str]] = []
 
-    def start(*arguments: object, env: Mapping[str, str] = SMALL_STORE_ENV) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "trmq", *map(str, arguments)]
-        process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env, start_new_session=True
-        )
-        started.append(process)
-        return process
+    def start(*words: object, env: Mapping[str, str] = SMALL_STORE_ENV, **options: Any) -> Command:
+        return stack.enter_context(Command(tmp_path_factory.mktemp("run"), *words, env=env).start(**options))
 
-    yield start
-    for process in started:
-        process.kill()
-        process.communicate()
+    with ExitStack() as stack:
+        yield start

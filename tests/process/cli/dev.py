@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import re
-import signal
-import subprocess
-import sys
-import threading
+from collections.abc import Iterator
 from pathlib import Path
 
-from interop.cluster import base_port
-from process.server import SMALL_STORE_ENV
+from process.rig.ports import base_port
+from process.server import Command
 
 
 def alive(pid: int) -> bool:
@@ -20,44 +17,23 @@ def alive(pid: int) -> bool:
         return False
 
 
-class Dev:
-    """A running `trmq dev` whose lines are read."""
+class Dev(Command):
+    """`pids` has the latest process of each node, by the lines that were read."""
 
     def __init__(self, folder: Path, *options: object, nodes: int = 2) -> None:
-        self.folder, self.base, self.lines = folder, base_port(nodes), list[str]()
+        self.stores, self.base = folder / "stores", base_port(nodes)
         self.pids: dict[str, int] = {}
-        command = [sys.executable, "-m", "trmq", "dev", "--folder", str(folder), "--base-port", str(self.base), *map(str, options)]
-        self.process = subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            env=SMALL_STORE_ENV,
-            start_new_session=True,
-        )
         self.all_pids: set[int] = set()
+        super().__init__(folder, "dev", "--folder", self.stores, "--base-port", self.base, *options)
+        self.start()
 
-    def until(self, pattern: str) -> str:
-        """The first unread line that matches."""
-        assert self.process.stdout is not None
-        watchdog = threading.Timer(60, self.process.kill)
-        watchdog.start()
-        try:
-            for line in self.process.stdout:
-                self.lines.append(line)
-                if found := re.match(r"\S+ (\S+) (?:starting|up).*pid (\d+)", line):
-                    self.pids[found[1]] = int(found[2])
-                    self.all_pids.add(int(found[2]))
-                if re.search(pattern, line):
-                    return line
-        finally:
-            watchdog.cancel()
-        raise AssertionError(f"{pattern!r} did not come: {self.lines} {self.process.communicate()}")
+    @property
+    def lines(self) -> list[str]:
+        return self.output().splitlines()
 
-    def end(self, number: int = signal.SIGTERM) -> tuple[int, str]:
-        """(exit code, standard error)."""
-        self.process.send_signal(number)
-        out, err = self.process.communicate(timeout=60)
-        self.lines += out.splitlines(keepends=True)
-        return self.process.returncode, err
+    def new_lines(self) -> Iterator[str]:
+        for line in super().new_lines():
+            if found := re.match(r"\S+ (\S+) (?:starting|up).*pid (\d+)", line):
+                self.pids[found[1]] = int(found[2])
+                self.all_pids.add(int(found[2]))
+            yield line

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from interop.cluster import call
-from interop.controlled import SYNC_STATE_DATA
 from process.cli.dev import Dev, alive
+from process.rig.nodes import SYNC_STATE_DATA
+from process.rig.probes import call
 from process.server import Finished
 from support.waiting import wait_until
 from trmq import cli
@@ -25,11 +25,12 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     one = Dev(tmp_path, "--mode", request.param, "--slaves", 2 if request.param == "raft" else 1, nodes=4)
     monkeypatch.setenv("NAMESRV_ADDR", f"127.0.0.1:{one.base}")
     try:
-        one.until("stop ")
+        one.line("stop ")
         yield one
     finally:
         ended = one.end()
-    assert ended == (0, "")
+    assert ended == 0
+    assert one.errors() == ""
     assert not any(map(alive, one.all_pids))
 
 

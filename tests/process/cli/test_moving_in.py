@@ -33,12 +33,10 @@ def serving(run, tmp_path):
     def serve(file, *words, stop=signal.SIGTERM):
         """Yields the name server's address, and a list that gets the standard error."""
         process, said = run("serve", "-c", file, "--namesrv-port", 0, *words, env=CLEAN_ENV | ANY_DISK_ENV | {"HOME": str(tmp_path)}), []
-        boot = next((line for line in process.stdout if "The broker" in line), None)
-        assert boot, process.stderr.read()
+        boot = process.line("The broker")
         yield re.search(r"name server is ([\d.:]+)", boot)[1], said
-        process.send_signal(stop)
-        said.append(process.communicate(timeout=60)[1])
-        assert process.returncode == 0, said
+        assert process.end(stop) == 0, process.errors()
+        said.append(process.errors())
 
     return serve
 

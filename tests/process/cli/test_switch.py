@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import json
 import shutil
-import signal
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from process.server import Finished, trmq
+from process.server import Command, Finished, trmq
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-Run = Callable[..., subprocess.Popen[str]]
+Run = Callable[..., Command]
 
 
 class Group:
@@ -26,10 +24,9 @@ class Group:
     def __init__(self, folder: Path, run: Run) -> None:
         self.folder, self.run = folder, run
         name_server = run("namesrv", "-p", 0, "--store", folder / "ns")
-        assert name_server.stdout is not None
-        self.name_server = name_server.stdout.readline().split()[-1]
+        self.name_server = name_server.line().split()[-1]
 
-    def start(self, store: str, *options: object) -> subprocess.Popen[str]:
+    def start(self, store: str, *options: object) -> Command:
         process = self.run(
             "serve",
             "--broker-name",
@@ -46,15 +43,13 @@ class Group:
             "mappedFileSizeCommitLog=1048576",
             *options,
         )
-        assert process.stdout is not None
-        assert "boot success" in process.stdout.readline()
+        assert "boot success" in process.line()
         return process
 
-    def end(self, process: subprocess.Popen[str]) -> str:
+    def end(self, process: Command) -> str:
         """Stop the broker and return its standard error."""
-        process.send_signal(signal.SIGTERM)
-        err = process.communicate(timeout=30)[1]
-        assert process.returncode == 0, err
+        assert process.end() == 0, process.errors()
+        err = process.errors()
         assert "Traceback" not in err
         return err
 

@@ -19,6 +19,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from interop import network
+from process.rig.processes import ServerProcess
 from process.server import SMALL_STORE_ENV, trmq
 from support.crate import missing
 from support.programs import need
@@ -75,29 +76,25 @@ def deploy(nodes: list[Node], namesrv: str, folder: Path, *entrances: str) -> di
     plan, environment = json.dumps([asdict(node) for node in nodes]), os.environ | {"PYTHONPATH": str(ROOT / "tests")}
     command += [plan, namesrv, *(entrances or [namesrv])]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE_S)
-    assert done.returncode == 0, done.stderr + "".join(f"\n{log.name}:\n{log.read_text()[-2000:]}" for log in folder.glob("*.log"))
+    assert done.returncode == 0, done.stderr + "".join(
+        f"\n{log.parent.name}:\n{log.read_text()[-2000:]}" for log in folder.glob("logs/*/output")
+    )
     return json.loads(done.stdout)
 
 
-class Running:
+class Running(ServerProcess):
     def __init__(self, node: Node) -> None:
         self.node = node
         Path(node.name, "trmq").mkdir(parents=True)
         self.manager = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.manager.bind(f"\0{node.name}")
         self.manager.settimeout(PATIENCE_S)
-        self.start()
-
-    def start(self) -> None:
-        node = self.node
         environment = SMALL_STORE_ENV | node.environment | {"TRMQ_VOTER_ELECTION_TIMEOUT_MS": "3000"}  # for a busy machine
         environment |= {"NOTIFY_SOCKET": f"@{node.name}"} if node.notifies else {}
-        with open(f"{node.name}.log", "a") as log:
-            command = [*node.command, *OWN_FOLDER, node.name, *node.program, *node.arguments]
-            self.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+        command = [*node.command, *OWN_FOLDER, node.name, *node.program, *node.arguments]
+        super().__init__(command, Path("logs", node.name), inherited=environment)
 
     def ready(self) -> bool:
-        assert self.process.poll() is None, f"{self.node.name} has ended"
         with suppress(OSError), closing(HTTPConnection(self.node.ip, self.node.metrics_port)) as connection:
             if "trmq" not in self.node.program:
                 connection.connect()
@@ -119,7 +116,7 @@ def healthy_brokers(namesrv: str) -> list[dict]:
 
 def settled(servers: list[Running], namesrv: str) -> list[dict]:
     for server in servers:
-        wait_until(server.ready, f"{server.node.name} is ready", PATIENCE_S)
+        server.wait_until(server.ready, f"{server.node.name} is ready", PATIENCE_S)
     return wait_until(lambda: healthy_brokers(namesrv), "the cluster is healthy", PATIENCE_S)
 
 
@@ -150,7 +147,7 @@ def main(plan: str, namesrv: str, *entrances: str) -> None:
     output("mount", "--bind", "resolv.conf", "/etc/resolv.conf")
     (dns := socket.socket(socket.AF_INET, socket.SOCK_DGRAM)).bind(("127.0.0.1", 53))
     threading.Thread(target=serve_names, args=(dns, {node.host: node.ip for node in nodes}), daemon=True).start()
-    servers = [Running(node) for node in nodes]
+    servers = [Running(node).start() for node in nodes]
     brokers = settled(servers, namesrv)
     for server in servers:
         assert not server.node.notifies or b"READY=1" in server.manager.recv(4096)
@@ -158,9 +155,8 @@ def main(plan: str, namesrv: str, *entrances: str) -> None:
     found = {"announced": [broker["address"] for broker in brokers], "ports": {server.node.name: server.ports() for server in servers}}
 
     address = next(broker["address"] for broker in brokers if broker["id"] == 0)
-    (master,) = [server for server in servers if f", {address}] boot success" in Path(f"{server.node.name}.log").read_text()]
-    master.process.terminate()
-    assert master.process.wait() == 0
+    (master,) = [server for server in servers if f", {address}] boot success" in server.output()]
+    assert master.end(seconds=PATIENCE_S) == 0
     assert list(Path(master.node.name, "trmq").glob("**/store/commitlog/*")), "the log is in the volume"
     if len(brokers) > 1:
         sent |= send(entrances, "after")

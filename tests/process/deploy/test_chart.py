@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from interop.cluster import ServerProcess, free_ports
 from process.deploy.rig import CHART, DEPLOY, HAPROXY_FILE, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, haproxy, output
 from process.metrics.scraping import get
+from process.rig.ports import free_ports
+from process.rig.processes import ServerProcess
 from support.programs import need
 from support.waiting import wait_until
 from trmq.cli.servers.server_options import parse_options

@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import ServerProcess, free_ports
 from process.deploy.rig import CHART, PATIENCE_S, output
+from process.rig.ports import free_ports
+from process.rig.processes import ServerProcess
 from support.programs import need
 from support.source_tree import ROOT
 from support.waiting import wait_until

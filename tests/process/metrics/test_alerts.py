@@ -14,9 +14,10 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from interop.cluster import ServerProcess, free_ports
-from interop.elections import elected_master, three_brokers
 from process.metrics.scraping import get
+from process.rig.cluster import Cluster
+from process.rig.ports import free_ports
+from process.rig.processes import ServerProcess
 from process.server import PULL, SEND, Peer, Server, pull_fields, send_fields, trmq
 from process.small_disk import DISK, KEEP, MIB
 from support.programs import need
@@ -199,14 +200,14 @@ def test_no_rule_and_no_panel_mixes_two_releases():
 
 @pytest.mark.slow
 def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
-    group, ports = three_brokers("vote", tmp_path / "group", voterElectionTimeoutMs=3000, handOverDrainMs=0), free_ports(3)
+    group, ports = Cluster("trmq", tmp_path / "group", "vote", voterElectionTimeoutMs=3000, handOverDrainMs=0), free_ports(3)
     for broker, port in zip(group.brokers, ports, strict=True):
         broker.settings |= {"metricsExporterType": "PROM", "metricsPromExporterPort": port}
     with ExitStack() as stack:
         for server in *group.name_servers, *group.brokers:
             stack.callback(server.kill)
         group.start()
-        prometheus, master = Prometheus(stack, tmp_path, ports), elected_master(group)
+        prometheus, master = Prometheus(stack, tmp_path, ports), group.wait_for_master()
         slave = next(broker for broker in group.brokers if broker is not master)
         prometheus.clears(*ALERTS - OF_ONE_BROKER)
 
@@ -233,7 +234,7 @@ def test_the_alerts_of_a_group_and_the_dashboard(tmp_path):
         master.start()
 
         def transfer():
-            now = elected_master(group)
+            now = group.wait_for_master()
             trmq("ha", "transfer", f"127.0.0.1:{(slave if now is master else master).port}", "-n", group.name_server)
 
         prometheus.fires("FrequentElections", fault=transfer)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import free_ports
 from process.metrics.scraping import Scrape, get
+from process.rig.ports import free_ports
 from process.server import Server
 from simulated.tls.certificates import Authority
 from trmq.config.metrics import MetricsConfig

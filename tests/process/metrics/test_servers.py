@@ -4,14 +4,13 @@ import os
 import re
 import socket
 import subprocess
-import sys
 import uuid
 
 import pytest
 
-from interop.cluster import free_port
 from process.metrics.scraping import Scrape, get
-from process.server import SMALL_STORE_ENV, trmq
+from process.rig.ports import free_port
+from process.server import SMALL_STORE_ENV, Command, trmq
 from support.programs import need
 from support.waiting import wait_until
 from trmq.metrics.collector import STARTING
@@ -27,19 +26,21 @@ SERVERS = {
 
 
 @pytest.mark.parametrize("words", SERVERS)
-def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path):
-    command = [sys.executable, "-m", "trmq", *words.format(free_port()).split(), "--metrics-port", "0", "--end-with", "stdin"]
+def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path, tmp_path_factory):
+    command = [*words.format(free_port()).split(), "--metrics-port", "0", "--end-with", "stdin"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(f"\0{(name := uuid.uuid4())}")
         systemd.settimeout(60)
         env = SMALL_STORE_ENV | {"NOTIFY_SOCKET": f"@{name}"}
-        with subprocess.Popen(command, cwd=tmp_path, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        with Command(tmp_path_factory.mktemp("logs"), *command, env=env).start(cwd=tmp_path, stdin=subprocess.PIPE) as server:
             assert systemd.recv(100) == b"READY=1"
-            port = next(int(found[1]) for line in server.stdout if (found := re.search(r"127\.0\.0\.1:(\d+)/metrics", line)))
+            address = r"127\.0\.0\.1:(\d+)/metrics"
+            port = int(re.search(address, server.line(address))[1])
             status = 503 if words.startswith("proxy") else 200  # its name server is not there
             wait_until(lambda: (answer := get(port, "/readyz"))[0] == status and STARTING not in answer[1], "started", despite=())
             text = get(port)[1]
-    assert server.returncode == 0
+            server.process.stdin.close()
+            assert server.exit_code() == 0
     assert Scrape(text)(SERVERS[words][0]) == SERVERS[words][1]
     advice = subprocess.run([need("promtool"), "check", "metrics"], input=text, capture_output=True, text=True).stderr
     assert not [line for line in advice.splitlines() if not re.match(r'(rocketmq|request)_\w+ use base unit "seconds"', line)]  # Apache's

@@ -22,9 +22,11 @@ import attrs
 import trio
 
 import trmq
-from interop.cluster import Broker, Group, commit_log_end, slaves_at
 from interop.jvm import Driver
 from interop.stores import Log, check_equal, offset_of
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.probes import commit_log_end, slaves_at
 from process.rounds.draw import PROXIED, Plan, mount, nodes_of, unmount
 from process.rounds.load import GROUP, QUEUES, TOPIC, Ack, Load
 from process.rounds.proxy import BEHIND, Link
@@ -115,8 +117,13 @@ class ProcessRun:
 
     async def play(self) -> RunResult:
         begin = trio.current_time()
-        self.group = Group(
-            self.folder, flushDiskType=f"{self.plan.flush.upper()}_FLUSH", **QUICK, **({"bindAddress": BEHIND} if self.proxied else {})
+        self.group = Cluster(
+            "trmq",
+            self.folder,
+            groups=0,
+            flushDiskType=f"{self.plan.flush.upper()}_FLUSH",
+            **QUICK,
+            **({"bindAddress": BEHIND} if self.proxied else {}),
         )
         try:
             async with trio.open_nursery() as nursery:

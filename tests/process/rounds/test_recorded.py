@@ -16,7 +16,8 @@ import trio
 
 import trmq
 from chaos.store_faults.image import Sent, id_of
-from interop.cluster import Group, slaves_at
+from process.rig.cluster import Cluster
+from process.rig.probes import slaves_at
 from process.rounds.recorded import Call, read
 from process.rounds.replayed import Crash, TimedAck, crashes, history_of, lost, recover
 from support.waiting import wait_until
@@ -54,7 +55,7 @@ def record(folder: Path, bug: str, seed: int, count: int, *, slave: bool = False
     """A broker stores `count` messages per sender and stops cleanly. The recording is of that broker or, with `slave`, of the slave of a
     SYNC_MASTER. The recorded process has the seeded `bug` ("-": none)."""
     root = Path(__file__).parents[3]
-    group = Group(folder / "g")
+    group = Cluster("trmq", folder / "g", groups=0)
     master = group.add("master", **SETTINGS, brokerRole="SYNC_MASTER" if slave else "ASYNC_MASTER")
     broker = group.add("slave", **SETTINGS, brokerRole="SLAVE", brokerId=1) if slave else master
     broker.command = [

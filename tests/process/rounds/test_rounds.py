@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from interop.cluster import Broker
+from process.rig.nodes import Broker
 from process.rounds.draw import DEPLOYMENTS, FAULTS, OF_PAIRS, ROUNDS, Plan, draw, may_mount
 from process.rounds.load import Ack
 from process.rounds.process_run import ProcessRun

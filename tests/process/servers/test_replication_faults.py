@@ -12,8 +12,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from interop.cluster import Broker, Group, commit_log_end, slaves_at
 from interop.stores import Log, check_equal
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
+from process.rig.ports import free_port
+from process.rig.probes import commit_log_end, slaves_at
 from process.server import PULL, SEND, Answer, Peer, pull_fields, send_fields, trmq
 from process.small_disk import KEEP
 from support.waiting import wait_until
@@ -25,9 +28,9 @@ QUICK = {"mappedFileSizeCommitLog": MIB, "slaveTimeout": 3_000}
 
 
 @contextmanager
-def pair(folder: Path, name_servers: int = 1, start_slave: bool = True, **settings: object) -> Iterator[tuple[Group, Broker, Broker]]:
+def pair(folder: Path, name_servers: int = 1, start_slave: bool = True, **settings: object) -> Iterator[tuple[Cluster, Broker, Broker]]:
     """A SYNC_MASTER and one slave that is connected. At the end no process may have printed a traceback."""
-    group = Group(folder / "group", name_servers=name_servers, **QUICK | settings)
+    group = Cluster("trmq", folder / "group", groups=0, name_servers=name_servers, **QUICK | settings)
     master = group.add("master", brokerRole="SYNC_MASTER")
     slave = group.add("slave", brokerRole="SLAVE", brokerId=1)
     try:
@@ -90,7 +93,7 @@ def says(broker: Broker, *words: str) -> str:
 def test_a_second_master_of_one_name_is_refused(tmp_path: Path) -> None:
     with pair(tmp_path) as (group, master, _):
         second = group.add("second", brokerRole="SYNC_MASTER", namesrvAddr=group.name_server)
-        second.choose_ports()
+        second.port = free_port()
         second.start()
         print(refused(second, f"127.0.0.1:{master.port}", "broker-a"))
         assert send(master).code == OK
@@ -99,7 +102,7 @@ def test_a_second_master_of_one_name_is_refused(tmp_path: Path) -> None:
 def test_a_second_slave_of_one_id_is_refused(tmp_path: Path) -> None:
     with pair(tmp_path) as (group, master, slave):
         second = group.add("second", brokerRole="SLAVE", brokerId=1, namesrvAddr=group.name_server)
-        second.choose_ports()
+        second.port = free_port()
         second.start()
         print(refused(second, f"127.0.0.1:{slave.port}"))
         assert slaves_at(master.port) == 1

@@ -40,7 +40,7 @@ def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
             assert site.step("Back up", 2, STORE=tmp_path / master, BACKUP=tmp_path / "backup").code == 0
             for name in sorted(site.words, key=lambda name: name == master):
                 site.repeat("Upgrade without a gap", 1)
-                old_line = site.boot_line(name)
+                old_line = site.boot_lines[name]
                 site.stop(name, how=signal.SIGTERM)
                 site.start(name)
                 assert name == "names" or kernel.describe() not in old_line, "the old release has no kernel"

@@ -22,7 +22,7 @@ import threading
 from pathlib import Path
 
 from interop import jvm
-from interop.cluster import Broker
+from process.rig.nodes import Broker
 from process.verify.lab import ProcessRig
 from support.source_tree import ROOT
 

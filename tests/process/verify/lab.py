@@ -11,7 +11,8 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from interop.cluster import Broker, Group
+from process.rig.cluster import Cluster
+from process.rig.nodes import Broker
 
 BROKEN = Path(__file__).parent / "broken.py"
 
@@ -36,8 +37,11 @@ class Judged(NamedTuple):
         return next(clause for clause in self.report["clauses"] if clause["clause"] == id)
 
 
-class ProcessRig(Group):
-    """A group of real processes. `commands(broker)` gives the shell commands that stop and restore a broker."""
+class ProcessRig(Cluster):
+    """A cluster under `trmq verify`. It gives the shell commands that stop and restore a broker."""
+
+    def __init__(self, folder: Path, kind: str = "trmq", groups: int = 0, **options: Any) -> None:
+        super().__init__(kind, folder, groups=groups, **options)
 
     def pid_file(self, broker: Broker) -> Path:
         return broker.folder / "pid"

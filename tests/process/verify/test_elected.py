@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from interop.elections import elected_master, three_brokers
 from process.verify.lab import ProcessRig, verify
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -15,18 +14,16 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 @pytest.mark.parametrize("mode", ["vote", "controller"])
 def test_a_failover_is_no_violation(mode: str, tmp_path: Path) -> None:
     """The first master is killed, and returns as a slave. Then the two others are paused."""
-    group, lab = three_brokers(mode, tmp_path / "group"), ProcessRig(tmp_path / "lab")
-    lab.brokers = group.brokers
+    lab = ProcessRig(tmp_path / "lab", mode=mode, groups=1)
     try:
-        group.start()
+        lab.start()
         lab.note_pids()
-        master = elected_master(group)
-        stop, resume = ("; ".join(lab.signal(one, name) for one in group.brokers if one is not master) for name in ("STOP", "CONT"))
+        master = lab.wait_for_master()
+        stop, resume = ("; ".join(lab.signal(one, name) for one in lab.brokers if one is not master) for name in ("STOP", "CONT"))
         faults = ("--kill", lab.kill(master), "--restart", lab.restart(master), "--pause", stop, "--resume", resume)
-        found = verify(group.name_server, tmp_path, "--duration", "30", "--period", "14", "--rate", "50", *faults, seconds=180)
+        found = verify(lab.name_server, tmp_path, "--duration", "30", "--period", "14", "--rate", "50", *faults, seconds=180)
     finally:
         lab.end()
-        group.stop()
     print(found.out, found.err)
     assert found.code == 0
     assert found.states["P-LOSS-1"] == "held"

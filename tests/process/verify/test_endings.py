@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import free_port
+from process.rig.ports import free_port
 from process.server import trmq
 from process.verify.lab import ProcessRig, begin, finish, started
 from trmq.cli import run

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 import trustme
 
-from interop.cluster import base_port, free_port
+from process.rig.ports import base_port, free_port
 from process.server import SMALL_STORE_ENV, trmq
 from trmq.cli import run
 from trmq.grpc import schema as pb

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import signal
-
 import pytest
 
-from interop.cluster import call
+from process.rig.probes import call
 from process.server import CLEAN_ENV, trmq
 
 pytestmark = pytest.mark.slow
@@ -15,8 +13,8 @@ ID = {"clusterName": "c", "brokerName": "g"}
 
 
 def port_in(process) -> int:
-    line = process.stdout.readline()
-    assert "The Controller Server boot success" in line, process.stderr.read()
+    line = process.line()
+    assert "The Controller Server boot success" in line, process.errors()
     return int(line.rpartition(":")[2])
 
 
@@ -26,11 +24,10 @@ def test_a_controller_keeps_its_state_when_it_moves_into_a_name_server(run, tmp_
     alone = run("controller", "-c", conf, env=CLEAN_ENV)
     assert call(port_in(alone), 1013, ID | {"appliedBrokerId": "1", "registerCheckCode": "b:1;0"})[0] == 0
     assert "controller-n0.lock" in trmq("controller", "--peers", "n0-127.0.0.1:0", "--store", tmp_path).sentence
-    alone.send_signal(signal.SIGTERM)
-    assert alone.wait(30) == 0
+    assert alone.end() == 0
     inside = run("namesrv", "-c", conf, "--store", tmp_path / "ns", env=CLEAN_ENV)
     assert call(port_in(inside), 1012, ID)[1]["nextBrokerId"] == "2"
-    assert "The Name Server boot success" in inside.stdout.readline()
+    assert "The Name Server boot success" in inside.line()
 
 
 def test_an_id_that_is_not_in_the_list_is_one_sentence(tmp_path):

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import base_port
 from process.cli.dev import Dev, alive
+from process.rig.ports import base_port
 from process.server import trmq
 from support.waiting import wait_until
 
@@ -30,22 +30,22 @@ def dev(tmp_path: Path) -> Iterator[Callable[..., Dev]]:
 
     yield start
     for each in started:
-        each.process.kill()
-        each.process.communicate()
+        each.kill()
         for pid in each.all_pids:
             wait_until(lambda pid=pid: not alive(pid), f"process {pid} ended with the one that started it")
 
 
 def test_up_and_down_in_order(dev: Callable[..., Dev]) -> None:
     one = dev(*ONE, "--groups", 2, nodes=3)
-    one.until("stop ")
+    one.line("stop ")
     names = [line.split()[1] for line in one.lines if " up: " in line]
     assert names[0] == "namesrv"
     assert sorted(names) == ["a-0", "b-0", "namesrv"]
     assert any(f"name server 127.0.0.1:{one.base}" in line for line in one.lines)
     assert trmq("topic", "create", "T", "-n", f"127.0.0.1:{one.base}").code == 0
     assert trmq("produce", "T", "-n", f"127.0.0.1:{one.base}", stdin=b"1\n2\n").code == 0
-    assert one.end() == (0, "")
+    assert one.end() == 0
+    assert one.errors() == ""
     stops = [line.split(maxsplit=1)[1].strip() for line in one.lines if " stopped: " in line]
     assert stops[-1] == "namesrv stopped: exit code 0"
     assert sorted(stops[:-1]) == ["a-0 stopped: exit code 0", "b-0 stopped: exit code 0"]
@@ -54,51 +54,55 @@ def test_up_and_down_in_order(dev: Callable[..., Dev]) -> None:
 
 def test_ctrl_c_is_130(dev: Callable[..., Dev]) -> None:
     one = dev(*ONE)
-    one.until("stop ")
-    assert one.end(signal.SIGINT) == (130, "")
+    one.line("stop ")
+    assert one.end(signal.SIGINT) == 130
+    assert one.errors() == ""
 
 
 @pytest.mark.parametrize("node", ["a-0", "namesrv"])
 def test_a_killed_node_is_told_and_started_again(dev: Callable[..., Dev], node: str) -> None:
     one = dev(*ONE)
-    one.until("stop ")
+    one.line("stop ")
     before = one.pids[node]
     os.kill(before, signal.SIGKILL)
-    assert f"{node} down: killed by SIGKILL" in one.until(f"{node} down")
-    one.until(f"{node} up again")
+    assert f"{node} down: killed by SIGKILL" in one.line(f"{node} down")
+    one.line(f"{node} up again")
     assert one.pids[node] != before
-    assert one.end() == (0, "")
+    assert one.end() == 0
+    assert one.errors() == ""
 
 
 def test_a_killed_node_stays_down_if_so_wanted(dev: Callable[..., Dev]) -> None:
     one = dev(*ONE, "--no-restart")
-    one.until("stop ")
+    one.line("stop ")
     os.kill(one.pids["a-0"], signal.SIGTERM)
-    assert "a-0 down: exit code 0" in one.until("a-0 down")
-    assert one.end() == (0, "")
+    assert "a-0 down: exit code 0" in one.line("a-0 down")
+    assert one.end() == 0
+    assert one.errors() == ""
     assert not any("again" in line for line in one.lines)
 
 
 def test_a_paused_node_is_stopped_too(dev: Callable[..., Dev]) -> None:
     one = dev(*ONE)
-    one.until("stop ")
+    one.line("stop ")
     os.kill(one.pids["a-0"], signal.SIGSTOP)
-    assert one.end() == (0, "")
+    assert one.end() == 0
+    assert one.errors() == ""
     assert not any(map(alive, one.all_pids))
 
 
 def test_nothing_is_left_when_dev_itself_is_killed(dev: Callable[..., Dev]) -> None:
     one = dev(*ONE)
-    one.until("stop ")
+    one.line("stop ")
     one.process.kill()
     for pid in one.all_pids:
         wait_until(lambda pid=pid: not alive(pid), f"process {pid} ended with the one that started it")
-    assert not list(one.folder.glob("*/store/abort")), "stopped cleanly"
+    assert not list(one.stores.glob("*/store/abort")), "stopped cleanly"
 
 
 def test_a_pair_survives_the_death_of_either(dev: Callable[..., Dev]) -> None:
     one = dev(nodes=3)
-    one.until("stop ")
+    one.line("stop ")
     env = {"NAMESRV_ADDR": f"127.0.0.1:{one.base}"}
 
     def healthy() -> bool:
@@ -110,25 +114,26 @@ def test_a_pair_survives_the_death_of_either(dev: Callable[..., Dev]) -> None:
         place = trmq("produce", "T", "-o", "jsonl", stdin=b"message %d" % number, env=env)
         assert "status" not in json.loads(place.out), "SEND_OK: it is on the slave too"
         os.kill(one.pids[victim], signal.SIGKILL)
-        one.until(f"{victim} up again")
+        one.line(f"{victim} up again")
         wait_until(healthy, f"the group is whole again after the death of {victim}")
     got = trmq("consume", "T", "--peek", env=env)
     assert sorted(got.out.splitlines()) == ["message 0", "message 1"]
     (group,) = json.loads(trmq("ha", "status", "-o", "json", env=env).out)
     assert [(member["id"], member["role"]) for member in group["members"]] == [(0, "SYNC_MASTER"), (1, "SLAVE")]
     assert len({member["max_offset"] for member in group["members"]}) == 1
-    assert one.end() == (0, "")
+    assert one.end() == 0
+    assert one.errors() == ""
     stops = [line.split()[1] for line in one.lines if " stopped: exit code 0" in line]
     assert stops == ["a-1", "a-0", "namesrv"]
 
 
 def test_one_folder_one_cluster(dev: Callable[..., Dev]) -> None:
     one = dev(*ONE)
-    one.until("stop ")
-    done = trmq("dev", "--folder", one.folder)
+    one.line("stop ")
+    done = trmq("dev", "--folder", one.stores)
     assert done.code == 2
-    assert f"process {one.process.pid} already runs a cluster in {one.folder}" in done.sentence
-    taken = trmq("dev", *ONE, "--folder", one.folder.with_name("other"), "--base-port", one.base)
+    assert f"process {one.process.pid} already runs a cluster in {one.stores}" in done.sentence
+    taken = trmq("dev", *ONE, "--folder", one.stores.with_name("other"), "--base-port", one.base)
     assert taken.code == 2
     assert f"port {one.base}, which namesrv needs, is in use" in taken.sentence
 

@@ -5,26 +5,21 @@ from __future__ import annotations
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from interop.cluster import call, free_port
 from process.cli.apache_files import APACHE_BROKER
-from process.server import CLEAN_ENV, SMALL_STORE_ENV, Server, trmq
+from process.rig.ports import free_port
+from process.rig.probes import call
+from process.server import CLEAN_ENV, Command, Server, trmq
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 
-def line(process: subprocess.Popen[str]) -> str:
-    assert process.stdout is not None
-    return process.stdout.readline().rstrip()
-
-
-def test_apaches_own_files_start_a_name_server_and_a_broker(run: Callable[..., subprocess.Popen[str]], tmp_path: Path) -> None:
+def test_apaches_own_files_start_a_name_server_and_a_broker(run: Callable[..., Command], tmp_path: Path) -> None:
     ns_port = free_port()
     port = free_port()
     (tmp_path / "namesrv.conf").write_text(f"listenPort={ns_port}\nserverWorkerThreads = 8\n")
@@ -46,19 +41,18 @@ enableControllerMode=false
 """
     )
     ns = run("namesrv", "-c", tmp_path / "namesrv.conf", "--store", tmp_path / "ns")
-    assert line(ns) == f"The Name Server boot success. serializeType=JSON, address 127.0.0.1:{ns_port}"
+    assert ns.line() == f"The Name Server boot success. serializeType=JSON, address 127.0.0.1:{ns_port}"
     broker = run("serve", "-c", tmp_path / "broker.conf", env=CLEAN_ENV)  # the environment must not override the file
-    assert line(broker).startswith(
+    assert broker.line().startswith(
         f"The broker[broker-a, 127.0.0.1:{port}] boot success. serializeType=JSON and name server is 127.0.0.1:{ns_port}"
     )
     assert wait_until(lambda: b"broker-a" in call(ns_port, 106)[2], "the broker is registered")
     assert call(port, 28)[0] == 0
     assert (tmp_path / "store" / "abort").exists()
     for process in (broker, ns):
-        process.send_signal(signal.SIGTERM)
-        out, err = process.communicate(timeout=30)
-        assert process.returncode == 0
-        assert out == ""
+        assert process.end() == 0
+        assert list(process.new_lines()) == []
+        err = process.errors()
         assert "Traceback" not in err
         if process is broker:
             assert "these keys are known but not needed and have no effect" in err
@@ -78,59 +72,40 @@ def test_a_signal_ends_serve_cleanly(tmp_path: Path, number: int, code: int) -> 
     assert '"clean": true' in done.out
 
 
-def test_a_signal_while_starting_is_no_traceback(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
+def test_a_signal_while_starting_is_no_traceback(tmp_path: Path, run: Callable[..., Command]) -> None:
     process = run("serve", "--store", tmp_path / "s", "--listen-port", 0, "--namesrv-port", 0, "--log-level", "warning")
-    line(process)  # the name server is up, the broker may not be
-    process.send_signal(signal.SIGINT)
-    _, err = process.communicate(timeout=30)
-    assert process.returncode == 130
-    assert err == ""
+    process.line()  # the name server is up, the broker may not be
+    assert process.end(signal.SIGINT) == 130
+    assert process.errors() == ""
 
 
-def test_an_address_of_ipv6_is_written_with_brackets(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
+def test_an_address_of_ipv6_is_written_with_brackets(tmp_path: Path, run: Callable[..., Command]) -> None:
     """The broker reaches the built-in name server at that address."""
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         pytest.skip("this machine has no IPv6 loopback")
     process = run("serve", "--store", tmp_path / "s", "--listen-port", 0, "--namesrv-port", 0, "--set", "brokerIP1=::1")
-    assert "[::1]:" in line(process)
-    assert "boot success" in (said := line(process)), process.communicate()
+    assert "[::1]:" in process.line()
+    assert "boot success" in (said := process.line()), process.errors()
     assert "name server is [::1]:" in said
     assert trmq("topic", "create", "T", "-n", said.partition("name server is ")[2].partition(",")[0]).code == 0
-    process.send_signal(signal.SIGTERM)
-    assert process.wait(30) == 0
+    assert process.end() == 0
 
 
-def test_it_ends_with_the_program_that_started_it(tmp_path: Path) -> None:
+def test_it_ends_with_the_program_that_started_it(tmp_path: Path, run: Callable[..., Command]) -> None:
     """However that program ends, the kernel closes its end of the pipe."""
-    command = [
-        sys.executable,
-        "-m",
-        "trmq",
-        "serve",
-        "--store",
-        str(tmp_path / "s"),
-        "--listen-port",
-        "0",
-        "--namesrv-port",
-        "0",
-        "--end-with",
-        "stdin",
-        "--log-level",
-        "warning",
-    ]
-    with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=SMALL_STORE_ENV
-    ) as process:
-        line(process)
-        assert ", role ASYNC_MASTER, id 0, " in line(process)
-        assert process.stdin is not None
-        process.stdin.write("ignored\n")
-        process.stdin.flush()
-        assert process.poll() is None
-        out, err = process.communicate(timeout=30)
-        assert (process.returncode, out, err) == (0, "", "")
+    places = "--store", tmp_path / "s", "--listen-port", 0, "--namesrv-port", 0
+    server = run("serve", *places, "--end-with", "stdin", "--log-level", "warning", stdin=subprocess.PIPE)
+    server.line()
+    assert ", role ASYNC_MASTER, id 0, " in server.line()
+    server.process.stdin.write(b"ignored\n")
+    server.process.stdin.flush()
+    assert server.running
+    server.process.stdin.close()
+    assert server.exit_code() == 0
+    assert list(server.new_lines()) == []
+    assert server.errors() == ""
     assert not (tmp_path / "s" / "abort").exists(), "stopped cleanly"
 
 
@@ -150,7 +125,7 @@ def test_a_slave_that_cannot_find_a_master(tmp_path: Path, words: list[object], 
     assert not (tmp_path / "s").exists()
 
 
-def test_a_slave_and_its_master_by_flags(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
+def test_a_slave_and_its_master_by_flags(tmp_path: Path, run: Callable[..., Command]) -> None:
     """The master starts a name server of its own, the slave does not."""
     master = run(
         "serve",
@@ -167,12 +142,12 @@ def test_a_slave_and_its_master_by_flags(tmp_path: Path, run: Callable[..., subp
         "--set",
         "haListenPort=0",
     )
-    name_server = line(master).rpartition(" ")[2]
-    assert f"store {tmp_path}/m, role SYNC_MASTER, id 0, " in line(master)
+    name_server = master.line().rpartition(" ")[2]
+    assert f"store {tmp_path}/m, role SYNC_MASTER, id 0, " in master.line()
     slave = run(
         "serve", "--role", "slave", "--broker-name", "a", "--broker-id", 1, "-n", name_server, "--store", tmp_path / "s", "--listen-port", 0
     )
-    assert f"store {tmp_path}/s, role SLAVE, id 1, " in line(slave)
+    assert f"store {tmp_path}/s, role SLAVE, id 1, " in slave.line()
     assert wait_until(lambda: trmq("ha", "status", "--check", "-n", name_server).code == 0, "the slave follows")
     double = trmq(
         "serve", "--role", "slave", "--broker-name", "a", "--broker-id", 1, "-n", name_server, "--store", tmp_path / "d", "--listen-port", 0
@@ -180,27 +155,25 @@ def test_a_slave_and_its_master_by_flags(tmp_path: Path, run: Callable[..., subp
     assert double.code == 2
     assert "already has a slave with brokerId=1 at 127.0.0.1:" in double.sentence
     for process in (slave, master):
-        process.send_signal(signal.SIGTERM)
-        assert "Traceback" not in process.communicate(timeout=30)[1]
-        assert process.returncode == 0
+        assert process.end() == 0
+        assert "Traceback" not in process.errors()
 
 
-def test_standard_input_that_cannot_end(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
+def test_standard_input_that_cannot_end(tmp_path: Path, run: Callable[..., Command]) -> None:
     process = run("namesrv", "-p", 0, "--store", tmp_path, "--end-with", "stdin")
-    _, err = process.communicate(timeout=30)
-    assert process.returncode == 2
-    assert err.startswith("trmq: --end-with stdin: standard input is not a pipe")
+    assert process.exit_code() == 2
+    assert process.errors().startswith("trmq: --end-with stdin: standard input is not a pipe")
 
 
-def test_a_send_without_an_answer_is_exit_code_5(tmp_path: Path, run: Callable[..., subprocess.Popen[str]]) -> None:
+def test_a_send_without_an_answer_is_exit_code_5(tmp_path: Path, run: Callable[..., Command]) -> None:
     """The broker accepts the connection and never answers. The exit code says that the outcome is unknown."""
     ns = run("namesrv", "-p", 0, "--store", tmp_path / "ns")
-    name_server = line(ns).rpartition(" ")[2]
+    name_server = ns.line().rpartition(" ")[2]
     broker = run("serve", "-n", name_server, "--listen-port", 0, "--store", tmp_path / "b")
-    assert "boot success" in line(broker)
+    assert "boot success" in broker.line()
     assert trmq("topic", "create", "T", "-n", name_server).code == 0
     assert trmq("produce", "T", "-n", name_server, stdin=b"heard").code == 0
-    broker.send_signal(signal.SIGSTOP)
+    broker.pause()
     try:
         done = trmq("produce", "T", "-n", name_server, stdin=b"unheard")
         assert done.code == 5
@@ -209,7 +182,7 @@ def test_a_send_without_an_answer_is_exit_code_5(tmp_path: Path, run: Callable[.
         assert asked.code == 5
         assert "no answer from 127.0.0.1:" in asked.sentence
     finally:
-        broker.send_signal(signal.SIGCONT)
+        broker.resume()
 
 
 def test_without_arguments_it_is_loopback_and_the_usual_ports() -> None:

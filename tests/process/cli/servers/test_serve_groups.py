@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from interop.cluster import free_port
 from process.groups import serving
+from process.rig.ports import free_port
 from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq
 from simulated.tls.certificates import Authority
 from support.waiting import wait_until
@@ -57,8 +57,8 @@ def test_each_group_has_the_settings_and_its_own_name_ports_and_store(tmp_path: 
             assert {"fileReservedTime=5", "regionId=north", "flushDiskType=SYNC_FLUSH", f"haListenPort={at + 1}"} <= keys
             send(at, "T")
             assert list((folder / "log").iterdir())
-    assert groups.log().count("sendMessageThreadPoolNums") == 1
-    assert "trmq.broker: [b-g2] registered at name server" in groups.log()
+    assert groups.errors().count("sendMessageThreadPoolNums") == 1
+    assert "trmq.broker: [b-g2] registered at name server" in groups.errors()
 
 
 def test_a_new_topic_is_in_all_groups_after_one_command_or_one_message(tmp_path: Path) -> None:
@@ -75,10 +75,10 @@ def test_a_new_topic_is_in_all_groups_after_one_command_or_one_message(tmp_path:
 def test_a_dead_broker_comes_back_with_its_messages_and_the_topics_that_it_missed(tmp_path: Path) -> None:
     with serving(tmp_path, 2, "--groups", 2) as groups:
         send(groups.ports["b-g2"], "before", b"kept")
-        os.kill(groups.pid("b-g2"), signal.SIGKILL)
-        wait_until(lambda: "[b-g2] the broker has ended (killed by SIGKILL)" in groups.log(), "the death is logged")
+        os.kill(groups.pid_of("b-g2"), signal.SIGKILL)
+        wait_until(lambda: "[b-g2] the broker has ended (killed by SIGKILL)" in groups.errors(), "the death is logged")
         send(groups.ports["b"], "meanwhile")
-        groups.pid("b-g2", start=2)
+        groups.pid_of("b-g2", start=2)
         wait_until(lambda: len(groups.queues("meanwhile")) == 2, "both groups have the topic")
         assert bodies(groups.name_server, "before") == ["kept"]
 
@@ -95,7 +95,7 @@ def test_all_brokers_stop_cleanly_however_the_command_ends(tmp_path: Path, numbe
     for port in groups.ports.values():
         with pytest.raises(ConnectionRefusedError):
             Peer(port)
-    assert "WARNING" not in groups.log()
+    assert "WARNING" not in groups.errors()
 
 
 def test_a_change_of_the_number_hides_no_message(tmp_path: Path) -> None:
@@ -151,11 +151,11 @@ def test_a_restart_that_fails_leaves_the_other_groups_running(tmp_path: Path) ->
     (config := tmp_path / "broker.conf").write_text("")
     with serving(tmp_path, 2, "--groups", 2, "-c", config) as groups:
         config.write_text("noSuchKey=1")
-        os.kill(groups.pid("b-g2"), signal.SIGKILL)
-        wait_until(lambda: "noSuchKey" in groups.log(), "the restart has failed", 60)
+        os.kill(groups.pid_of("b-g2"), signal.SIGKILL)
+        wait_until(lambda: "noSuchKey" in groups.errors(), "the restart has failed", 60)
         send(groups.ports["b"], "T")
         config.write_text("")
-        groups.pid("b-g2", 2)
+        groups.pid_of("b-g2", 2)
     assert f"trmq store check {tmp_path / 'store/groups/2'}" in trmq("store", "check", tmp_path / "store").err
 
 
@@ -179,14 +179,14 @@ def test_groups_register_at_a_named_name_server_and_share_one_log_file(tmp_path:
         assert set(other.queues("TBW102")) == {"other"}
     records = [json.loads(line) for line in log.read_text().splitlines()]
     assert {each["group"] for each in records if each["logger"] == "trmq.broker"} == {"b", "b-g2"}
-    assert groups.log() == ""
+    assert groups.errors() == ""
 
 
 def test_the_groups_reach_their_name_server_with_a_certificate_that_does_not_name_its_address(tmp_path: Path) -> None:
     keys = [f"tls.config.file={Authority(tmp_path / 'ca').properties('127.0.0.2')}", "tls.server.mode=enforcing", "tls.enable=true"]
     keys += ["brokerIP1=127.0.0.2", "bindAddress=127.0.0.1"]
     with serving(tmp_path, 2, "--groups", 2, *(f"--set={key}" for key in keys)) as groups:
-        wait_until(lambda: "[b-g2] registered at name server" in groups.log(), "the second group is registered")
+        wait_until(lambda: "[b-g2] registered at name server" in groups.errors(), "the second group is registered")
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from process.rig.processes import ServerProcess
 from process.server import SMALL_STORE_ENV
 
 STUCK_DISK = """
@@ -27,37 +28,31 @@ main("serve --store s --listen-port 0 --namesrv-port 0 --end-with stdin".split()
 
 
 @pytest.fixture
-def broker(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    with subprocess.Popen([sys.executable, "-c", STUCK_DISK], cwd=tmp_path, env=SMALL_STORE_ENV, text=True, **pipes) as process:
-        wait_for_line(process, "The broker[")
+def broker(tmp_path: Path) -> Iterator[ServerProcess]:
+    with ServerProcess([sys.executable, "-c", STUCK_DISK], tmp_path, inherited=SMALL_STORE_ENV) as process:
+        process.start(cwd=tmp_path, stdin=subprocess.PIPE).line(r"The broker\[")
         (tmp_path / "stuck").touch()
         yield process
-        process.kill()
-
-
-def wait_for_line(process: subprocess.Popen[str], text: str) -> None:
-    assert any(text in line for line in process.stdout)
 
 
 @pytest.mark.slow
-def test_a_second_ctrl_c_ends_the_broker_at_once(broker: subprocess.Popen[str]) -> None:
+def test_a_second_ctrl_c_ends_the_broker_at_once(broker: ServerProcess) -> None:
     broker.send_signal(signal.SIGINT)
-    wait_for_line(broker, "SIGINT: stopping")
+    broker.line("SIGINT: stopping")
     broker.send_signal(signal.SIGINT)
-    assert broker.wait(8) == 130
-    wait_for_line(broker, "SIGINT: ending at once")
+    assert broker.exit_code(8) == 130
+    broker.line("SIGINT: ending at once")
 
 
 @pytest.mark.slow
-def test_a_second_sigterm_lets_the_orderly_stop_continue(broker: subprocess.Popen[str]) -> None:
+def test_a_second_sigterm_lets_the_orderly_stop_continue(broker: ServerProcess) -> None:
     for _ in range(2):
-        broker.terminate()
-        wait_for_line(broker, "SIGTERM: stopping")
-    assert broker.poll() is None
+        broker.send_signal(signal.SIGTERM)
+        broker.line("SIGTERM: stopping")
+    assert broker.running
 
 
 @pytest.mark.slow
-def test_an_orphan_ends_after_its_grace_time(broker: subprocess.Popen[str]) -> None:
-    broker.stdin.close()
-    assert broker.wait(8) == 1
+def test_an_orphan_ends_after_its_grace_time(broker: ServerProcess) -> None:
+    broker.process.stdin.close()
+    assert broker.exit_code(8) == 1
