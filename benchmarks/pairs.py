@@ -22,7 +22,7 @@ from typing import Any
 from ordinary import ORDINARY
 
 ROOT = Path(__file__).parent.parent
-sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src")]
+sys.path[:0] = [str(ROOT / name) for name in ("tests", "src", "specs", "lab")]
 
 from process.rig.cluster import Cluster  # noqa: E402
 from support.waiting import wait_until  # noqa: E402

@@ -32,6 +32,8 @@ from process.rig.cluster import Cluster
 from process.rig.ports import LOOPBACK
 from process.rig.probes import read_answer, request
 from process.rig.processes import ServerProcess
+from process.rig.rounds import Rounds
+from process.rig.stage import Stage
 from support.waiting import now_ms, wait_until
 from trmq.real_host import raise_file_limit
 from trmq.relay.ports import port_step
@@ -116,14 +118,15 @@ def failover(options: argparse.Namespace) -> None:
             for name, address in (("direct", group.name_server), ("proxy", stack.enter_context(proxy_of(group))[1])):
                 create_topics(name, master.port, master.ip)
                 applications.append(stack.enter_context(closing(Application("java-5", name, address, group.folder / f"java-{name}"))))
-            failovers = Failovers(group, applications, None)
+            failovers = Failovers(group, applications)
+            rounds = Rounds(Stage(group), failovers)
             failovers.begin()
             polled = applications[0].sends["sync"][0].began
             for number in range(options.kills):
                 phase = POLL_MS * (number + 0.5) / options.kills
                 due = now_ms() + (polled + phase - now_ms()) % POLL_MS
                 wait_until(lambda due=due: now_ms() >= due, "the time of the next kill")  # type: ignore[misc]
-                failovers.play("kill")
+                rounds.play([("kill", rounds.stage.master())])
             for one in applications:
                 place = "kill", one.name, "sync"
                 pauses, failed = failovers.pauses[place], failovers.failed[place]

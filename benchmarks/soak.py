@@ -22,7 +22,7 @@ import tempfile
 import time
 import traceback
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -31,7 +31,7 @@ import trio
 import trustme
 
 ROOT = Path(__file__).resolve().parent.parent
-PATHS = [str(ROOT / name) for name in ("benchmarks", "tests", "src")]
+PATHS = [str(ROOT / name) for name in ("benchmarks", "tests", "src", "specs", "lab")]
 sys.path[:0] = PATHS
 
 from compare import resident  # noqa: E402
@@ -42,6 +42,8 @@ import trmq.sync  # noqa: E402
 from process.rig.cluster import Cluster  # noqa: E402
 from process.rig.nodes import Broker  # noqa: E402
 from process.rig.processes import ServerProcess  # noqa: E402
+from process.rig.rounds import Load, Rounds, Strike  # noqa: E402
+from process.rig.stage import Stage  # noqa: E402
 from support.waiting import wait_until  # noqa: E402
 from trmq.wire.bodies import encode_body  # noqa: E402
 from trmq.wire.bodies.mapping import Part, QueueMapping  # noqa: E402
@@ -79,7 +81,14 @@ LOG_FOLDERS = ("store/commitlog/", "store/trmq/checksums/")
 CALM_S, PATIENCE_S, DRAIN_S, SPARE_S = 15, 90, 120, 480
 
 
-class Soak:
+class SecuredStage(Stage):
+    def launch(self, brokers: Sequence[Broker]) -> None:
+        """They refuse the rig's requests, which have no TLS. The soak waits for them as their admin."""
+        for broker in brokers:
+            broker.start()
+
+
+class Soak(Load):
     def __init__(self, folder: Path, seed: int, limit_s: int) -> None:
         self.folder, self.random, self.judge = folder, random.Random(seed), Judge()
         authority = trustme.CA()
@@ -109,6 +118,7 @@ class Soak:
             node.start()
         with trmq.sync.connect(self.group.name_server, **self.as_root()) as mq:
             self.admin = mq.admin
+            self.rounds = Rounds(SecuredStage(self.group), self)
             self.make_master(self.survivor)
             self.until("the topics and the user are created", self.create)
             self.enter("calm")
@@ -173,9 +183,12 @@ class Soak:
     def kill(self, broker: Broker, role: str) -> None:
         self.check_alive()
         self.faults.append((round(self.now(), 1), f"kill {role} {broker.folder.name}"))
-        broker.kill()
+        self.rounds.play([("kill", broker)])
+
+    def during(self, strike: Strike, state: str) -> None:
         time.sleep(self.random.uniform(0.5, 6))
-        broker.start()
+
+    def after(self, strike: Strike) -> None:
         self.master()
 
     def master(self) -> Broker:

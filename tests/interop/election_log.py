@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from process.rig.nodes import Broker
 from trmq.replica.epochs import EpochList
 from trmq_specs.clause import REGISTRY, Verdict
-from trmq_specs.history import Event, FinalRead, History, MasterBegan, QueueListed, SendAcknowledged, SendAttempted
+from trmq_specs.history import Event, FinalRead, History, MasterBegan, QueueListed, QueueRead, SendAcknowledged, SendAttempted, SendFinished
 
 from .stores import Log, Record, offset_of, records_at
 
@@ -28,6 +28,22 @@ def missing(broker: Broker, acked: list[Answer]) -> list[Answer]:
     found = records_at(broker.store, [offset_of(one["offset_id"]) for one in acked])
     places = [record and (record.unique_key, record.queue, record.queue_offset) for record in found]
     return [one for one, place in zip(acked, places, strict=True) if place != (one["id"], one["queue"], one["offset"])]
+
+
+def sends_and_queues(master: Broker, topic: str, answers: Iterable[Answer]) -> Iterator[Event]:
+    """Each SEND_OK, and the topic's queues as the master's log has them."""
+    group = master.setting("brokerName")
+    for one in answers:
+        if one["status"] == "SEND_OK":
+            yield SendFinished(
+                one["id"], "OK", at=one["ended"] / 1000, group=group, queue=(topic, one["queue"]), queue_offset=one["offset"]
+            )
+    queues = defaultdict(list)
+    for record in Log(master.store).records:
+        if record.topic == topic:
+            queues[record.queue].append(record)
+    for queue, records in queues.items():
+        yield QueueRead((topic, queue), group, records[0].queue_offset, tuple(record.unique_key for record in records))
 
 
 def epochs_of(broker: Broker) -> EpochList:

@@ -17,8 +17,11 @@ from interop.jvm import DriverError
 from process.rig.cluster import Cluster
 from process.rig.nodes import Broker
 from process.rig.probes import commit_log_end, read_answer, request
+from process.rig.rounds import Load, Rounds, Strike
+from process.rig.stage import Stage
 from process.server import SEND, send_fields
 from support.waiting import now_ms, wait_until
+from trmq_specs.history import Event
 
 from . import election_log
 from .election_log import Answer, port_of
@@ -112,11 +115,14 @@ class Witness:
                 yield f"code {code}"
 
 
-class Rounds:
+class Senders(Load):
     """The group must be running. `pauses` has the ms without an acknowledgement in each round, by fault and client."""
 
-    def __init__(self, group: Cluster, java: Driver, network: Network | None = None) -> None:
-        self.group, self.java, self.network = group, java, network
+    rules = "H1", "H2"
+
+    def __init__(self, group: Cluster, java: Driver) -> None:
+        self.group, self.java = group, java
+        self._connections = ExitStack()
         self.own = OwnLoad(group.name_server)
         self.answers: dict[str, list[Answer]] = {"trmq": self.own.answers, "Java": []}
         self.pauses: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
@@ -138,42 +144,33 @@ class Rounds:
     def load_until(self, ms: float) -> None:
         wait_until(lambda: now_ms() >= ms, "the time of the next fault", 120)
 
-    def play(self, fault: str) -> None:
-        """`interop.rounds` lists the faults."""
-        old = self.group.wait_for_master()
+    def before(self, strike: Strike) -> None:
+        """The victim is the master."""
         for client in self.answers:
-            self._answer_from(client, now_ms(), lambda port: port == old.port)
-        if fault in ("kill", "stop"):
-            began = now_ms()
-            getattr(old, fault)()
-            self._wait_for_successor(old, fault, began)
-            old.start_and_wait()
-            return
-        with ExitStack() as stack:
-            witness = Witness(old, stack)
-            heal = self._silence(old, fault)
-            witness.send()
-            self._wait_for_successor(old, fault, now_ms())
-            witness.send()
-            heal()
-            witness.send()
-            self.counts.update(f"sends to a replaced master: {outcome}" for outcome in witness.outcomes())
+            self._answer_from(client, now_ms(), lambda port: port == strike.victim.port)
+        self._witness = None if strike.fault in ("kill", "stop") else Witness(strike.victim, self._connections)
+        self._struck_ms = now_ms()
 
-    def _silence(self, master: Broker, fault: str) -> Callable[[], None]:
-        """Returns the function that ends the fault."""
-        if fault == "pause":
-            master.pause()
-            return master.resume
-        assert self.network is not None
-        if fault == "cut":
-            self.network.isolate(master)
+    def during(self, strike: Strike, state: str) -> None:
+        if self._witness is None:
+            self._wait_for_successor(strike.victim, strike.fault, self._struck_ms)
         else:
-            ports = [node.port for node in self.group.controllers]
-            self.network.cut(master, self._others(master), ports + (self.group.ns_ports if fault == "cut-servers" else []))
-        return self.network.heal
+            self._witness.send()
+            self._wait_for_successor(strike.victim, strike.fault, now_ms())
+            self._witness.send()
 
-    def _others(self, broker: Broker) -> list[Broker]:
-        return [other for other in self.group.brokers if other is not broker]
+    def after(self, strike: Strike) -> None:
+        if self._witness is not None:
+            self._witness.send()
+            self.counts.update(f"sends to a replaced master: {outcome}" for outcome in self._witness.outcomes())
+            self._connections.close()
+
+    def events(self) -> Iterable[Event]:
+        return election_log.sends_and_queues(self.group.wait_for_master(), TOPIC, [*self.answers["trmq"], *self.answers["Java"]])
+
+    def close(self) -> None:
+        self.own.runs = False
+        self._connections.close()
 
     def _wait_for_successor(self, old: Broker, fault: str, began: int) -> None:
         """Note the pauses. Then check the survivors, while the former master cannot give them what they lack."""
@@ -186,7 +183,9 @@ class Rounds:
         for client, answers in self.answers.items():
             acked += (new := answers[self._checked[client] :])
             self._checked[client] += len(new)
-        wait_until(lambda: not any(election_log.missing(one, acked) for one in self._others(old)), "the survivors have every message")
+        wait_until(
+            lambda: not any(election_log.missing(one, acked) for one in self.group.peers_of(old)), "the survivors have every message"
+        )
         print(f"{fault}: {', '.join(f'{client} {pauses[-1]} ms' for client, pauses in self.pauses[fault].items())}", flush=True)
 
     def _answer_from(self, client: str, since: int, wanted: Callable[[int], bool]) -> int:
@@ -215,7 +214,6 @@ class Rounds:
         acked = [one for answers in self.answers.values() for one in answers]
         for broker in brokers:
             check_equal(master.store, broker.store)
-            assert "Traceback" not in broker.output()
         assert election_log.missing(master, acked) == []
         self.counts.update(one["status"] for one in acked)
         self.counts["epochs, each with one master"] = election_log.check_epochs(brokers, acked)
@@ -234,7 +232,7 @@ class Rounds:
         self.counts["stored more than once, as P-EL-R1 allows"], self.counts["delivered more than once"] = len(twice), len(again)
 
 
-def play(group: Cluster, faults: Sequence[str], network: Network | None = None, poll_ms: int = POLL_MS) -> Rounds:
+def play(group: Cluster, faults: Sequence[str], network: Network | None = None, poll_ms: int = POLL_MS) -> Senders:
     """Start the group, play the rounds, check them, and stop the group.
 
     A round ends with a poll of the Java client. With a long `poll_ms`, the faults are spread evenly over the time until the next poll.
@@ -244,18 +242,19 @@ def play(group: Cluster, faults: Sequence[str], network: Network | None = None, 
     with ExitStack() as stack:
         stack.callback(group.stop)
         group.start()
-        rounds = Rounds(group, stack.enter_context(closing(Driver(group.name_server, group.folder / "driver"))), network)
-        stack.callback(setattr, rounds.own, "runs", False)
-        rounds.begin(poll_ms)
+        java = stack.enter_context(closing(Driver(group.name_server, group.folder / "driver")))
+        senders = stack.enter_context(closing(Senders(group, java)))
+        rounds = Rounds(Stage(group, network), senders)
+        senders.begin(poll_ms)
         for number, fault in enumerate(faults):
             if poll_ms > POLL_MS:
-                rounds.load_until(rounds.polled_ms + poll_ms * (number + 0.5) / len(faults))
-            rounds.play(fault)
+                senders.load_until(senders.polled_ms + poll_ms * (number + 0.5) / len(faults))
+            rounds.play([(fault, rounds.stage.master())])
         rounds.check()
-    return rounds
+    return senders
 
 
-def table(played: Mapping[str, Rounds]) -> str:
+def table(played: Mapping[str, Senders]) -> str:
     """The results of the same faults in each mode, in Markdown."""
 
     def spread(values: list[int]) -> str:

@@ -24,7 +24,6 @@ from __future__ import annotations
 import argparse
 import json
 import logging
-import os
 import random
 import shutil
 import subprocess
@@ -39,20 +38,22 @@ from pathlib import Path
 import trmq.sync
 from process.rig.cluster import Cluster
 from process.rig.nodes import Broker
-from process.rig.probes import call
+from process.rig.probes import call, log_ends
+from process.rig.rounds import Load, Rounds, Strike
+from process.rig.stage import Stage, own_clock
 from support.waiting import now_ms, wait_until
 from trmq.config import updates
 from trmq.wire.codes import RequestCode
 
-from . import jvm, network, wrong_clock
+from . import jvm, network
 from .elections import POLL_MS
 from .healing_judge import JAVA_GROUPS, Judge
-from .healing_load import Load
+from .healing_load import Clients
 from .unnoticed import proxy_of
 
 FAULTS = ("kill", "pause", "cut", "rolling", "wipe", "full", "kill-all", "retention", "kill", "servers", "clock")
+VARIANTS = {"cut": ("cut", "cut-peers"), "full": ("nearly-full", "disk-full")}
 NEED_ELECTIONS = ("rolling", "full", "retention")
-WRONG_S = 8 * 3600
 FILE_BYTES, DISK_BYTES, CLEAN_S = 1 << 20, 1 << 30, 1
 SETTINGS = {
     "mappedFileSizeCommitLog": FILE_BYTES,
@@ -65,19 +66,6 @@ SETTINGS = {
     "diskSpaceWarningLevelRatio": 90,
 }
 HEAL_S = 180
-
-
-def log_ends(broker: Broker) -> tuple[int, int]:
-    """A broker does not answer while it changes its role."""
-    table: dict[str, str] = {}
-
-    def answered() -> bool:
-        code, _, body = call(broker.port, RequestCode.GET_BROKER_RUNTIME_INFO, ip=broker.ip)
-        table.update({} if code else json.loads(body)["table"])
-        return not code
-
-    wait_until(answered, f"{broker.folder.name} answers")
-    return int(table["commitLogMinOffset"]), int(table["commitLogMaxOffset"])
 
 
 @contextmanager
@@ -93,54 +81,71 @@ def own_disk(broker: Broker) -> Iterator[None]:
         subprocess.run(["umount", disk], check=True)
 
 
-@contextmanager
-def filled(broker: Broker, share: float) -> Iterator[None]:
-    with tempfile.TemporaryFile(dir=broker.store.parent) as ballast:
-        while (more := int(share * DISK_BYTES) - shutil.disk_usage(broker.store).used) > 0:
-            with suppress(OSError):  # the broker has taken some of it meanwhile
-                os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, min(more, 64 << 20))
-        yield
+class Healing(Load):
+    """Its clients know only keys, and neither ids nor positions. So `Judge` judges them, and no rule of the history checker."""
 
+    def __init__(self, stage: Stage, clients: Clients) -> None:
+        self.stage, self.group, self.dice = stage, stage.cluster, stage.rng
+        self.clients, self.judge = clients, clients.judge
 
-def own_clock(broker: Broker) -> None:
-    (file := broker.folder / "clock").write_bytes(wrong_clock.SECONDS.pack(0))
-    broker.command[1:3] = "-P", wrong_clock.__file__, str(file)
+    def plan(self, faults: list[str]) -> Iterator[tuple[str, Broker]]:
+        for number, fault in enumerate(faults, 1):
+            if number % 3 == 1:  # not in each round, because Go may need 30 s to find a new master
+                self._until_more("handled by go")
+            master = self.stage.master()
+            slaves = self.group.peers_of(master)
+            victim = self.dice.choice(slaves if fault == "retention" else [master] * 4 + slaves)
+            print(f"{now_ms()} round {number}: {fault}, {'master' if victim is master else 'slave'} {victim.name}", flush=True)
+            yield self.dice.choice(VARIANTS[fault]) if fault in VARIANTS else fault, victim
 
+    def before(self, strike: Strike) -> None:
+        if strike.fault == "rolling":
+            self._until_more("sent async", "sent timer", "sent delayed")  # no send from the last fault is under way
+        self._failures_before = len(self.judge.failures)
 
-def set_clock(broker: Broker, ahead_s: int) -> None:
-    with (broker.folder / "clock").open("r+b") as file:
-        file.write(wrong_clock.SECONDS.pack(ahead_s))
+    def during(self, strike: Strike, state: str) -> None:
+        match state:
+            case "wrong clock":
+                self._until_more("sent timer")
+            case "behind":
+                self._write_ballast_and_rest()
+            case "passed":
+                self.clients.tell("resume")
+            case "full":
+                time.sleep(3 * CLEAN_S)
+                self._last()
+            case _:
+                self._last()
 
-
-class Rounds:
-    """Each fault is a method. It gets the broker to strike."""
-
-    def __init__(self, group: Cluster, net: network.Network, load: Load, dice: random.Random) -> None:
-        self.group, self.net, self.load, self.judge, self.dice = group, net, load, load.judge, dice
-
-    def move_wrong_clock(self, victim: Broker) -> None:
-        for broker in self.group.brokers:
-            set_clock(broker, 0)
-        set_clock(victim, self.dice.choice((WRONG_S, -WRONG_S)))
-
-    def play(self, number: int, fault: str) -> None:
-        if number % 3 == 1:  # not in each round, because Go may need 30 s to find a new master
-            self._until_more("handled by go")
-        master, began = self.group.wait_for_master(), now_ms()
-        slaves = [broker for broker in self.group.brokers if broker is not master]
-        victim = self.dice.choice(slaves if fault == "retention" else [master] * 4 + slaves)
-        print(f"{began} round {number}: {fault}, {'master' if victim is master else 'slave'} {victim.folder.name}", flush=True)
-        getattr(self, fault.replace("-", "_"))(victim)
+    def after(self, strike: Strike) -> None:
+        if strike.fault == "rolling":
+            self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction")
+            self.judge.violations += [f"in a rolling restart: {failure}" for failure in self.judge.failures[self._failures_before :]]
         self.until_healed()
-        if not number % 10:
+        if not strike.number % 10:
             self.until_consumed(0)  # first, because the restart could free a queue that is stuck
-            self.load.tell("restart")
+            self.clients.tell("restart")
         assert self.judge.violations == [], self.judge.violations
+
+    def check(self) -> None:
+        self.clients.tell("pause")
+        self.until_consumed(inf)
+
+    def _write_ballast_and_rest(self) -> None:
+        self._until_more("sent plain")
+        self.clients.tell("pause")
+        with trmq.sync.connect(self.group.name_server) as mq, mq.producer() as producer:
+            for _ in range(12):
+                producer.send("ballast", self.dice.randbytes(FILE_BYTES // 4), timeout=30)
+        self.until_consumed(0)
 
     def until_healed(self) -> None:
         """All brokers have caught up, and all clients but Go's make progress."""
-        _, end = log_ends(self.group.wait_for_master())
-        wait_until(lambda: all(log_ends(broker)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S)
+        master = self.stage.master()
+        _, end = log_ends(master.port, master.ip)
+        wait_until(
+            lambda: all(log_ends(broker.port, broker.ip)[1] >= end for broker in self.group.brokers), "all brokers have the log", HEAL_S
+        )
         self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in JAVA_GROUPS))
 
     def _until_more(self, *names: str) -> None:
@@ -161,89 +166,12 @@ class Rounds:
         if seconds > 1.5:
             self._until_more("sent plain")
 
-    def kill(self, victim: Broker) -> None:
-        victim.kill()
-        self._last()
-        victim.start_and_wait()
 
-    def clock(self, victim: Broker) -> None:
-        self.move_wrong_clock(victim)
-        self._until_more("sent timer")
-        self.kill(self.group.wait_for_master())
-
-    def kill_all(self, victim: Broker) -> None:
-        for broker in (victims := self.dice.sample(self.group.brokers, self.dice.randint(2, len(self.group.brokers)))):
-            broker.kill()
-        for broker in victims:
-            broker.start()
-        for broker in victims:
-            broker.wait_until(broker.answers, "the broker", HEAL_S, pause=0.1)
-
-    def servers(self, victim: Broker) -> None:
-        for server in (*self.group.name_servers, *self.group.controllers, victim):
-            server.kill()
-        self.group.start_name_servers()
-        victim.start_and_wait()
-
-    def pause(self, victim: Broker) -> None:
-        victim.pause()
-        self._last()
-        victim.resume()
-
-    def cut(self, victim: Broker) -> None:
-        if self.dice.random() < 0.5:
-            self.net.isolate(victim)
-        else:
-            ports = [node.port for node in self.group.controllers]
-            self.net.cut(victim, [broker for broker in self.group.brokers if broker is not victim], ports)
-        self._last()
-        self.net.heal()
-
-    def rolling(self, victim: Broker) -> None:
-        self._until_more("sent async", "sent timer", "sent delayed")  # no send from the last fault is under way
-        before = len(self.judge.failures)
-        for broker in self.dice.sample(self.group.brokers, 3):
-            assert broker.stop(HEAL_S) == 0
-            broker.start_and_wait()
-            self.group.wait_for_master()
-        self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction")
-        self.judge.violations += [f"in a rolling restart: {failure}" for failure in self.judge.failures[before:]]
-
-    def wipe(self, victim: Broker) -> None:
-        victim.kill()
-        shutil.rmtree(victim.store)
-        self._last()
-        victim.start_and_wait()
-
-    def full(self, victim: Broker) -> None:
-        with filled(victim, self.dice.choice((0.88, 1.0))):
-            time.sleep(3 * CLEAN_S)
-            self._last()
-
-    def retention(self, victim: Broker) -> None:
-        others, (_, end) = [broker for broker in self.group.brokers if broker is not victim], log_ends(victim)
-        victim.kill()
-        self._until_more("sent plain")
-        self.load.tell("pause")
-        with trmq.sync.connect(self.group.name_server) as mq, mq.producer() as producer:
-            for _ in range(12):
-                producer.send("ballast", self.dice.randbytes(FILE_BYTES // 4), timeout=30)
-        self.until_consumed(0)
-        with filled(others[0], 0.88), filled(others[1], 0.88):
-            wait_until(lambda: all(log_ends(broker)[0] > end + FILE_BYTES for broker in others), "retention passes the slave", HEAL_S)
-        self.load.tell("resume")
-        victim.start_and_wait()
-
-
-class ManualRounds(Rounds):
-    def kill_all(self, victim: Broker) -> None:
-        self.judge.locks_lost_ms = now_ms()
-        super().kill_all(victim)
-
-    def servers(self, victim: Broker) -> None:
-        if not victim.settings["brokerId"]:
+class ManualHealing(Healing):
+    def before(self, strike: Strike) -> None:
+        super().before(strike)
+        if strike.fault == "kill-all" or (strike.fault == "servers" and not strike.victim.settings["brokerId"]):
             self.judge.locks_lost_ms = now_ms()
-        super().servers(victim)
 
     def _last(self) -> None:
         """An operator replaces a dead master. No send gets SEND_OK until both brokers are back."""
@@ -274,7 +202,7 @@ def create_topics(group: Cluster, master: Broker) -> None:
 def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -> Judge:
     folder = Path(tempfile.mkdtemp(prefix=f"healing-{mode}-"))
     print(f"{mode}: --seed {seed}; stores and logs are in {folder}", flush=True)
-    kind, drain_ms = ManualRounds if mode == "manual" else Rounds, poll_ms + min(5000, 2 * poll_ms)
+    kind, drain_ms = ManualHealing if mode == "manual" else Healing, poll_ms + min(5000, 2 * poll_ms)
     group = (
         Cluster("trmq", folder, "pair", **SETTINGS)
         if mode == "manual"
@@ -290,17 +218,17 @@ def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -
         group.start()
         create_topics(group, group.wait_for_master())
         address = stack.enter_context(proxy_of(group))[1] if proxy else group.name_server
-        rounds = kind(group, net, stack.enter_context(closing(Load(address, folder, poll_ms))), random.Random(seed))
-        rounds.move_wrong_clock(rounds.dice.choice(group.brokers))
-        rounds.until_healed()
-        for number, fault in enumerate(faults, 1):
-            rounds.play(number, fault)
-        rounds.load.tell("pause")
-        rounds.until_consumed(inf)
-    assert rounds.judge.violations == [], rounds.judge.violations
+        stage = Stage(group, net, random.Random(seed), stop_s=HEAL_S)
+        load = kind(stage, stack.enter_context(closing(Clients(address, folder, poll_ms))))
+        stage.move_wrong_clock(stage.rng.choice(group.brokers))
+        load.until_healed()
+        rounds = Rounds(stage, load)
+        rounds.play(load.plan(faults))
+        rounds.check()
+    assert load.judge.violations == [], load.judge.violations
     assert [broker.folder.name for broker in group.brokers if "Traceback" in broker.output()] == []
     shutil.rmtree(folder)
-    return rounds.judge
+    return load.judge
 
 
 def main() -> None:

@@ -17,7 +17,7 @@ from . import jvm
 from .healing_judge import Judge
 
 
-class Load:
+class Clients:
     def __init__(self, name_server: str, folder: Path, poll_ms: int) -> None:
         self.judge, self._lock, self._sends = Judge(), threading.Lock(), True
         self._events = (folder / "events").open("w", buffering=1)

@@ -6,14 +6,19 @@ import random
 import shutil
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from interop.election_log import sends_and_queues
 from process.rig.cluster import Cluster
 from process.rig.nodes import Broker
 from process.rig.probes import call, commit_log_end, slaves_at
+from process.rig.rounds import Load, Rounds, Strike
+from process.rig.stage import Stage
 from support.waiting import now_ms, wait_until
+from trmq_specs.history import Event, SendAttempted
 
 from .jvm import Driver, DriverError
 from .stores import Log, Record, check_equal, offset_of
@@ -92,14 +97,6 @@ class Pair:
 
         wait_until(enough, f"{count} messages are answered SEND_OK", seconds)
 
-    def without_slave(self, lose: Callable[[], None], seconds: float, regain: Callable[[], None]) -> None:
-        """Record an interval in which the slave is certainly down."""
-        lose()
-        begin = now_ms()
-        time.sleep(seconds)
-        self.alone.append((begin, now_ms()))
-        regain()
-
     # --- checks
     def check_copy(self, survivor: Broker) -> None:
         """Check that each acknowledged message is at its offset in the survivor's log. Continues after the last check."""
@@ -164,87 +161,72 @@ class Pair:
 
 ACKED_A_ROUND = 100
 """A fault waits for this many messages, however busy the machine is."""
+FAULTS = (
+    ("kill", "master"),
+    ("kill", "master"),
+    ("kill", "slave"),
+    ("pause", "slave"),
+    ("stop", "slave"),
+    ("kill-then-master", "slave"),
+    ("pause-then-master", "slave"),
+)
 
 
-class Rounds:
-    """Random faults of one pair, drawn from `seed`. Each leaves both running and connected, and has checked the copy that survived."""
+class PairLoad(Load):
+    """Each round checks the copy that survived. A fault lasts up to `seconds`. After `check`, the logs are equal in `compared`."""
+
+    rules = "H1", "H2", "H7"
 
     def __init__(self, pair: Pair, seed: int, seconds: float = 1.0, patience: float = 60.0, **load: Any) -> None:
         self.pair, self.rng, self.seconds, self.patience, self.options = pair, random.Random(seed), seconds, patience, load
-        self.faults: list[Callable[[], None]] = [
-            self.kill_master,
-            self.kill_master,
-            self.kill_slave,
-            self.pause_slave,
-            self.stop_slave,
-            self.kill_slave_then_master,
-            self.kill_master_of_a_paused_slave,
-        ]
-        self.seen: Counter[str] = Counter()
 
-    def run(self, count: int) -> None:
+    def play(self, count: int, faults: Sequence[tuple[str, str]] = FAULTS) -> Rounds:
+        rounds = Rounds(Stage(self.pair.group, stop_s=5), self)
+        rounds.play(islice(self._plan(faults), count))
+        return rounds
+
+    def _plan(self, faults: Sequence[tuple[str, str]]) -> Iterator[tuple[str, Broker]]:
         """Every fault comes once before any comes twice."""
-        bag: list[Callable[[], None]] = []
-        for number in range(count):
-            if not bag:
-                bag = self.rng.sample(self.faults, len(self.faults))
-            fault = bag.pop()
-            before = len(self.pair.acked)
-            self.pair.load(f"r{number}", **self.options)
-            self.pair.wait_acked(before + ACKED_A_ROUND, self.patience)
-            time.sleep(self.rng.uniform(0.3, 1.0) * self.seconds)
-            fault()
-            self.pair.wait_connected(seconds=self.patience)
-            self.pair.wait_acked_again(self.patience)
-            self.pair.load_stop()
-            self.pair.check_alone()
-            name = fault.__name__.replace("_", " ")
-            self.seen[name] += 1
-            print(f"round {number + 1}: {name}, {len(self.pair.acked) - before} SEND_OK", flush=True)
+        while True:
+            for fault, role in reversed(self.rng.sample(faults, len(faults))):
+                yield fault, getattr(self.pair, role)
 
-    def kill_master(self) -> None:
-        self.pair.master.kill()
-        self._slave_survived()
-        self.pair.master.start_and_wait()
-
-    def kill_slave(self) -> None:
-        self.pair.without_slave(self.pair.slave.kill, self._pause(), self.pair.slave.start_and_wait)
-        self._master_survived()
-
-    def stop_slave(self) -> None:
-        def stop() -> None:
-            self.pair.slave.stop(5)
-
-        self.pair.without_slave(stop, self._pause(), self.pair.slave.start_and_wait)
-        self._master_survived()
-
-    def pause_slave(self) -> None:
-        self.pair.without_slave(self.pair.slave.pause, self._pause() * 2, self.pair.slave.resume)
-        self._master_survived()
-
-    def kill_slave_then_master(self) -> None:
-        """The master dies with an unreplicated tail, of which no message was acknowledged."""
-        self.pair.without_slave(self.pair.slave.kill, self._pause(), self.pair.master.kill)
-        self._slave_survived(readable=False)
-        self.pair.slave.start()
-        self.pair.master.start_and_wait()
-
-    def kill_master_of_a_paused_slave(self) -> None:
-        self.pair.without_slave(self.pair.slave.pause, self._pause(), self.pair.master.kill)
-        self.pair.slave.resume()
-        self._slave_survived()
-        self.pair.master.start_and_wait()
-
-    def _pause(self) -> float:
+    def _a_while(self) -> float:
         return self.rng.uniform(0.3, 1.0) * self.seconds
 
-    def _slave_survived(self, readable: bool = True) -> None:
-        time.sleep(0.2)  # answers in flight
-        self.pair.collect()
-        self.pair.check_copy(self.pair.slave)
-        if readable:
-            self.pair.check_readable(self.pair.slave, 1)
+    def before(self, strike: Strike) -> None:
+        self._acked_before = len(self.pair.acked)
+        self.pair.load(f"r{strike.number}", **self.options)
+        self.pair.wait_acked(self._acked_before + ACKED_A_ROUND, self.patience)
+        time.sleep(self._a_while())
 
-    def _master_survived(self) -> None:
-        self.pair.collect()
-        self.pair.check_copy(self.pair.master)
+    def during(self, strike: Strike, state: str) -> None:
+        pair = self.pair
+        if pair.master.running:
+            begin = now_ms()
+            time.sleep(self._a_while() * (2 if strike.fault == "pause" else 1))
+            pair.alone.append((begin, now_ms()))
+            return
+        time.sleep(0.2)  # answers in flight
+        pair.collect()
+        pair.check_copy(pair.slave)
+        if pair.slave.running:
+            pair.check_readable(pair.slave, 1)
+
+    def after(self, strike: Strike) -> None:
+        pair = self.pair
+        pair.wait_connected(seconds=self.patience)
+        pair.wait_acked_again(self.patience)
+        pair.load_stop()
+        pair.check_copy(pair.master)
+        pair.check_alone()
+        print(f"round {strike.number}: {strike.fault} {strike.victim.name}, {len(pair.acked) - self._acked_before} SEND_OK", flush=True)
+
+    def check(self) -> None:
+        self.compared = self.pair.check_end()
+
+    def events(self) -> Iterator[Event]:
+        pair = self.pair
+        for one in pair.acked:
+            yield SendAttempted(one["id"], "loader", "broker-a", one["queue"], topic=pair.topic, at=one["began"] / 1000)
+        yield from sends_and_queues(pair.master, pair.topic, pair.acked)

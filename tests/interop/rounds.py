@@ -24,12 +24,12 @@ from pathlib import Path
 from process.rig.cluster import Cluster
 
 from . import jvm, network
-from .elections import POLL_MS, WINDOW, Rounds, play, table
+from .elections import POLL_MS, WINDOW, Senders, play, table
 
 FAULTS = ("kill", "pause", "cut", "kill", "cut-peers", "stop", "kill", "cut-servers")
 
 
-def run(mode: str, faults: list[str], *, window: bool, poll_ms: int) -> Rounds:
+def run(mode: str, faults: list[str], *, window: bool, poll_ms: int) -> Senders:
     folder = Path(tempfile.mkdtemp(prefix=f"rounds-{mode}-"))
     print(f"{mode}: stores and logs are in {folder}", flush=True)
     group = Cluster("trmq", folder, mode, **(WINDOW if window else {}))

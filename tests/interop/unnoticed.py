@@ -22,13 +22,15 @@ from itertools import cycle, islice
 from pathlib import Path
 from statistics import median
 
-import trmq.sync
 from process.rig.cluster import Cluster
 from process.rig.nodes import Broker
 from process.rig.ports import LOOPBACK, free_port
 from process.rig.probes import call
 from process.rig.processes import ServerProcess
+from process.rig.rounds import Load, Rounds, Strike
+from process.rig.stage import Stage
 from support.waiting import now_ms, wait_until
+from trmq_specs.history import Event, FinalRead, SendFinished
 
 from . import election_log, jvm, network
 from .applications import CLIENTS, Application, Send, create_topics, program
@@ -56,11 +58,13 @@ def proxy_of(group: Cluster, *options: str, name: str = "proxy") -> Iterator[tup
     assert "Traceback" not in server.output()
 
 
-class Failovers:
+class Failovers(Load):
     """`pauses` has the ms without an acknowledgement and `failed` the failed sends, by fault, application and way."""
 
-    def __init__(self, group: Cluster, applications: Sequence[Application], net: network.Network | None) -> None:
-        self.group, self.applications, self.net = group, applications, net
+    rules = ("H1",)
+
+    def __init__(self, group: Cluster, applications: Sequence[Application]) -> None:
+        self.group, self.applications = group, applications
         self.pauses: defaultdict[tuple[str, str, str], list[int]] = defaultdict(list)
         self._acked: defaultdict[tuple[str, str, str], list[list[Send]]] = defaultdict(list)
         self.failed: Counter[tuple[str, str, str]] = Counter()
@@ -85,11 +89,14 @@ class Failovers:
         for one in self.applications:
             wait_until(lambda one=one: {"sync-0", "async-0"} <= one.read().received.keys(), f"{one.name} consumes", 120)
 
-    def play(self, fault: str) -> None:
-        old, began = self.group.wait_for_master(), now_ms()
-        with ExitStack() as healing:
-            self._strike(old, fault, healing)
-            self.served_by_another(old, began)
+    def before(self, strike: Strike) -> None:
+        self._struck_ms = now_ms()
+
+    def during(self, strike: Strike, state: str) -> None:
+        self.served_by_another(strike.victim, self._struck_ms)
+
+    def after(self, strike: Strike) -> None:
+        fault, old, began = strike.fault, strike.victim, self._struck_ms
         self.group.wait_for_master()
         self.delivered()
         ended = now_ms()
@@ -109,23 +116,13 @@ class Failovers:
         pauses = ", ".join(f"{one.name} {self.pauses[fault, one.name, 'sync'][-1]} ms" for one in self.applications)
         print(f"{fault}: {pauses}{''.join(words)}", flush=True)
 
-    def _strike(self, master: Broker, fault: str, healing: ExitStack) -> None:
-        if fault == "kill":
-            master.kill()
-            healing.callback(master.start_and_wait)
-        elif fault == "stop":
-            master.stop(STOP_S)
-            healing.callback(master.start_and_wait)
-        elif fault == "pause":
-            master.pause()
-            healing.callback(master.resume)
-        elif fault == "transfer":
-            with trmq.sync.connect(self.group.name_server) as mq:
-                mq.admin.elections.transfer(f"{master.ip}:{master.port}", next(one.address for one in mq.admin.cluster() if one.broker_id))
-        else:
-            assert self.net is not None
-            self.net.isolate(master)
-            healing.callback(self.net.heal)
+    def events(self) -> Iterator[Event]:
+        """An application knows no positions. What it has received is its final read."""
+        for one in self.applications:
+            for way in one.ways:
+                for send in one.acked(way):
+                    yield SendFinished(f"{one.name}/{send.key}", "OK", at=send.ended / 1000, group="broker-a", queue=(one.name, -1))
+        yield FinalRead(tuple(f"{one.name}/{key}" for one in self.applications for key in one.received))
 
     def check(self) -> None:
         for one in self.applications:
@@ -136,7 +133,6 @@ class Failovers:
         copies = election_log.copies_of(self.group.wait_for_master())
         assert len(copies) >= sum(len(one.acked(way)) for one in self.applications for way in one.ways)
         assert {key: records for key, records in copies.items() if len(records) > 1} == {}, "the window must recognise every retry"
-        assert all("Traceback" not in broker.output() for broker in self.group.brokers)
 
     def delays(self, place: tuple[str, str, str]) -> list[int]:
         """For each round, the longest ms from an acknowledgement to the delivery. Call `check` first."""
@@ -167,11 +163,11 @@ def play(group: Cluster, faults: Sequence[str], clients: Sequence[str], net: net
         for client in clients:
             create_topics(client, master.port, master.ip)
         applications = [stack.enter_context(closing(Application(client, client, address, group.folder / client))) for client in clients]
-        failovers = Failovers(group, applications, net)
+        failovers = Failovers(group, applications)
+        rounds = Rounds(Stage(group, net, stop_s=STOP_S), failovers)
         failovers.begin()
-        for fault in faults:
-            failovers.play(fault)
-        failovers.check()
+        rounds.play((fault, rounds.stage.master()) for fault in faults)
+        rounds.check()
     return failovers
 
 

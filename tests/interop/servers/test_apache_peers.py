@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from interop.jvm import Driver
-from interop.pair import QUEUES, Pair, Rounds
+from interop.pair import QUEUES, Pair, PairLoad
 from interop.stores import Log, offset_of
 from process.rig.cluster import Cluster
 
@@ -48,18 +48,18 @@ def test_logs_are_equal_whoever_joins_and_is_killed(
 
         pair = Pair(group, master, slave, java)
         pair.answers += [r | {"began": 0, "ended": 0} for r in old if offset_of(r["offset_id"]) >= kept.min]
-        rounds = Rounds(pair, seed, seconds=2, patience=PATIENCE, pause_us=5000)
-        rounds.faults = [rounds.kill_master, rounds.kill_slave]
+        load = PairLoad(pair, seed, seconds=2, patience=PATIENCE, pause_us=5000)
+        faults = [("kill", "master"), ("kill", "slave")]
         if profile == "long":
-            rounds.faults += [rounds.pause_slave, rounds.kill_slave_then_master, rounds.kill_master_of_a_paused_slave]
-        rounds.run(2 if aged else 10 if profile == "long" else 1)
+            faults += [("pause", "slave"), ("kill-then-master", "slave"), ("pause-then-master", "slave")]
+        rounds = load.play(2 if aged else 10 if profile == "long" else 1, faults)
         pair.check_readable(master, 0)
         pair.check_readable(slave, 1)
-        low, high = pair.check_end()
-        print(f"{above} master, {below} slave: {dict(rounds.seen)}; {dict(pair.statuses)}; logs equal in [{low}, {high})")
+        rounds.check()
+        low, high = load.compared
+        print(f"{above} master, {below} slave: {dict(rounds.played)}; {dict(pair.statuses)}; logs equal in [{low}, {high})")
         assert low == kept.min, "the slave began where its master's log begins"
-        assert len(pair.acked) > len(old) / 2 + 50 * sum(rounds.seen.values()), "too few: this run tests nothing"
-        assert "Traceback" not in "".join(b.output() for b in (master, slave) if b.kind == "trmq")
+        assert len(pair.acked) > len(old) / 2 + 50 * rounds.played.total(), "too few: this run tests nothing"
     finally:
         java.close()
         group.stop()

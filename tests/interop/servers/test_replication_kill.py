@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from interop.jvm import Driver
-from interop.pair import Pair, Rounds
+from interop.pair import Pair, PairLoad
 from process.rig.cluster import Cluster
 
 
@@ -22,12 +22,12 @@ def test_no_acknowledged_message_is_on_one_copy_only(tmp_path: Path, java_home: 
     java = Driver(group.name_server, tmp_path / "driver")
     try:
         pair = Pair(group, master, slave, java)
-        rounds = Rounds(pair, seed)
-        rounds.run(15 if profile == "long" else 2)
-        low, high = pair.check_end()
-        print(f"{flush}: {dict(rounds.seen)}; {dict(pair.statuses)}; logs equal in [{low}, {high})")
-        assert len(pair.acked) > 100 * sum(rounds.seen.values()), "too few: this run tests nothing"
-        assert "Traceback" not in master.output() + slave.output()
+        load = PairLoad(pair, seed)
+        rounds = load.play(15 if profile == "long" else 2)
+        rounds.check()
+        low, high = load.compared
+        print(f"{flush}: {dict(rounds.played)}; {dict(pair.statuses)}; logs equal in [{low}, {high})")
+        assert len(pair.acked) > 100 * rounds.played.total(), "too few: this run tests nothing"
     finally:
         java.close()
         group.stop()

@@ -9,6 +9,7 @@ import struct
 from typing import Any
 
 from process.rig.ports import LOOPBACK
+from support.waiting import wait_until
 
 RUNTIME_INFO, CLUSTER_INFO = 28, 106
 
@@ -77,3 +78,14 @@ def slaves_at(port: int, lag: int | None = None) -> int:
     if lag is None:
         return int(status["inSyncSlaveNums"])
     return sum(status["masterCommitLogMaxOffset"] - slave["slaveAckOffset"] <= lag for slave in status["haConnectionInfo"])
+
+
+def log_ends(port: int, ip: str = LOOPBACK) -> tuple[int, int]:
+    """It waits, because a broker refuses while it changes its role."""
+
+    def answered() -> bytes:
+        code, _, body = call(port, RUNTIME_INFO, ip=ip)
+        return b"" if code else body
+
+    table = json.loads(wait_until(answered, f"the broker at {ip}:{port} answers"))["table"]
+    return int(table["commitLogMinOffset"]), int(table["commitLogMaxOffset"])

@@ -33,7 +33,7 @@ class Ack:
     ended: float
 
 
-class Load:
+class Clients:
     """`wrong` collects descriptions of violations. Operations may be slow, but they must finish."""
 
     def __init__(self, client: trmq.Client, rng: random.Random) -> None:

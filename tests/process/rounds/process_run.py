@@ -8,11 +8,10 @@ the checker.
 from __future__ import annotations
 
 import random
-import shutil
 import signal
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -25,22 +24,25 @@ import trmq
 from interop.jvm import Driver
 from interop.stores import Log, check_equal, offset_of
 from process.rig.cluster import Cluster
+from process.rig.links import BEHIND, Link
 from process.rig.nodes import Broker
 from process.rig.probes import commit_log_end, slaves_at
+from process.rig.rounds import Load, Rounds, Strike
+from process.rig.stage import Stage
 from process.rounds.draw import PROXIED, Plan, mount, nodes_of, unmount
-from process.rounds.load import GROUP, QUEUES, TOPIC, Ack, Load
-from process.rounds.proxy import BEHIND, Link
+from process.rounds.load import GROUP, QUEUES, TOPIC, Ack, Clients
 from support.waiting import wait_until_async
 from trmq.message import MessageQueue
-from trmq_lab.bad_input import samples
 from trmq_lab.scenario import PAIRS
-from trmq_specs.checker import check
-from trmq_specs.history import BrokerStarted, Event, History, NodePaused, NodeResumed, NodeStopped, TopicDrained
+from trmq_specs.checker import CLAUSES
+from trmq_specs.history import Event, TopicDrained
 
 PATIENCE = 25.0
 """Seconds until something that must happen counts as a hang."""
 STEP_S = 0.05
 DISK = 48 << 20
+IN_THE_RIG = {"disk": "wipe", "cut": "hold"}
+"""The faults that have another name there than in the atlas."""
 QUICK: dict[str, Any] = {
     "mappedFileSizeCommitLog": 1 << 20,
     "mappedFileSizeConsumeQueue": 20_000,
@@ -89,11 +91,10 @@ class RunResult:
     seconds: float = 0.0
 
 
-class ProcessRun:
-    """Plays one plan.
+class ProcessRun(Load):
+    """Plays one plan. The clients run in Trio, and the rounds in a thread."""
 
-    Each fault is one method that injects it, checks the logs and restarts the same processes.
-    """
+    rules = tuple(CLAUSES)
 
     def __init__(self, plan: Plan, folder: Path, *, java: bool = False) -> None:
         """`java`: the official client sends as well, to a topic of its own."""
@@ -105,13 +106,10 @@ class ProcessRun:
         self.synchronous = plan.mode == "sync-pair"
         self.proxied = any(fault in PROXIED for fault, _ in plan.faults)
         self.nodes: dict[str, Broker] = {}
-        self.links: dict[str, dict[str, Link]] = {}
-        self.ballast: dict[str, Path] = {}
         self.alone: list[tuple[float, float]] = []
         """Intervals without a live slave. A synchronous pair must not give SEND_OK to a message sent and answered inside one."""
         self.java_acks: list[Ack] = []
         self.mounted = ExitStack()
-        self._served: list[Event] = []
 
     # --- start and stop
 
@@ -155,23 +153,23 @@ class ProcessRun:
                 if not mount(disk, DISK):
                     raise Violation("no file system can be mounted: draw the plan without disk-full")
                 self.mounted.callback(unmount, disk)
-                self.ballast[name] = disk / "ballast"
                 more = {"store": disk / "store", "diskSpaceWarningLevelRatio": self.rng.choice((90, 100))}
             self.nodes[name] = self.group.add(name, brokerName=f"broker-{name[0]}", brokerRole=role, brokerId=int(name[1]), **more)
         self.group.choose_ports()
-        for name, broker in self.nodes.items():
+        self.stage = Stage(self.group, rng=self.rng, now=trio.lowlevel.current_clock().current_time)
+        self.rounds = Rounds(self.stage, self)
+        for broker in self.nodes.values():
             if self.proxied:
-                self.links[name] = {"client": Link(broker.port, self.rng), "ha": Link(broker.port + 1, self.rng)}
-                for link in self.links[name].values():
+                self.stage.links[broker] = {"client": Link(broker.port, self.rng), "ha": Link(broker.port + 1, self.rng)}
+                for link in self.stage.links[broker].values():
                     await nursery.start(link.run)
         await in_thread(self.group.start_name_servers)
-        for name in self.nodes:
-            await self._start(name)
+        for broker in self.nodes.values():
+            await in_thread(partial(self.stage.start, broker))
 
     async def _rounds(self) -> None:
         async with trmq.connect(self.group.name_server) as client:
-            self.load = load = Load(client, self.rng)
-            load.events[:0] = self._served
+            self.load = load = Clients(client, self.rng)
             await client.admin.create_topic(TOPIC, queues=QUEUES)
             if self.java:
                 await in_thread(self._begin_java)
@@ -183,8 +181,8 @@ class ProcessRun:
                 nursery.start_soon(load.consume, consumer)
                 senders = await nursery.start(self._senders, producer)
                 try:
-                    for fault, node in self.plan.faults:
-                        await self._round(fault, node)
+                    plan = [(IN_THE_RIG.get(fault, fault), self.nodes[node]) for fault, node in self.plan.faults]
+                    await trio.to_thread.run_sync(self.rounds.play, plan)
                     senders.cancel()
                     if self.official is not None:
                         self._heard_by_java((await in_thread(partial(self.official, do="load_stop")))["answers"])
@@ -218,18 +216,33 @@ class ProcessRun:
             if a["status"] == "SEND_OK"
         ]
 
-    async def _round(self, fault: str, node: str) -> None:
-        one = Round(fault, node)
+    # --- a round
+
+    def before(self, strike: Strike) -> None:
+        trio.from_thread.run(self._before, Round(*self.plan.faults[strike.number - 1]))
+
+    def during(self, strike: Strike, state: str) -> None:
+        trio.from_thread.run({"down": self._stopped, "paused": self._paused, "full": self._full}[state], strike.victim.name)
+
+    def after(self, strike: Strike) -> None:
+        trio.from_thread.run(self._after, self.result.rounds[-1])
+
+    def events(self) -> Iterable[Event]:
+        return self.load.events
+
+    async def _before(self, one: Round) -> None:
         self.result.rounds.append(one)
-        load, begin, before = self.load, trio.current_time(), len(self.load.acks)
-        await self._acked_again(f"before {fault} {node}")
+        self._round_began, self._acks_before = trio.current_time(), len(self.load.acks)
+        await self._acked_again(f"before {one.fault} {one.node}")
         await let_run(self.rng.uniform(0.1, 0.4))
-        strike: Callable[[str], Awaitable[None]] = getattr(self, f"_{fault.replace('-', '_')}")
         with trio.move_on_after(1):
-            while not load.in_flight:
+            while not self.load.in_flight:
                 await trio.lowlevel.checkpoint()
-        one.hit = load.in_flight > 0
-        await strike(node)
+        one.hit = self.load.in_flight > 0
+
+    async def _after(self, one: Round) -> None:
+        load, fault, node = self.load, one.fault, one.node
+        begin, before = self._round_began, self._acks_before
         if self.paired:
             await self._until(lambda: slaves_at(self.nodes["a0"].port), f"the slave is connected after {fault} {node}")
         await self._acked_again(f"after {fault} {node}")
@@ -266,33 +279,11 @@ class ProcessRun:
     def _acks_of(self, name: str) -> list[Ack]:
         return [ack for ack in (*self.load.acks, *self.java_acks) if ack.broker == f"broker-{name[0]}"]
 
-    def _note(self, event: Event) -> None:
-        self.load.events.append(event)
+    # --- during a fault
 
-    # --- faults
-
-    async def _start(self, name: str) -> None:
-        broker = self.nodes[name]
-        await in_thread(broker.start_and_wait)
-        need = 2 if self.synchronous else 1
-        event = BrokerStarted(
-            name,
-            f"broker-{name[0]}",
-            int(name[1]),
-            str(broker.settings["brokerRole"]),
-            self.plan.flush == "sync",
-            need,
-            at=trio.current_time(),
-        )
-        if hasattr(self, "load"):
-            self._note(event)
-        else:
-            self._served.append(event)
-
-    async def _stopped(self, name: str, how: str) -> None:
-        """Check the log of a dead node and, in a synchronous pair, that of its slave. Then restart the node."""
+    async def _stopped(self, name: str) -> None:
+        """Check the log of a dead node and, in a synchronous pair, that of its slave."""
         begin = trio.current_time()
-        self._note(NodeStopped(name, how, begin))
         if self.official is not None:
             self._heard_by_java(await in_thread(partial(self.official, do="answers")))
         acks = self._acks_of(name)
@@ -304,36 +295,15 @@ class ProcessRun:
             await self._holds(name, acks)
             if self.synchronous:
                 await self._holds("a1", acks)
-        await self._start(name)
 
-    async def _kill(self, name: str) -> None:
-        await in_thread(self.nodes[name].kill)
-        await self._stopped(name, "kill")
-
-    async def _close(self, name: str) -> None:
-        code = await in_thread(self.nodes[name].stop)
-        if code != 0:
-            raise Violation(f"{name} ended with exit code {code} after SIGTERM: {self.nodes[name].output()[-1000:]}")
-        await self._stopped(name, "close")
-
-    async def _disk(self, name: str) -> None:
-        await in_thread(self.nodes[name].kill)
-        await in_thread(partial(shutil.rmtree, self.nodes[name].store))
-        await self._stopped(name, "disk")
-
-    async def _pause(self, name: str) -> None:
-        self._note(NodePaused(name, trio.current_time()))
-        await in_thread(self.nodes[name].pause)
+    async def _paused(self, name: str) -> None:
         begin = trio.current_time()
         await let_run(self.rng.choice((0.3, 0.8, 1.5, 1.5, 3.5)))
         if name[1] == "1" and self.synchronous:
             self.alone.append((begin, trio.current_time()))
-        self.nodes[name].resume()
-        self._note(NodeResumed(name, trio.current_time()))
 
-    async def _disk_full(self, name: str) -> None:
-        load, ballast = self.load, self.ballast[name]
-        await in_thread(partial(fill, ballast))
+    async def _full(self, name: str) -> None:
+        load = self.load
         before = load.statuses.total() - load.statuses["OK"]
         load.large = True
         try:
@@ -342,56 +312,6 @@ class ProcessRun:
             await trio.sleep(self.rng.uniform(0.1, 0.6))
         finally:
             load.large = False
-            ballast.unlink()
-        if not self.nodes[name].running:
-            raise Violation(f"{name} ended on a full disk: {self.nodes[name].output()[-1000:]}")
-
-    def _link_of(self, name: str) -> Link:
-        links = self.links["a0" if self.paired else name]
-        return links["ha" if self.paired and self.rng.random() < 0.6 else "client"]
-
-    async def _cut(self, name: str) -> None:
-        link = self._link_of(name)
-        if self.rng.random() < 0.7:
-            async with link.held():
-                await trio.sleep(self.rng.choice((0.3, 1.0, 2.5)))
-        else:
-            await link.go_deaf()
-            await trio.sleep(self.rng.choice((0.3, 1.0, 2.5)))
-            link.reset()
-
-    async def _link(self, name: str) -> None:
-        link = self._link_of(name)
-        match self.rng.choice(("reset", "die", "trickle")):
-            case "reset":
-                for _ in range(3):
-                    link.reset()
-                    await trio.sleep(0.1)
-            case "die":
-                link.die_after(self.rng.choice((0, 1, 7, 8, 100, 5_000)))
-                await trio.sleep(0.3)
-                link.die_after(0)  # also end the idle connections
-            case _:
-                link.trickle = True
-                await trio.sleep(0.8)
-                link.trickle = False
-
-    async def _rogue_peer(self, name: str) -> None:
-        broker = self.nodes[name]
-        for port in (broker.port, broker.port + 1) if name[1] == "0" else (broker.port,):
-            for what, entry, data in samples(self.rng, "clients" if port == broker.port else "slaves"):
-                ended = False
-                with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(PATIENCE if entry.due == "end" else 0.05):
-                    async with await trio.open_tcp_stream(BEHIND if self.proxied else "127.0.0.1", port) as stream:
-                        with suppress(trio.BrokenResourceError):
-                            await stream.send_all(data)
-                            while await stream.receive_some(65536):
-                                pass
-                        ended = True
-                if entry.due == "end" and not ended and broker.running:
-                    raise Violation(f"{name} keeps a connection on which {what} came")
-        if not broker.running:
-            raise Violation(f"{name} ended because of a rogue peer: {broker.output()[-1000:]}")
 
     # --- the end
 
@@ -409,7 +329,7 @@ class ProcessRun:
     def _account(self) -> None:
         load, result = self.load, self.result
         result.statuses, result.acks, result.given = dict(sorted(load.statuses.items())), len(load.acks), len(load.given)
-        result.longest_send_s, result.events = load.longest_send, len(load.events)
+        result.longest_send_s, result.events = load.longest_send, len(load.events) + len(self.stage.events)
         result.wrong += load.wrong
         if self.synchronous:
             for ack in load.acks:
@@ -417,7 +337,7 @@ class ProcessRun:
                     result.wrong.append(f"{ack} was answered SEND_OK while no slave was alive")
 
     async def _end(self) -> None:
-        report = check(History(tuple(self.load.events), sync_flush=self.plan.flush == "sync", origin=str(self.plan)))
+        report = self.rounds.judge(self)
         self.result.wrong += [f"{violation.clause}: {violation.witness}" for violation in report.violations]
         self.result.witnesses = dict(sorted(report.witnesses.items()))
         for name in sorted(self.nodes, reverse=True):
@@ -441,12 +361,3 @@ async def let_run(seconds: float) -> None:
 
 async def in_thread(work: Callable[[], Any]) -> Any:
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
-
-
-def fill(ballast: Path) -> None:
-    """Write until there is no space left."""
-    with open(ballast, "wb", buffering=0) as file:
-        for size in (1 << 20, 1 << 14, 1 << 10):
-            with suppress(OSError):
-                while file.write(bytes(size)) == size:
-                    pass

@@ -1,0 +1,251 @@
+"""The faults of real processes. Each strikes, calls `meanwhile` with the victim's state while it lasts, and heals.
+
+`hold`, `link` and `rogue-peer` time themselves. They must be played in a worker thread of Trio, which runs the links.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+
+import trio
+
+import trmq.sync
+from process.rig.links import BEHIND, Link
+from process.rig.nodes import Broker
+from process.rig.probes import log_ends
+from process.rig.stage import Stage
+from support.waiting import wait_until
+from trmq_lab.bad_input import samples
+
+Meanwhile = Callable[[str], None]
+NEARLY_FULL = 0.88
+HANG_UP_S = 25
+
+
+def kill(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGKILL."""
+    stage.kill(victim)
+    meanwhile("down")
+    stage.start(victim)
+
+
+def wipe(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGKILL, and it returns with an empty disk."""
+    stage.kill(victim, wipe=True)
+    meanwhile("down")
+    stage.start(victim)
+
+
+def stop(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGTERM, and SIGKILL if that takes too long."""
+    stage.stop(victim)
+    meanwhile("down")
+    stage.start(victim)
+
+
+def close(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGTERM, and it must end in order."""
+    stage.close(victim)
+    meanwhile("down")
+    stage.start(victim)
+
+
+def pause(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGSTOP."""
+    with stage.paused(victim):
+        meanwhile("paused")
+
+
+def kill_then_master(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The victim is the slave of a pair. Its master dies with a tail of which no message was acknowledged."""
+    (master,) = stage.cluster.peers_of(victim)
+    stage.kill(victim)
+    meanwhile("down")
+    stage.kill(master)
+    meanwhile("down")
+    stage.start(victim, master)
+
+
+def pause_then_master(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The victim is the slave of a pair. Its master dies during the pause."""
+    (master,) = stage.cluster.peers_of(victim)
+    with stage.paused(victim):
+        meanwhile("paused")
+        stage.kill(master)
+    meanwhile("down")
+    stage.start(master)
+
+
+def kill_all(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGKILL for two or more brokers."""
+    brokers = stage.cluster.brokers
+    victims = stage.rng.sample(brokers, stage.rng.randint(2, len(brokers)))
+    for broker in victims:
+        stage.kill(broker)
+    stage.start(*victims)
+
+
+def servers(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGKILL for the name servers, the controllers and the victim."""
+    for server in *stage.cluster.name_servers, *stage.cluster.controllers:
+        server.kill()
+    stage.kill(victim)
+    stage.cluster.start_name_servers()
+    stage.start(victim)
+
+
+def rolling(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Each broker gets SIGTERM and starts again."""
+    for broker in stage.rng.sample(stage.cluster.brokers, len(stage.cluster.brokers)):
+        stage.close(broker)
+        stage.start(broker)
+        stage.master()
+
+
+def transfer(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """`trmq ha transfer` away from the victim."""
+    with trmq.sync.connect(stage.cluster.name_server) as mq:
+        mq.admin.elections.transfer(victim.address, next(one.address for one in mq.admin.cluster() if one.broker_id))
+    meanwhile("replaced")
+
+
+def cut(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """It loses everybody."""
+    with stage.cut_off(victim):
+        meanwhile("cut")
+
+
+def cut_peers(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Clients and name servers still reach it."""
+    with stage.cut_off(victim, stage.cluster.controllers):
+        meanwhile("cut")
+
+
+def cut_servers(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Only clients still reach it."""
+    with stage.cut_off(victim, [*stage.cluster.controllers, *stage.cluster.name_servers]):
+        meanwhile("cut")
+
+
+def nearly_full(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Another program fills its disk until it deletes files by force."""
+    with stage.filled(victim, NEARLY_FULL):
+        meanwhile("full")
+
+
+def disk_full(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Another program takes the last byte of its disk."""
+    with stage.filled(victim, 1.0):
+        meanwhile("full")
+
+
+def retention(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """While a slave is down, its peers delete what it needs next. The load must write some files while it is "behind"."""
+    peers = stage.cluster.peers_of(victim)
+    beyond = log_ends(victim.port, victim.ip)[1] + victim.setting("mappedFileSizeCommitLog")
+    stage.kill(victim)
+    meanwhile("behind")
+    with ExitStack() as disks:
+        for peer in peers:
+            disks.enter_context(stage.filled(peer, NEARLY_FULL))
+        wait_until(lambda: all(log_ends(peer.port, peer.ip)[0] > beyond for peer in peers), "retention passes the slave", 180)
+    meanwhile("passed")
+    stage.start(victim)
+
+
+def clock(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The wrong clock moves to the victim, and then the master is killed."""
+    stage.move_wrong_clock(victim)
+    meanwhile("wrong clock")
+    kill(stage, stage.master(), meanwhile)
+
+
+def hold(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Connections are held, or open on one side only."""
+    with stage.suffering(victim, "cut"):
+        trio.from_thread.run(_hold, _link_of(stage, victim))
+
+
+def link(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Connections are reset, die in the middle of a frame, or trickle."""
+    with stage.suffering(victim, "link"):
+        trio.from_thread.run(_disturb, _link_of(stage, victim))
+
+
+def rogue_peer(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Malformed frames at the port for clients and the one for slaves. They excuse nothing, so they are not recorded."""
+    trio.from_thread.run(_send_bad_frames, stage, victim)
+    assert victim.running, f"{victim.name} ended because of a rogue peer: {victim.output()[-1000:]}"
+
+
+FAULTS: dict[str, Callable[[Stage, Broker, Meanwhile], None]] = {
+    "kill": kill,
+    "wipe": wipe,
+    "stop": stop,
+    "close": close,
+    "pause": pause,
+    "kill-then-master": kill_then_master,
+    "pause-then-master": pause_then_master,
+    "kill-all": kill_all,
+    "servers": servers,
+    "rolling": rolling,
+    "transfer": transfer,
+    "cut": cut,
+    "cut-peers": cut_peers,
+    "cut-servers": cut_servers,
+    "nearly-full": nearly_full,
+    "disk-full": disk_full,
+    "retention": retention,
+    "clock": clock,
+    "hold": hold,
+    "link": link,
+    "rogue-peer": rogue_peer,
+}
+
+
+def _link_of(stage: Stage, victim: Broker) -> Link:
+    """A port of its master."""
+    master, *slaves = stage.cluster.members(victim.setting("brokerName"))
+    return stage.links[master]["ha" if slaves and stage.rng.random() < 0.6 else "client"]
+
+
+async def _hold(link: Link) -> None:
+    if link.rng.random() < 0.7:
+        async with link.held():
+            await trio.sleep(link.rng.choice((0.3, 1.0, 2.5)))
+    else:
+        await link.go_deaf()
+        await trio.sleep(link.rng.choice((0.3, 1.0, 2.5)))
+        link.reset()
+
+
+async def _disturb(link: Link) -> None:
+    match link.rng.choice(("reset", "die", "trickle")):
+        case "reset":
+            for _ in range(3):
+                link.reset()
+                await trio.sleep(0.1)
+        case "die":
+            link.die_after(link.rng.choice((0, 1, 7, 8, 100, 5_000)))
+            await trio.sleep(0.3)
+            link.die_after(0)  # also end the idle connections
+        case _:
+            link.trickle = True
+            await trio.sleep(0.8)
+            link.trickle = False
+
+
+async def _send_bad_frames(stage: Stage, broker: Broker) -> None:
+    for port in (broker.port, broker.port + 1) if broker.setting("brokerId") == 0 else (broker.port,):
+        for what, entry, data in samples(stage.rng, "clients" if port == broker.port else "slaves"):
+            ended = False
+            with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(HANG_UP_S if entry.due == "end" else 0.05):
+                async with await trio.open_tcp_stream(BEHIND if stage.links else "127.0.0.1", port) as stream:
+                    with suppress(trio.BrokenResourceError):
+                        await stream.send_all(data)
+                        while await stream.receive_some(65536):
+                            pass
+                    ended = True
+            if entry.due == "end" and not ended and broker.running:
+                raise AssertionError(f"{broker.name} keeps a connection on which {what} came")
