@@ -69,7 +69,12 @@ class Application:
         with open(home / "lines", "wb") as lines:
             environment = os.environ | {"HOME": str(home), "ROCKETMQ_GO_LOG_LEVEL": "error"}
             self._process = subprocess.Popen(
-                [*prefix, *command, name_server, name], stdin=subprocess.PIPE, stdout=lines, stderr=lines, env=environment
+                [*prefix, *command, name_server, name],
+                stdin=subprocess.PIPE,
+                stdout=lines,
+                stderr=lines,
+                env=environment,
+                start_new_session=True,
             )
         self._lines, self._rest = open(home / "lines", errors="replace"), ""  # noqa: SIM115
 

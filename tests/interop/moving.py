@@ -21,7 +21,7 @@ from process.rig.nodes import Broker, NameServer, start_together
 from process.rig.probes import call
 from process.server import CLEAN_ENV, SEND, send_fields, trmq
 from support.manual_pages import section
-from support.waiting import now_ms, wait_until
+from support.waiting import COMMAND_PAUSE_S, now_ms, wait_until
 from trmq.wire.codes import RequestCode
 
 from . import jvm
@@ -179,13 +179,13 @@ def move_in(site: Site, old: list[Broker], shop: Shop, *, keeps_order: bool = Fa
 
     site.run(*[old[0].conf if word == "broker.conf" else word for word in manual[1][0]])
     new = site.start_voters("trmq-a", "trmq") if len(old) == 3 else site.start_pair("trmq-a", "trmq")
-    wait_until(lambda: site.succeeds(*manual[2][0]), "the new group is whole")
+    wait_until(lambda: site.succeeds(*manual[2][0]), "the new group is whole", pause=COMMAND_PAUSE_S)
     lines.append(site.run(*with_order(manual[3][0], "later")))
     lines.append(site.run(*with_order(manual[4][0], "pause"), "--move-timers-after", 10))
     for broker in old:
         broker.kill()
     for number in range(len(site.name_servers)):
         site.exchange_name_server(number)
-        wait_until(lambda: site.succeeds(*manual[6][1]), "both name servers know the new group")
+        wait_until(lambda: site.succeeds(*manual[6][1]), "both name servers know the new group", pause=COMMAND_PAUSE_S)
     print(*lines, sep="")
     site.check_the_end(shop, new)

@@ -43,6 +43,7 @@ class Mqadmin:
             stderr=subprocess.DEVNULL,
             text=True,
             cwd=folder,
+            start_new_session=True,
             env=dict(os.environ, ROCKETMQ_HOME=str(folder), NAMESRV_ADDR=name_server or cluster.name_server, LC_ALL="C.UTF-8"),
         )
         self.answers: queue.Queue[str | None] = queue.Queue()

@@ -16,7 +16,7 @@ import trmq
 from process.rig.ports import free_ports
 from process.server import Command
 from support.manual_pages import DOCS
-from support.waiting import wait_until
+from support.waiting import COMMAND_PAUSE_S, wait_until
 
 from .server import SMALL_STORE_ENV
 from .server import trmq as command
@@ -84,7 +84,7 @@ class Site:
             print(done.out + done.err if done.code else "", end="")
             return None if done.code else done
 
-        return wait_until(succeeds, f"step {step} succeeds", WAIT_S)
+        return wait_until(succeeds, f"step {step} succeeds", WAIT_S, pause=COMMAND_PAUSE_S)
 
     def master(self):
         """Waits until the group is whole."""

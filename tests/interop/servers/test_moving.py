@@ -9,7 +9,7 @@ import pytest
 
 from interop.moving import PLAIN, move_in, site, steps
 from interop.unnoticed import proxy_of
-from support.waiting import now_ms, wait_until
+from support.waiting import COMMAND_PAUSE_S, now_ms, wait_until
 from trmq_specs.clause import checks
 
 
@@ -67,9 +67,11 @@ def test_a_group_replaces_another_although_masters_die_and_commands_are_interrup
         old = cluster.start_voters("a", "trmq")
         with proxy_of(cluster) as (_, proxy), cluster.application("java-5", timers=True, proxy=proxy) as shop:
             new = cluster.start_voters("b", "trmq")
-            wait_until(lambda: cluster.succeeds(*adding[2][0]), "the new group is whole")
+            wait_until(lambda: cluster.succeeds(*adding[2][0]), "the new group is whole", pause=COMMAND_PAUSE_S)
             running = cluster.begin(*add)
-            wait_until(lambda: '"b"' in cluster.run("topic", "show", PLAIN, "-o", "json"), "the new group has the topic")
+            wait_until(
+                lambda: '"b"' in cluster.run("topic", "show", PLAIN, "-o", "json"), "the new group has the topic", pause=COMMAND_PAUSE_S
+            )
             kill_master(cluster, "b")
             interrupt(running, signal.SIGINT)
             print(cluster.run(*add))
@@ -81,7 +83,7 @@ def test_a_group_replaces_another_although_masters_die_and_commands_are_interrup
             print(cluster.run(*drain))
             for broker in old:
                 broker.kill()
-            wait_until(lambda: cluster.succeeds(*draining[3][0]), "the drained group is retired")
+            wait_until(lambda: cluster.succeeds(*draining[3][0]), "the drained group is retired", pause=COMMAND_PAUSE_S)
 
             cluster.check_the_end(shop, new)
             # Java gives a send with a queue selector only one try.

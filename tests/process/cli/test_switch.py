@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from process.server import Command, Finished, trmq
-from support.waiting import wait_until
+from support.waiting import COMMAND_PAUSE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -75,7 +75,7 @@ class Group:
         return json.loads(self.cli("ha", "status", "-o", "json").out)[0]
 
     def healthy(self) -> None:
-        wait_until(lambda: self.cli("ha", "status", "--check").code == 0, "the slave follows")
+        wait_until(lambda: self.cli("ha", "status", "--check").code == 0, "the slave follows", pause=COMMAND_PAUSE_S)
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ def test_a_switch_by_hand_and_what_becomes_of_the_surplus(group: Group) -> None:
     group.healthy()
     assert group.cli("topic", "create", "orders", "--queues", 1).code == 0
     group.produce("1", "2")
-    wait_until(lambda: len(set(group.ends.values())) == 1, "the slave has it all")
+    wait_until(lambda: len(set(group.ends.values())) == 1, "the slave has it all", pause=COMMAND_PAUSE_S)
     group.end(new)
     group.produce("only here")
     group.end(old)
@@ -144,12 +144,16 @@ def test_a_slave_ahead_of_its_master_follows_again_after_a_resync(group: Group) 
     master = group.start("m", *MASTER)
     group.healthy()
     group.produce("what the master will lose")
-    wait_until(lambda: len(set(group.ends.values())) == 1, "the slave has it all")
+    wait_until(lambda: len(set(group.ends.values())) == 1, "the slave has it all", pause=COMMAND_PAUSE_S)
     ahead = group.ends[1]
     group.end(master)
 
     master = group.start("earlier", *MASTER)
-    problem = wait_until(lambda: next((each for each in group.status["problems"] if "resync" in each), ""), "the slave says what is wrong")
+    problem = wait_until(
+        lambda: next((each for each in group.status["problems"] if "resync" in each), ""),
+        "the slave says what is wrong",
+        pause=COMMAND_PAUSE_S,
+    )
     assert f"this slave's log ends at {ahead}" in problem
     assert "make this slave the master (brokerRole, brokerId=0) to keep it, or stop it and run `trmq store resync`" in problem
     assert group.cli("store", "resync", group.folder / "s", "--yes").code == 2, "it runs"

@@ -15,6 +15,7 @@ import sys
 import threading
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -24,7 +25,7 @@ from process.server import SMALL_STORE_ENV, trmq
 from support.crate import missing
 from support.programs import need
 from support.source_tree import ROOT
-from support.waiting import wait_until
+from support.waiting import COMMAND_PAUSE_S, wait_until
 from trmq.config import BrokerConfig
 
 DEPLOY = ROOT / "deploy"
@@ -117,7 +118,7 @@ def healthy_brokers(namesrv: str) -> list[dict]:
 def settled(servers: list[Running], namesrv: str) -> list[dict]:
     for server in servers:
         server.wait_until(server.ready, f"{server.node.name} is ready", PATIENCE_S)
-    return wait_until(lambda: healthy_brokers(namesrv), "the cluster is healthy", PATIENCE_S)
+    return wait_until(lambda: healthy_brokers(namesrv), "the cluster is healthy", PATIENCE_S, pause=COMMAND_PAUSE_S)
 
 
 def serve_names(port: socket.socket, ips: dict[str, str]) -> None:
@@ -133,7 +134,8 @@ def serve_names(port: socket.socket, ips: dict[str, str]) -> None:
 def send(entrances: tuple[str, ...], text: str) -> set[str]:
     for entrance in entrances:
         body = f"{text} {entrance}\n".encode()
-        wait_until(lambda: trmq("produce", "orders", "-n", entrance, stdin=body).code == 0, f"{body} is sent", PATIENCE_S)  # noqa: B023
+        produce = partial(trmq, "produce", "orders", "-n", entrance, stdin=body)
+        wait_until(lambda produce=produce: produce().code == 0, f"{body} is sent", PATIENCE_S, COMMAND_PAUSE_S)
     return {f"{text} {entrance}" for entrance in entrances}
 
 

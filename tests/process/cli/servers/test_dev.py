@@ -13,7 +13,7 @@ import pytest
 from process.cli.dev import Dev, alive
 from process.rig.ports import base_port
 from process.server import trmq
-from support.waiting import wait_until
+from support.waiting import COMMAND_PAUSE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -108,14 +108,14 @@ def test_a_pair_survives_the_death_of_either(dev: Callable[..., Dev]) -> None:
     def healthy() -> bool:
         return trmq("ha", "status", "-b", "a", "--check", env=env).code == 0
 
-    wait_until(healthy, "the slave follows")
+    wait_until(healthy, "the slave follows", pause=COMMAND_PAUSE_S)
     assert trmq("topic", "create", "T", env=env).code == 0
     for number, victim in enumerate(("a-1", "a-0")):
         place = trmq("produce", "T", "-o", "jsonl", stdin=b"message %d" % number, env=env)
         assert "status" not in json.loads(place.out), "SEND_OK: it is on the slave too"
         os.kill(one.pids[victim], signal.SIGKILL)
         one.line(f"{victim} up again")
-        wait_until(healthy, f"the group is whole again after the death of {victim}")
+        wait_until(healthy, f"the group is whole again after the death of {victim}", pause=COMMAND_PAUSE_S)
     got = trmq("consume", "T", "--peek", env=env)
     assert sorted(got.out.splitlines()) == ["message 0", "message 1"]
     (group,) = json.loads(trmq("ha", "status", "-o", "json", env=env).out)

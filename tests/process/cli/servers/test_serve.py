@@ -14,7 +14,7 @@ from process.cli.apache_files import APACHE_BROKER
 from process.rig.ports import free_port
 from process.rig.probes import call
 from process.server import CLEAN_ENV, Command, Server, trmq
-from support.waiting import wait_until
+from support.waiting import COMMAND_PAUSE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -148,7 +148,7 @@ def test_a_slave_and_its_master_by_flags(tmp_path: Path, run: Callable[..., Comm
         "serve", "--role", "slave", "--broker-name", "a", "--broker-id", 1, "-n", name_server, "--store", tmp_path / "s", "--listen-port", 0
     )
     assert f"store {tmp_path}/s, role SLAVE, id 1, " in slave.line()
-    assert wait_until(lambda: trmq("ha", "status", "--check", "-n", name_server).code == 0, "the slave follows")
+    assert wait_until(lambda: trmq("ha", "status", "--check", "-n", name_server).code == 0, "the slave follows", pause=COMMAND_PAUSE_S)
     double = trmq(
         "serve", "--role", "slave", "--broker-name", "a", "--broker-id", 1, "-n", name_server, "--store", tmp_path / "d", "--listen-port", 0
     )
