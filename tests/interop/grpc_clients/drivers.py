@@ -36,7 +36,7 @@ import pytest
 
 from interop import jvm
 from interop.client_helpers import PATIENCE
-from interop.pair import wait_for
+from support.waiting import wait_until
 
 HERE = Path(__file__).parent
 LANGUAGES = ("java", "python", "node", "go")
@@ -116,7 +116,9 @@ class Driver:
 
     def warm_up(self, endpoint: str, topic: str, **fields: Any) -> None:
         """On a busy machine, the first request of a cold process can take more than the 3 s that the clients allow."""
-        wait_for(lambda: self.open("producer", endpoint, topic, **fields), f"the first {self.language} client starts")
+        wait_until(
+            lambda: self.open("producer", endpoint, topic, **fields), f"the first {self.language} client starts", despite=(jvm.DriverError,)
+        )
 
     def close(self) -> None:
         self.process.kill()
@@ -148,18 +150,15 @@ class Client:
         found: list[Message] = []
 
         def enough() -> bool:
-            try:
-                for message in self.receive(batch, seconds):
-                    found.append(message)
-                    if ack:
-                        self("ack", handle=message["handle"])
-            except jvm.DriverError as error:
-                raise AssertionError(error) from None  # `wait_for` would try again
+            for message in self.receive(batch, seconds):
+                found.append(message)
+                if ack:
+                    self("ack", handle=message["handle"])
             return len(found) >= count
 
-        wait_for(enough, f"{count} messages of {self.topic}")
+        wait_until(enough, f"{count} messages of {self.topic}")
         return found
 
     def hear(self, count: int) -> list[Message]:
-        wait_for(lambda: len(self.heard) >= count, f"{count} calls of the listener of {self.topic}")
+        wait_until(lambda: len(self.heard) >= count, f"{count} calls of the listener of {self.topic}")
         return list(self.heard)
