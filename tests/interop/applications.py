@@ -40,11 +40,11 @@ class Send(NamedTuple):
         return int(self.detail[8:16], 16)
 
 
-def program(client: str, main: str = "Application") -> list[str]:
+def program(client: str, subject: str = "Application", home: Path = Path()) -> list[str]:
     """Builds it, so call this first with the machine's network."""
     if client == "go":
         return [str(jvm.go_program("application"))]
-    return ["java", "-Xmx256m", *jvm.QUICK, "-cp", jvm.application_class_path(older=client == "java-4"), main]
+    return jvm.driver(subject, home, "-Xmx256m", older=client == "java-4")
 
 
 def create_topics(name: str, port: int, ip: str) -> None:
@@ -56,7 +56,7 @@ def create_topics(name: str, port: int, ip: str) -> None:
 class Application:
     """`sends` are by way, in the order of their ends. `received` has the time of each key's first delivery, in that order."""
 
-    main = "Application"
+    subject = "Application"
 
     def __init__(self, client: str, name: str, name_server: str, home: Path, *, prefix: Sequence[str] = ()) -> None:
         self.name, self.ways = name, ("sync", "async") if client == "go" else ("sync", "async", "selector")
@@ -64,8 +64,7 @@ class Application:
         self.received: dict[str, int] = {}
         self.redelivered = 0
         home.mkdir(parents=True)
-        command = program(client, self.main)
-        command[1:1] = [f"-Duser.home={home}"] * (client != "go")
+        command = program(client, self.subject, home)
         with open(home / "lines", "wb") as lines:
             environment = os.environ | {"HOME": str(home), "ROCKETMQ_GO_LOG_LEVEL": "error"}
             self._process = subprocess.Popen(

@@ -31,6 +31,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.fixture(scope="session")
 def java_home(tmp_path_factory: pytest.TempPathFactory) -> Path:
     jvm.classes()
+    jvm.class_archive()
     return tmp_path_factory.mktemp("java")
 
 

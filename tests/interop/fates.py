@@ -132,7 +132,7 @@ def expired(mq: trmq.sync.Client, java: jvm.Driver, driver: drivers.Driver, endp
 def open_transaction(cluster: Cluster, mq: trmq.sync.Client, home: Path) -> None:
     """Java's remoting client leaves one open in the topic Paid."""
     prepared(mq, "Paid", "TRANSACTION")
-    program = "java", *jvm.QUICK, f"-Duser.home={home}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Transactions", cluster.name_server, "U"
+    program = *jvm.driver("Transactions", home), cluster.name_server, "U"
     assert "sent SEND_OK" in subprocess.run(program, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120).stdout
 
 

@@ -23,7 +23,7 @@ class Clients:
         self._events = (folder / "events").open("w", buffering=1)
         period_ms = min(20_000, 2 * poll_ms)  # 20 s is Java's default
         options = [f"-Drocketmq.client.rebalance.{name}Interval={period_ms}" for name in ("wait", "lock")]
-        command = ["java", "-Xmx768m", *jvm.QUICK, *options, f"-Duser.home={folder}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Healing"]
+        command = jvm.driver("Healing", folder, "-Xmx768m", *options)
         self._java = subprocess.Popen([*command, name_server, str(poll_ms)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         go, home = [jvm.go_program("retrying"), name_server], os.environ | {"HOME": str(folder), "ROCKETMQ_GO_LOG_LEVEL": "warn"}
         with (folder / "go-output").open("w") as log:

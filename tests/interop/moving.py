@@ -1,6 +1,6 @@
 """A cluster whose broker groups come and go under a Java application that never restarts, and the commands of docs/moving.md.
 
-The application (`application/Moving.java`) sends synchronously, asynchronously, with a queue selector, in transactions, with a delay level,
+The application (`java/Moving.java`) sends synchronously, asynchronously, with a queue selector, in transactions, with a delay level,
 and with timers of 4 s, 45 s and two days. Its push consumer fails some messages once, and makes three dead letters at the start.
 """
 
@@ -36,7 +36,7 @@ WITH_TIMERS = {"timerWheelEnable": "true", "timerFlushIntervalMs": 1_000}
 
 
 class Shop(Application):
-    main = "Moving"
+    subject = "Moving"
     warm_at = 0
     """A cold JVM may time out its first sends, before any command has run."""
 
@@ -161,7 +161,7 @@ def steps(heading: str) -> dict[int, list[list[str]]]:
 
 @contextmanager
 def site(folder: Path, kind: str) -> Iterator[Site]:
-    jvm.application_class_path(older=kind == "apache4")
+    jvm.classes(older=kind == "apache4")
     made = Site(folder, kind)
     try:
         made.start_name_servers()

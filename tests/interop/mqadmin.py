@@ -27,16 +27,14 @@ class Mqadmin:
         self.process = subprocess.Popen(
             [
                 *prefix,
-                "java",
-                "-Xmx512m",
-                *jvm.QUICK,
-                f"-Duser.home={folder}",
-                f"-Drocketmq.home.dir={folder}",
-                f"-Djava.io.tmpdir={folder}",
-                "-Djava.net.preferIPv4Stack=true",  # the length of a unique key depends on the machine's address
-                "-cp",
-                f"{jvm.classes()}:{jvm.jars()}/*",
-                "Mqadmin",
+                *jvm.driver(
+                    "Mqadmin",
+                    folder,
+                    "-Xmx512m",
+                    f"-Drocketmq.home.dir={folder}",
+                    f"-Djava.io.tmpdir={folder}",
+                    "-Djava.net.preferIPv4Stack=true",  # the length of a unique key depends on the machine's address
+                ),
             ],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

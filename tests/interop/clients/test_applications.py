@@ -36,13 +36,13 @@ async def to_a_missing_requester(mq: trmq.Client, consumer: trmq.Consumer) -> No
 
 
 def test_requests_and_replies_in_both_directions(cluster: Cluster, tmp_path: Path) -> None:
-    options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
+    program = jvm.driver("RequestReply", tmp_path)
 
     async def main() -> None:
         async with asyncio.timeout(PATIENCE), trmq.aio.connect(cluster.name_server) as mq:
             for topic in "ToJava", "ToPython":
                 await mq.admin.create_topic(topic, queues=1)
-            java = await asyncio.create_subprocess_exec("java", *options, "RequestReply", cluster.name_server, stdin=PIPE, stdout=PIPE)
+            java = await asyncio.create_subprocess_exec(*program, cluster.name_server, stdin=PIPE, stdout=PIPE)
             try:
                 async with mq.consumer("ToPython", group="python_replies", raise_errors=True) as consumer:
                     await through_java(mq, consumer, java)

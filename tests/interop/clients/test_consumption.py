@@ -53,8 +53,8 @@ def seen(filtering: Cluster, java_home: Path) -> dict[str, str]:
         producer.send("traced", "python", keys="k-python", timeout=PATIENCE)
         with mq.consumer("traced", group="python_taker", from_where="first") as consumer:
             consumer.receive(PATIENCE).ack()
-    options = [*jvm.QUICK, f"-Duser.home={java_home}", "-Drocketmq.client.rebalance.waitInterval=1000"]
-    command = ["java", *options, "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Consumption", filtering.name_server, *EXPECTED]
+    program = jvm.driver("Consumption", java_home, "-Drocketmq.client.rebalance.waitInterval=1000")
+    command = [*program, filtering.name_server, *EXPECTED]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=600, check=True)
     return dict(line[1:].split(" ", 1) for line in done.stdout.splitlines() if line.startswith("="))
 

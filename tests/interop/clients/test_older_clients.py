@@ -35,15 +35,7 @@ def go_client(home: Path) -> list[str]:
 
 
 def java_client(home: Path) -> list[str]:
-    return [
-        "java",
-        *jvm.QUICK,
-        f"-Duser.home={home}",
-        "-Drocketmq.client.rebalance.waitInterval=1000",
-        "-cp",
-        jvm.older_class_path(),
-        "OlderClient",
-    ]
+    return jvm.driver("OlderClient", home, "-Drocketmq.client.rebalance.waitInterval=1000", older=True)
 
 
 @pytest.fixture(scope="module", params=[java_client, go_client], ids=["java-4.9", "go"])

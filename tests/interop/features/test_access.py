@@ -71,8 +71,8 @@ def secured(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 def test_mqadmin_and_the_java_client(secured: Cluster, tmp_path: Path) -> None:
     (tmp_path / "quiet.xml").write_text('<configuration><root level="OFF"/></configuration>')
     logs = f"-Drmq.logback.configurationFile={tmp_path}/quiet.xml"
-    options = [*jvm.QUICK, logs, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
-    printed = jvm.run("java", *options, "Access", secured.name_server, f"127.0.0.1:{secured.port}")
+    program = jvm.driver("Access", tmp_path, logs)
+    printed = jvm.run(*program, secured.name_server, f"127.0.0.1:{secured.port}")
     lines = [" ".join(line.split()) for line in printed.splitlines() if not line.endswith(" success.")]
     assert lines == SEEN.format(**STRICTER[secured.kind]).splitlines()
 

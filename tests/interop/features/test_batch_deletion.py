@@ -19,7 +19,7 @@ def test_lists_are_deleted_whole_or_not_at_all(cluster: Cluster, java_home: Path
         for name in "abc":
             mq.admin.create_topic(f"topic_{name}", queues=1)
             mq.admin.create_group(f"group_{name}")
-    java = "java", *jvm.QUICK, f"-Duser.home={java_home}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "BatchDeletion"
+    java = jvm.driver("BatchDeletion", java_home)
     lists = "topics:topic_a,topic_b,topic_a,unknown", "topics:topic_c,TBW102", "groups:group_a,group_b", "groups:group_c, "
     output = jvm.run(*java, cluster.name_server, f"127.0.0.1:{cluster.port}", *lists)
     assert [line for line in output.splitlines() if line.startswith("=")] == ["=0", "=29", "=0", "=29"]

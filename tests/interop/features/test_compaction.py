@@ -31,8 +31,8 @@ def test_both_clients_read_the_newest_value_of_each_key(tmp_path: Path, java_hom
             mq.admin.create_topic("Other", queues=1)
             with pytest.raises(trmq.TrmqError, match="unchangeable attribute"):
                 mq.admin.create_topic("State", attributes={"cleanup.policy": "DELETE"})
-            options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
-            command = ["java", *options, "Compaction", cluster.name_server, "expired" if kind == "trmq" else "now"]
+            program = jvm.driver("Compaction", tmp_path)
+            command = [*program, cluster.name_server, "expired" if kind == "trmq" else "now"]
             done = subprocess.run(command, capture_output=True, text=True, timeout=180)
             assert [line for line in done.stdout.splitlines() if "=" in line] == [
                 "no key=13 Required message key is missing",

@@ -42,11 +42,9 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture(scope="module")
 def seen(cluster: Cluster, java_home: Path) -> Seen:
-    java = ["java", *jvm.QUICK, f"-Duser.home={java_home}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
+    java = jvm.driver("Lite", java_home)
     env = dict(os.environ, ROCKETMQ_HOME=str(java_home), NAMESRV_ADDR=cluster.name_server)
-    done = subprocess.run(
-        [*java, "Lite", cluster.name_server, f"127.0.0.1:{cluster.port}"], capture_output=True, text=True, timeout=240, env=env
-    )
+    done = subprocess.run([*java, cluster.name_server, f"127.0.0.1:{cluster.port}"], capture_output=True, text=True, timeout=240, env=env)
     assert done.returncode == 0, done.stderr[-3000:]
     return dict(json.loads(done.stdout.splitlines()[-1]))
 

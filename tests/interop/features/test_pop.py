@@ -48,7 +48,7 @@ def test_the_java_client_pops(served: tuple[str, str], tmp_path: Path) -> None:
         for topic in "Plain", "Ordered", "Filtered", "Pushed":
             mq.admin.create_topic(topic, queues=2)
         mq.admin.create_topic("Urgent", queues=3, attributes={"message.type": "PRIORITY"})
-    output = jvm.run("java", *jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Pop", name_server)
+    output = jvm.run(*jvm.driver("Pop", tmp_path), name_server)
     seen = dict(line[2:].split(": ", 1) for line in output.splitlines() if line.startswith("> "))
     assert seen == EXPECTED | {"stale ack": "OK" if kind == "apache" else "NO_EXIST"}
 

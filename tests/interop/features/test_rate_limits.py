@@ -31,12 +31,13 @@ class Got(NamedTuple):
 
 
 class Program:
-    """Limited.java or GrpcLimited.java, on the topic T."""
+    """The subject `Limited` of either Java driver, on the topic T."""
 
     def __init__(self, stack, protocol, cluster, endpoint, *groups):
-        remoting = f"{jvm.classes()}:{jvm.jars()}/*", "Limited", cluster.name_server
-        main = remoting if protocol == "remoting" else (jvm.grpc_class_path(), "GrpcLimited", endpoint)
-        line = ["java", "-Xmx512m", *jvm.QUICK, f"-Duser.home={cluster.folder}", "-cp", *main, "T", *groups]
+        if protocol == "remoting":
+            line = [*jvm.driver("Limited", cluster.folder, "-Xmx512m"), cluster.name_server, "T", *groups]
+        else:
+            line = [*jvm.grpc_driver("Limited", cluster.folder), endpoint, "T", *groups]
         self._process = stack.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         stack.callback(self._process.kill)
         self._got, self._said = list[Got](), Queue()

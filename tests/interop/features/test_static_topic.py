@@ -43,10 +43,10 @@ def test_clients_send_and_consume_across_a_remapping(tmp_path: Path, java_home: 
     expected = [(queue, offset, body) for queue in QUEUES for offset, body in MESSAGES.items()]
     with group:
         group.start(first, second)
-        options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
+        program = jvm.driver("StaticTopic", tmp_path)
         with closing(Mqadmin(group, tmp_path / "mqadmin")) as mqadmin, trmq.sync.connect(group.name_server) as mq:
             mqadmin("updateStaticTopic", "-b", "broker-a", "-t", "Static", "-qn", "2")
-            command = ["java", *options, "StaticTopic", group.name_server, str(len(expected))]
+            command = [*program, group.name_server, str(len(expected))]
             with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as java:
                 assert java.stdout is not None
                 seen = list(takewhile(lambda line: line != "waits=true", map(str.strip, java.stdout)))

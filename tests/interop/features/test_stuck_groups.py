@@ -40,8 +40,7 @@ REMOTING = ("healthy", "mixed:paid", "mixed:created", "crowd", "crowd", "failing
 GRPC = ("grpc-healthy", "grpc-mixed:paid", "grpc-mixed:created", "grpc-failing", "grpc-off", "grpc-hanging", "grpc-slow")
 
 
-def start(stack, folder, class_path, program, *arguments):
-    line = ["java", "-Xmx512m", *jvm.QUICK, f"-Duser.home={folder}", "-cp", class_path, program, *arguments]
+def start(stack, *line):
     process = stack.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
     stack.callback(process.kill)
     assert "ready\n" in process.stdout
@@ -49,7 +48,7 @@ def start(stack, folder, class_path, program, *arguments):
 
 
 def start_remoting(stack, cluster, *members):
-    return start(stack, cluster.folder, f"{jvm.classes()}:{jvm.jars()}/*", "Troubles", cluster.name_server, *members)
+    return start(stack, *jvm.driver("Troubles", cluster.folder, "-Xmx512m"), cluster.name_server, *members)
 
 
 def create(mq, groups):
@@ -84,7 +83,7 @@ def test_each_cause_is_named_by_the_command_and_in_a_browser(tmp_path):
         doomed = start_remoting(stack, cluster, "absent")
         lock_holder = start_remoting(stack, cluster, "locked")
         start_remoting(stack, cluster, *REMOTING)
-        start(stack, tmp_path, jvm.grpc_class_path(), "GrpcTroubles", endpoint, *GRPC)
+        start(stack, *jvm.grpc_driver("Troubles", tmp_path), endpoint, *GRPC)
         wait_until(lambda: all(map(mq.admin.members, [*CAUSES, *HEALTHY])), "all groups are online", PATIENCE_S)
         wait_until(lambda: all(map(mq.admin.progress, ["off", "grpc-off"])), "they have subscribed", PATIENCE_S)
         doomed.kill()

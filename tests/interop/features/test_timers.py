@@ -31,8 +31,8 @@ def test_the_java_client_sends_and_recalls(tmp_path: Path, java_home: Path, kind
     with Cluster(kind, tmp_path, **TIMERS).start() as cluster:
         with trmq.sync.connect(cluster.name_server) as mq:
             mq.admin.create_topic("Timers", queues=1)
-        options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
-        done = subprocess.run(["java", *options, "Timers", cluster.name_server], capture_output=True, text=True, timeout=180)
+        program = jvm.driver("Timers", tmp_path)
+        done = subprocess.run([*program, cluster.name_server], capture_output=True, text=True, timeout=180)
     assert sorted(line for line in done.stdout.splitlines() if "=" in line) == [
         "at=due tag true",
         "late recall=604",

@@ -24,7 +24,7 @@ def test_a_lagging_push_consumer_goes_on_after_a_purge_and_after_a_shorter_time(
             mq.admin.create_topic(topic, queues=1)
             for first in range(0, OLD, 500):
                 producer.send_batch(topic, [str(number) for number in range(first, first + 500)])
-        line = "java", *jvm.QUICK, f"-Duser.home={java_home}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*", "Lagging", server.name_server
+        line = *jvm.driver("Lagging", java_home), server.name_server
         output = tmp_path / "output"
         sink = stack.enter_context(output.open("w"))
         java = stack.enter_context(subprocess.Popen([*line, *TOPICS], stdin=subprocess.PIPE, stdout=sink))

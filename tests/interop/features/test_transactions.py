@@ -36,10 +36,10 @@ def counts(mq: trmq.sync.Client, topic: str = "Paid") -> dict[str, int]:
 
 @pytest.mark.parametrize("kind", ["trmq", APACHE])
 def test_java_and_python_commit_roll_back_and_answer_checks(kind: str, tmp_path: Path) -> None:
-    options = [*jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"]
+    program = jvm.driver("Transactions", tmp_path)
     bodies, output = ["C", "R", "UC", "UR", "UUC-long", "UC-immune", "UUUUC"], tmp_path / "java.txt"
     with started(kind, tmp_path / "cluster", transactionCheckMax=3, **PATIENT) as (mq, name_server), output.open("w") as file:
-        java = subprocess.Popen(["java", *options, "Transactions", name_server, *bodies], stdin=subprocess.PIPE, stdout=file)
+        java = subprocess.Popen([*program, name_server, *bodies], stdin=subprocess.PIPE, stdout=file)
         try:
             with mq.producer(group="python_shop", checker=lambda message: message.body == b"checked") as producer:
                 for body in "committed", "checked", "refused":

@@ -38,7 +38,7 @@ trmq consume orders -n {proxy_names} --group by_proxy --from first --count 5 >pr
 kill $proxy
 
 {pair}
-{java} Defaults {names} orders {count} >java.txt
+{java} {names} orders {count} >java.txt
 trmq ha status -n {names} -o json >status.json
 
 # Without the master, a consumer can get the messages only from the slave.
@@ -65,7 +65,7 @@ def commands_of_the_readme() -> dict[str, str]:
 def test_a_java_producer_and_consumer_with_default_settings_use_the_pair_of_the_readme(tmp_path: Path) -> None:
     if not network.available():
         missing(network.MISSING)
-    java = shlex.join(["java", *jvm.QUICK, f"-Duser.home={tmp_path}", "-cp", f"{jvm.classes()}:{jvm.jars()}/*"])
+    java = shlex.join(jvm.driver("Defaults", tmp_path))
     script = SCRIPT.format(**commands_of_the_readme(), java=java, count=COUNT)
     environment = SMALL_STORE_ENV | {"PATH": os.pathsep.join([sysconfig.get_path("scripts"), network.ENV["PATH"]])}
     done = subprocess.run([*PRIVATE, "bash", "-exc", script], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)

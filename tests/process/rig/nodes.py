@@ -69,7 +69,8 @@ def _command(kind: str, part: str, conf: Path, home: Path, java: list[str] | Non
         return [*TRMQ, "serve" if part == "broker" else part, "-c", str(conf)]
     options = [*(java or JVM_SMALL["broker" if part == "broker" else "namesrv"]), f"-Duser.home={home}"]
     if kind != "apache4":
-        return ["java", *options, "-cp", f"{jvm.jars()}/*", MAIN[part], "-c", str(conf)]
+        archive = [jvm.class_archive()] if set(jvm.QUICK) <= set(options) else []  # a benchmark measures Apache as it comes
+        return ["java", *options, *archive, "-cp", f"{jvm.jars()}/*", MAIN[part], "-c", str(conf)]
     (home / "conf").mkdir(parents=True, exist_ok=True)
     shutil.copy(jvm.HERE / "java4" / "logback.xml", home / "conf" / f"logback_{part}.xml")
     options += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.nio", "sun.nio.ch", "jdk.internal.ref")]
