@@ -11,6 +11,8 @@ import trio
 
 Errors = tuple[type[Exception], ...]
 PATIENCE_S = 60
+PROMPTLY_S = 20
+"""For the direct effect of an event. In a longer wait, a periodic task such as the registration would hide that it is missing."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.01, 0.1
 COMMAND_PAUSE_S = 1
 """For a condition that starts a program. Without a pause it would take a whole core from the servers that it waits for."""

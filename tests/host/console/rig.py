@@ -46,7 +46,7 @@ class Console:
         return answer
 
     def until(self, path, test):
-        return wait_until(lambda: test(self.ok(path)), f"{path} shows it", PATIENCE_S)
+        return wait_until(lambda: test(self.ok(path)), f"{path} shows it", PATIENCE_S, despite=())
 
     def brokers_up(self, count):
         self.until("overview", lambda seen: sum(one["alive"] for group in seen["brokers"] for one in group["members"]) == count)

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 import trmq.sync
-from interop.jvm import DriverError
 from process.rig.cluster import Cluster
 from process.rig.probes import slaves_at
 from support.waiting import wait_until
@@ -39,10 +38,6 @@ def test_a_simple_and_a_push_consumer_are_served_by_the_slave(tmp_path: Path) ->
             wait_until(lambda: slaves_at(master.port), "the slave follows again")
             producer.send("T", "after")
             later: list[str] = []
-            wait_until(
-                lambda: later.extend(one["body"] for one in simple.take(1)) or "after" in later,
-                "the simple consumer goes on",
-                despite=(OSError, DriverError),
-            )
+            wait_until(lambda: later.extend(one["body"] for one in simple.take(1)) or "after" in later, "the simple consumer goes on")
             wait_until(lambda: any(message["body"] == "after" for message in push.heard), "the push consumer goes on")
             print("repeats:", len(later) - 1, "simple,", len(push.heard) - len(BEFORE) - 1, "push")

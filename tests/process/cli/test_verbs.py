@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from process.server import CLEAN_ENV, Finished, Server, trmq
-from support.waiting import wait_until
+from support.waiting import PROMPTLY_S, wait_until
 from trmq.common.installation import VERSION
 from trmq.sync import connect
 
@@ -34,7 +34,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 def wait_for_route(server: Server, topic: object) -> None:
     """A send or a heartbeat creates its topic before the name server knows it."""
     with connect(server.name_server) as mq:
-        wait_until(lambda: topic in mq.admin.topics(), f"topic {topic} has a route")
+        wait_until(lambda: topic in mq.admin.topics(), f"topic {topic} has a route", PROMPTLY_S, despite=())
 
 
 def cli(server: Server, *words: object, stdin: bytes = b"") -> Finished:

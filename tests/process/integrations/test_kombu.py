@@ -24,7 +24,7 @@ import trmq.sync
 import trmq.testing
 from kombu_trmq import envelope, names, topic_of
 from process.integrations.inbox import JOBS, Inbox
-from support.waiting import wait_until
+from support.waiting import PROMPTLY_S, wait_until
 from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.names import check_group, check_topic
 
@@ -92,7 +92,7 @@ def test_a_rejected_message_comes_again_or_is_a_dead_letter(connection: Connecti
     assert (again.payload, again.delivery_info["redelivered"]) == ("again", True)
     again.ack()
     inbox.consumer.cancel()
-    wait_until(lambda: mq.admin.dead_letters(TOPIC), "the dead-letter topic has a route")
+    wait_until(lambda: mq.admin.dead_letters(TOPIC), "the dead-letter topic has a route", PROMPTLY_S, despite=())
     assert (mq.admin.dead_letters(TOPIC), JOBS(connection).queue_declare(passive=True).message_count) == (3, 0)
 
 
@@ -134,7 +134,12 @@ def test_a_cancelled_consumer_passes_new_messages_on(trmq_broker: trmq.testing.R
     with connect(trmq_broker) as stopping, connect(trmq_broker) as other:
         old, new = Inbox(stopping), Inbox(other, no_ack=True)
         feeds = [one.transport.session.consumers[JOBS.name] for one in (stopping, other)]
-        wait_until(lambda: all(sum(queue.topic == TOPIC for queue in feed._consumer.queues) == 1 for feed in feeds), "one queue each")
+        wait_until(
+            lambda: all(sum(queue.topic == TOPIC for queue in feed._consumer.queues) == 1 for feed in feeds),
+            "one queue each",
+            PROMPTLY_S,
+            despite=(),
+        )
         publish(other, "first", "first")
         running = old.next()
         old.consumer.cancel()

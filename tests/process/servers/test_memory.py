@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from process.server import PULL, Server, pull_fields, request
-from support.waiting import wait_until
+from support.waiting import PROMPTLY_S, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc to see what a process holds")
 
@@ -80,5 +80,10 @@ def test_peers_that_never_read(server: Server) -> None:
     finally:
         for deaf in peers:
             deaf.close()
-    wait_until(lambda: server.resident_bytes() - before < DEAF * DEAF_BYTES_MAX / 2, "the memory of the deaf peers is given back")
+    wait_until(
+        lambda: server.resident_bytes() - before < DEAF * DEAF_BYTES_MAX / 2,
+        "the memory of the deaf peers is given back",
+        PROMPTLY_S,
+        despite=(),
+    )
     server.check()

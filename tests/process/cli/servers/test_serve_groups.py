@@ -16,7 +16,7 @@ from process.groups import serving
 from process.rig.ports import free_port
 from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq
 from simulated.tls.certificates import Authority
-from support.waiting import wait_until
+from support.waiting import PROMPTLY_S, wait_until
 from trmq.cli.servers.running import grpc_line
 from trmq.cli.servers.serve_groups import group_count, plan_groups
 from trmq.cli.servers.server_options import parse_options
@@ -79,7 +79,7 @@ def test_a_dead_broker_comes_back_with_its_messages_and_the_topics_that_it_misse
         wait_until(lambda: "[b-g2] the broker has ended (killed by SIGKILL)" in groups.errors(), "the death is logged")
         send(groups.ports["b"], "meanwhile")
         groups.pid_of("b-g2", start=2)
-        wait_until(lambda: len(groups.queues("meanwhile")) == 2, "both groups have the topic")
+        wait_until(lambda: len(groups.queues("meanwhile")) == 2, "both groups have the topic", PROMPTLY_S, despite=())
         assert bodies(groups.name_server, "before") == ["kept"]
 
 
@@ -186,7 +186,7 @@ def test_the_groups_reach_their_name_server_with_a_certificate_that_does_not_nam
     keys = [f"tls.config.file={Authority(tmp_path / 'ca').properties('127.0.0.2')}", "tls.server.mode=enforcing", "tls.enable=true"]
     keys += ["brokerIP1=127.0.0.2", "bindAddress=127.0.0.1"]
     with serving(tmp_path, 2, "--groups", 2, *(f"--set={key}" for key in keys)) as groups:
-        wait_until(lambda: "[b-g2] registered at name server" in groups.errors(), "the second group is registered")
+        wait_until(lambda: "[b-g2] registered at name server" in groups.errors(), "the second group is registered", PROMPTLY_S, despite=())
 
 
 @pytest.mark.parametrize(
