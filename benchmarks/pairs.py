@@ -84,7 +84,13 @@ class Pair(Cluster):
 
         def acknowledged() -> bool:
             with Connection(self.port) as connection:
-                return wait_until(lambda: send(connection, "probe") == OK, what, seconds, 0.005, despite=())
+                return wait_until(lambda: all_run() and send(connection, "probe") == OK, what, seconds, 0.005, despite=())
+
+        def all_run() -> bool:
+            for node in self.nodes:
+                if node.process is not None and not node.running:
+                    raise RuntimeError(f"{node.name} of {self.kind} ended at start: {node.output()[-2000:]}")
+            return True
 
         self.master.wait_until(acknowledged, what, seconds, 0.002)
 

@@ -170,9 +170,9 @@ class Cluster:
                 self.start_name_servers()
                 self.start_brokers(brokers or self.brokers)
                 break
-            except (RuntimeError, NotInTime):
+            except BaseException as error:
                 self.stop()
-                if not tries_left:
+                if not tries_left or not isinstance(error, RuntimeError | NotInTime):
                     raise
         return self
 
