@@ -9,12 +9,17 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import trio
 from ordinary import ORDINARY
 
 import trmq
 import trmq.sync
+
+sys.path.insert(0, str(Path(__file__).parent.parent / "tests"))
+
+from process.rig.processes import ServerProcess
 
 BODY = bytes(100)
 SERVER = "import sys, trmq.testing\nwith trmq.testing.broker() as b:\n print(b.namesrv, flush=True); sys.stdin.read()"
@@ -48,9 +53,8 @@ def cpu_of(pid: int) -> float:
 
 
 def main() -> None:
-    with subprocess.Popen([sys.executable, "-c", SERVER], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as broker:
-        assert broker.stdout is not None
-        namesrv = broker.stdout.readline().strip()
+    with TemporaryDirectory() as folder, ServerProcess([sys.executable, "-c", SERVER], Path(folder), errors_apart=True) as broker:
+        namesrv = broker.start(stdin=subprocess.PIPE).line()
         one_thread(namesrv, "send", None, 10)
         loads: list[tuple[str, int, Callable[[int], None]]] = [
             ("Trio, 250 tasks, send", 30_000, partial(trio.run, many_tasks, namesrv, None)),
@@ -64,6 +68,7 @@ def main() -> None:
             load(count)
             own, served = time.process_time() - own, cpu_of(broker.pid) - served
             print(f"{name:35} client {own / count * 1e6:6.1f} µs   broker {served / count * 1e6:6.1f} µs")
+        broker.end_input()
 
 
 if __name__ == "__main__":

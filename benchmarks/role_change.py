@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import re
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -39,6 +38,7 @@ from trmq.wire.headers.send import SendMessageV2
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "tests"))
 
+from process.rig.processes import TRMQ, ServerProcess
 from support.waiting import wait_until_async
 
 MASTER = "ASYNC_MASTER"
@@ -108,14 +108,9 @@ class Group:
 def other_member(folder: Path) -> Iterator[tuple[str, str]]:
     """Run the other broker. Gives its address and that of its name server."""
     words = f"serve --broker-name a --listen-port 0 --namesrv-port 0 --set haListenPort=0 --set mappedFileSizeCommitLog={SEGMENT_BYTES}"
-    command = [sys.executable, "-m", "trmq", *words.split(), "--store", str(folder)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
-        assert process.stdout is not None
-        try:
-            found = next(filter(None, (re.search(r"broker\[a, (\S+)\].* name server is (\S+),", line) for line in process.stdout)))
-            yield found[1], found[2]
-        finally:
-            process.kill()
+    ready = r"broker\[a, (\S+)\].* name server is (\S+),"
+    with ServerProcess([*TRMQ, *words.split(), "--store", folder / "store"], folder).start() as server:
+        yield re.findall(ready, server.line(ready))[0]
 
 
 async def measure(folder: Path, other: str, names: str, options: argparse.Namespace) -> None:

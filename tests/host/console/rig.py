@@ -5,8 +5,11 @@ import subprocess
 import sys
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import trmq
+from process.rig.processes import ServerProcess
 from process.server import SMALL_STORE_ENV
 from support.waiting import wait_until
 
@@ -24,9 +27,9 @@ IMPATIENT = ("-c", "import runpy, trmq.survey.causes as c; c.STUCK_MS, c.TURNS_M
 
 
 class Console:
-    def __init__(self, process):
-        self.process = process
-        self.url = next(line for line in process.stdout if "http://" in line).split()[-1]
+    def __init__(self, server):
+        self.process = server.process
+        self.url = server.line("http://").split()[-1]
         self.address = self.url.removeprefix("http://")
 
     def request(self, path, body=None, headers=None):
@@ -56,12 +59,13 @@ class Console:
 def command(*words, program=("-m", "trmq"), **variables):
     """Run a command that starts a console."""
     line = [sys.executable, *program, *map(str, words), "--console-port", "0"]
-    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=SMALL_STORE_ENV | variables) as process:
+    with TemporaryDirectory() as folder:
+        server = ServerProcess(line, Path(folder), variables, inherited=SMALL_STORE_ENV)
+        server.start(stdin=subprocess.PIPE, stderr=None)
         try:
-            yield Console(process)
+            yield Console(server)
         finally:
-            process.terminate()
-            process.communicate()
+            server.end(seconds=PATIENCE_S)
 
 
 def console_of(namesrv, *words, **variables):

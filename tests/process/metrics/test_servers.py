@@ -39,8 +39,7 @@ def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path
             status = 503 if words.startswith("proxy") else 200  # its name server is not there
             wait_until(lambda: (answer := get(port, "/readyz"))[0] == status and STARTING not in answer[1], "started", despite=())
             text = get(port)[1]
-            server.process.stdin.close()
-            assert server.exit_code() == 0
+            assert server.end_input() == 0
     assert Scrape(text)(SERVERS[words][0]) == SERVERS[words][1]
     advice = subprocess.run([need("promtool"), "check", "metrics"], input=text, capture_output=True, text=True).stderr
     assert not [line for line in advice.splitlines() if not re.match(r'(rocketmq|request)_\w+ use base unit "seconds"', line)]  # Apache's

@@ -145,6 +145,13 @@ class ServerProcess:
         self.send_signal(number)
         return self.exit_code(seconds)
 
+    def end_input(self) -> int:
+        """Close the pipe of its input, which must end it. Returns the exit code."""
+        assert self.process is not None
+        assert self.process.stdin is not None
+        self.process.stdin.close()
+        return self.exit_code()
+
     def stop(self, seconds: float = 30) -> int:
         """As a service manager does it: SIGTERM, and SIGKILL when that takes too long. Returns the exit code."""
         try:

@@ -6,12 +6,14 @@ import ssl
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import trustme
 
 from process.rig.ports import base_port, free_port
-from process.server import SMALL_STORE_ENV, trmq
+from process.server import SMALL_STORE_ENV, Command, trmq
 from trmq.cli import run
 from trmq.grpc import schema as pb
 
@@ -40,14 +42,15 @@ def sent(endpoint, count=1, trust="", body=b"x"):
 
 @contextmanager
 def started(*arguments, ready=r"endpoint (\S+)", skip=0):
-    command = [sys.executable, "-m", "trmq", *map(str, arguments)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=SMALL_STORE_ENV) as process:
+    with TemporaryDirectory() as folder:
+        server = Command(Path(folder), *arguments).start()
         try:
-            yield next(found[1] for number, line in enumerate(process.stdout) if number >= skip and (found := re.search(ready, line)))
+            for _ in range(skip):
+                server.line()
+            yield re.search(ready, server.line(ready))[1]
         finally:
-            process.terminate()
-            process.communicate()
-    assert process.returncode == 0
+            code = server.end()
+        assert code == 0, server.errors()
 
 
 def test_a_broker_needs_neither_its_announced_address_nor_a_certificate(tmp_path):

@@ -102,8 +102,7 @@ def test_it_ends_with_the_program_that_started_it(tmp_path: Path, run: Callable[
     server.process.stdin.write(b"ignored\n")
     server.process.stdin.flush()
     assert server.running
-    server.process.stdin.close()
-    assert server.exit_code() == 0
+    assert server.end_input() == 0
     assert list(server.new_lines()) == []
     assert server.errors() == ""
     assert not (tmp_path / "s" / "abort").exists(), "stopped cleanly"
