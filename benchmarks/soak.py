@@ -44,7 +44,7 @@ from process.rig.nodes import Broker  # noqa: E402
 from process.rig.processes import ServerProcess  # noqa: E402
 from process.rig.rounds import Load, Rounds, Strike  # noqa: E402
 from process.rig.stage import Stage  # noqa: E402
-from support.waiting import wait_until  # noqa: E402
+from support.waiting import NotInTime, wait_until  # noqa: E402
 from trmq.wire.bodies import encode_body  # noqa: E402
 from trmq.wire.bodies.mapping import Part, QueueMapping  # noqa: E402
 from trmq.wire.codes import RequestCode  # noqa: E402
@@ -249,12 +249,15 @@ class Soak(Load):
         self.enter("drain")
         time.sleep(10)
         self.follow()
-        end, last_due = self.now() + DRAIN_S, max(sent.due for sent in self.judge.messages.values())
-        while self.now() < end and (self.judge.missing() or time.time() < last_due + 2):
+        last_due = max(sent.due for sent in self.judge.messages.values())
+
+        def drained() -> bool:
             self.check_alive()
-            time.sleep(1)
             self.follow()
-        self.check_alive()
+            return not self.judge.missing() and time.time() >= last_due + 2
+
+        with suppress(NotInTime):  # the judge names the missing messages
+            wait_until(drained, "the consumers have everything", DRAIN_S, 1, despite=())
         self.enter("stop")
         assert self.client.process is not None
         if code := self.client.process.wait(30):

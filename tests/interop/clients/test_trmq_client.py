@@ -187,9 +187,12 @@ async def test_tag_filter(cluster: Cluster, topic: str, group: str) -> None:
             await producer.send(topic, "x", tag=tag)
         async with mq.consumer(topic, group=group, filter="red || AaAa", from_where=trmq.FromWhere.FIRST) as consumer:
             got = Counter(m.tag for m in await take(consumer, 10))
-            with trio.fail_after(PATIENCE):  # Apache may store the offset of a pull that is still on its way after the last commit
-                while cluster.kind == "apache" and any(p.lag for p in await mq.admin.progress(group, topic)):
-                    await trio.sleep(0.2)
+
+            async def has_no_lag() -> bool:
+                return not any(queue.lag for queue in await mq.admin.progress(group, topic))
+
+            if cluster.kind == "apache":  # it may store the offset of a pull that is still on its way after the last commit
+                await wait_until_async(has_no_lag, "the group has no lag", pause=0.2)
         assert got == {"red": 5, "AaAa": 5}
         assert sum(p.lag for p in await mq.admin.progress(group, topic)) == 0, "what the filter leaves out is done as well"
 
@@ -470,13 +473,7 @@ async def test_a_consumer_lives_through_a_restart_of_the_broker(cluster: Cluster
                 await producer.send(topic, "nobody there", timeout=1)
             assert not failure.value.unknown, "nothing left this machine: certainly not stored"
             await trio.to_thread.run_sync(cluster.broker.start_and_wait)
-            with trio.fail_after(PATIENCE):
-                while True:
-                    try:
-                        await producer.send(topic, "after")
-                        break
-                    except trmq.SendFailed:
-                        await trio.sleep(0.2)
+            await wait_until_async(lambda: producer.send(topic, "after"), "a send succeeds", pause=0.2, despite=(trmq.SendFailed,))
             assert (await take(consumer, 1))[0].body == b"after"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from interop.jvm import Driver, DriverError
 from process.rig.cluster import Cluster
 from process.rig.probes import commit_log_end, puts
-from support.waiting import wait_until
+from support.waiting import NotInTime, wait_until
 from trmq import kernel
 
 ROUNDS, LONG_ROUNDS = 3, 50
@@ -76,9 +77,9 @@ def test_a_large_log_restarts_at_once_after_a_kill(tmp_path: Path, java_home: Pa
     try:
         java(do="create_topic", topic="k", queues=4)
         java(do="load", topic="k", prefix="big", producer="loader", inflight=64, size=100_000, pause_us=0)
-        size, end = (4 << 30 if profile == "long" else 128 << 20), time.monotonic() + 300
-        while commit_log_end(cluster.port) < size and time.monotonic() < end:
-            time.sleep(0.2)
+        size = 4 << 30 if profile == "long" else 128 << 20
+        with suppress(NotInTime):  # a slow disk gets a shorter log
+            wait_until(lambda: commit_log_end(cluster.port) >= size, "the log is large", 300, 0.2, despite=())
         java(do="load_stop")
         stored = commit_log_end(cluster.port)
         cluster.broker.kill()
