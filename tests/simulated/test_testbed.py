@@ -88,6 +88,19 @@ def test_no_fault_takes_the_only_copy():
     in_a_cluster(plan_of("async-pair", 1, kinds=(NEARLY_FULL,)), story)
 
 
+@pytest.mark.parametrize("kind", ["descriptors", "hung-disk"])
+def test_a_stalled_broker_answers_as_soon_as_it_is_healed(kind):
+    async def story(bed, clients, faults):
+        newcomer = Clients(bed.first)
+        assert await faults.strike(kind, "b0", 60.0)
+        bed.nursery.start_soon(newcomer.send, "b0")
+        assert not await until(lambda: newcomer.acknowledged, 0.5)
+        faults.heal()
+        assert await until(lambda: newcomer.acknowledged, 0.5)
+
+    in_a_cluster(plan_of("single", 1, sync_flush=True), story)
+
+
 def test_the_observer_lets_the_clauses_of_replication_judge_a_run():
     async def story(bed, clients, faults):
         for kind in ("power", "write-fails", "kill"):
