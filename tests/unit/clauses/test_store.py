@@ -41,6 +41,11 @@ def start_refused(*, proven):
     return [PUT, h.RecordCorrupted("m", proven), h.StartRefused("damage")]
 
 
+def part_of_a_batch(*ids):
+    """Only m survives."""
+    return [*(h.PutAccepted(id, QUEUE, n, 100 * n, 100, batch=1) for n, id in enumerate(ids)), POWER, found()]
+
+
 def undispatched(*more):
     return [PUT, *more, h.StoreIdle(2, 0, {})]
 
@@ -55,6 +60,7 @@ def deletion(used):
 
 
 EDGES = [
+    Edge("P-LOG-6", "a prefix after a crash", part_of_a_batch("m", "n"), part_of_a_batch("n", "m")),
     Edge(
         "P-LOG-3", "a power loss under ASYNC_FLUSH", after_a_put(read(digest=1), POWER, found()), after_a_put(read(digest=1), KILL, found())
     ),
