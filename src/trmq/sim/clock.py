@@ -66,6 +66,11 @@ class JumpClock(trio.abc.Clock):
     def current_time(self) -> float:
         return self._now
 
+    def jump(self, seconds: float) -> None:
+        """Let time pass within one step, as in a task that computes for long."""
+        self._now += seconds
+        self._ring()
+
     def alarm(self, at: float, wakeup: Wakeup, sleep: int) -> None:
         """Wake the task at that time, if it is still in wait number `sleep`."""
         assert at > self._now
@@ -84,8 +89,12 @@ class JumpClock(trio.abc.Clock):
             raise Stuck(f"the run did not end within {self._end:.0f} simulated seconds")
         if deadline > self._now:
             self._now += deadline - self._now  # rounds exactly as MockClock does
+        self._ring()
+        return 0.0
+
+    def _ring(self) -> None:
+        alarms = self._alarms
         while alarms and alarms[0][0] <= self._now:
             _, _, wakeup, sleep = heapq.heappop(alarms)
             if wakeup._sleeps == sleep:
                 wakeup.wake()
-        return 0.0
