@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ from trmq_specs.clause import Verdict, checks
 CORE = ("P-HA-1", "P-HA-2", "P-HA-3", "P-HA-4", "P-HA-8", "P-ACK-1", "P-ACK-5", "P-ACK-6", "P-ACK-7", "P-ACK-8", "P-ACK-9")
 
 
+@pytest.mark.slow
 @checks("P-HA-7")
 @given(
     seed=st.integers(0, 2**32),

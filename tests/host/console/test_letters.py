@@ -42,6 +42,7 @@ async def test_pages_begin_with_the_newest_and_do_not_shift(autojump_clock):
         assert sorted(row["queue_offset"] for row in rows) == sorted(2 * list(range(COUNT)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["failed", "unknown"])
 async def test_a_resend_reads_only_its_letters_and_tells_how_far_it_came(outcome, autojump_clock, monkeypatch):
     offsets = []

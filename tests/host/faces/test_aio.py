@@ -337,6 +337,7 @@ def test_a_client_of_another_loop_says_so(names: str) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_client_that_was_left_says_so(names: str) -> None:
     async def main() -> None:
         async with trmq.aio.connect(names) as mq, mq.producer() as producer:

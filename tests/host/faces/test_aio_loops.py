@@ -40,6 +40,7 @@ async def round_trip(namesrv: str, name: str) -> None:
         assert sum(each.lag for each in await mq.admin.progress(name, name)) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [asyncio.run, run_in_uvloop])
 def test_each_thread_has_its_own_loops_one_after_the_other(names: str, run: Callable[[Any], Any]) -> None:
     def work(thread: int) -> None:
@@ -195,6 +196,7 @@ def test_a_sleeping_guest_takes_few_turns(monkeypatch: pytest.MonkeyPatch) -> No
     assert 0 < len(turns) < 30
 
 
+@pytest.mark.slow
 def test_time_passes_under_freezegun() -> None:
     async def main() -> bool:
         async with guest.running_guest() as running:

@@ -108,6 +108,7 @@ def test_a_handler_s_thread_borrows_in_order_until_the_stop(mq: trmq.sync.Client
     assert [each.consumer_offset for each in mq.admin.progress(name, name)] == [10]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ordered_by", [None, "sharding_key"])
 def test_a_cancelled_serve_begins_no_more(mq: Any, name: str, lent: threading.Event, monkeypatch: Any, ordered_by: str | None) -> None:
     handled, scopes, serve = [], [], mq._target.serve

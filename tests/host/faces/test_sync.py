@@ -41,10 +41,12 @@ def lag(mq: trmq.sync.Client, name: str) -> int:
     return sum(each.lag for each in mq.admin.progress(name, name))
 
 
+@pytest.mark.slow
 def test_the_stub_is_fresh() -> None:
     assert sync_stub.STUB.read_text() == sync_stub.generate(), "run `python tests/support/sync_stub.py`"
 
 
+@pytest.mark.slow
 def test_the_classes_of_the_stub_exist(mq: trmq.sync.Client) -> None:
     stub = sync_stub.Stub()
     stub.text()
@@ -343,6 +345,7 @@ def test_an_ack_after_the_client_s_end_only_warns(mq: trmq.sync.Client, caplog: 
     assert caplog.text.count("after its consumer had closed") == 1
 
 
+@pytest.mark.slow
 def test_a_handler_could_serve_with_a_trio_client_of_its_own(mq: trmq.sync.Client) -> None:
     seen = []
     mq.producer().send("Nested", "x")

@@ -36,6 +36,7 @@ async def test_the_marker_gives_topics_and_settings(trmq_broker) -> None:
             await producer.send("orders", b"x" * 11)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt])
 def test_a_failed_block_keeps_its_error_and_leaves_nothing(error: type[BaseException], tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -87,6 +87,7 @@ def test_a_kill_is_no_orderly_stop(monkeypatch) -> None:
     assert not held() - before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["a-0", "namesrv"])
 def test_a_node_keeps_its_store_and_address_over_a_kill(node: str) -> None:
     with cluster(slaves=0, role="async_master", topics={"orders": 1}) as running:

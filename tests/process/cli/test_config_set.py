@@ -69,6 +69,7 @@ async def test_status_warns_of_files_that_differ_until_the_group_has_a_setting(a
         assert "warnings" not in await status(mq)
 
 
+@pytest.mark.slow
 async def test_status_warns_only_if_all_voters_name_one_zone(autojump_clock):
     async with group("vote") as made, made.lab.connect() as mq:
         await made.master()

@@ -41,6 +41,7 @@ def exit_code(monkeypatch):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 async def test_a_command_names_the_group_and_exits_with_3(autojump_clock, exit_code, capsys, command):
     async with without_b() as mq, mq.producer() as producer:

@@ -33,6 +33,7 @@ async def test_a_cluster_without_a_broker_stops_nothing(autojump_clock: MockCloc
     assert f"--group {FORMER_GROUP}" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rights", "told"), [("Group:mine Sub", False), ("Group:* Get", True)])
 async def test_a_missing_right_stops_nothing(
     rights: str, told: bool, autojump_clock: MockClock, capsys: pytest.CaptureFixture[str]

@@ -56,6 +56,7 @@ async def test_the_roster_has_the_groups_that_the_name_servers_memory_has_droppe
         assert list(await problems(mq)) == ["a", "b"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 @pytest.mark.parametrize("options", [{}, {"delay_level": 18}, {"properties": {"TIMER_DELAY_SEC": "3600"}}])
 async def test_a_group_with_an_unfinished_message_is_retired_only_by_force(autojump_clock, options, is_killed):
@@ -70,6 +71,7 @@ async def test_a_group_with_an_unfinished_message_is_retired_only_by_force(autoj
         assert await problems(mq) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"delay_level": 18}, {"properties": {"TIMER_DELAY_SEC": "3600"}}])
 @pytest.mark.parametrize("case", ["known before", "found after the start", "killed during the look"])
 async def test_an_unfinished_message_is_known_after_a_restart(autojump_clock, monkeypatch, options, case):

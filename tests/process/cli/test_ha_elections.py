@@ -39,6 +39,7 @@ def test_different_lists_of_voters_are_a_problem():
     assert "different dLegerPeers" in voter_problems(voters)[0]
 
 
+@pytest.mark.slow
 async def test_a_lost_broker_is_a_problem_until_it_is_forgotten_and_so_is_a_dead_controller(autojump_clock):
     async with group("controller") as made, made.lab.connect() as mq:
         slave = made.others(await made.master())[0]
@@ -59,6 +60,7 @@ async def test_a_lost_broker_is_a_problem_until_it_is_forgotten_and_so_is_a_dead
         assert await problems(mq) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("copies", "too_few"), [("2", True), ("all", True), ("1", False)])
 async def test_a_set_that_is_too_small_for_send_ok_is_a_problem(autojump_clock, copies, too_few):
     async with group("controller", 2, start=False, in_sync_replicas=copies) as made, made.lab.connect() as mq:
@@ -89,6 +91,7 @@ async def test_a_transfer_from_apaches_master_names_the_command_that_works(autoj
             await mq.admin.elections.transfer(master.public_address, made[made.others(name)[0]].public_address)
 
 
+@pytest.mark.slow
 async def test_a_wiped_broker_that_is_back_is_no_problem(autojump_clock):
     async with group("controller") as made, made.lab.connect() as mq:
         old = await made.master()

@@ -63,6 +63,7 @@ async def test_a_dead_broker_ends_produce_and_the_missing_lines_are_told(
     assert len(told.out.splitlines()) == (0 if quiet else 5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crash", [False, True])
 async def test_each_queue_has_its_lines_in_order_and_a_dead_broker_is_passed_over(
     crash: bool, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -90,6 +91,7 @@ async def test_each_queue_has_its_lines_in_order_and_a_dead_broker_is_passed_ove
     assert all(found == list(range(len(found))) for found in offsets.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("brokers", ["a", "ab"])
 async def test_produce_outlives_a_restart_of_each_broker(
     brokers: str, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

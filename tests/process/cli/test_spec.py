@@ -51,6 +51,7 @@ def test_a_clause_is_shown_with_its_page(capsys: Captured) -> None:
     assert (shown["id"], shown["mutants"], shown["prose"]) == ("P-ACK-8", list(clause.mutants), printed_prose(NAMES["ack"]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_a_page_is_shown_with_all_of_its_clauses(name: str, capsys: Captured) -> None:
     code, out, _ = told(capsys, "show", name)

@@ -185,6 +185,7 @@ async def test_a_silent_slave_shows_in_lag_and_in_the_codes_of_sends(autojump_cl
         assert found("rocketmq_rpc_latency_milliseconds_bucket", response_code="flush_slave_timeout", le="2000.0") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_returning_broker_is_ready_only_with_the_log_that_it_missed(mode, monkeypatch, autojump_clock):
     async with group(mode) as brokers:
@@ -214,6 +215,7 @@ async def test_a_returning_broker_is_ready_only_with_the_log_that_it_missed(mode
         assert any("is copying" in problem for _, problem in seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_probe_for_the_master_fails_from_the_first_step_of_a_hand_over(mode, autojump_clock):
     async with group(mode) as brokers:

@@ -145,6 +145,7 @@ async def test_append_flush_and_replication_happen_in_the_tasks_that_the_picture
         assert [named(task, marked[word]) for task in tasks] == [True], f"{word} happens in {tasks}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("right", "wrong"),
     [

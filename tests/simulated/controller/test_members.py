@@ -32,6 +32,7 @@ async def leader_of(running: dict[str, Controller]) -> str:
     return next(name for name, one in running.items() if one.node.raft.settled)
 
 
+@pytest.mark.slow
 async def test_one_node_becomes_three_and_the_first_is_removed_while_brokers_serve(autojump_clock, seed):
     async with group("controller", 2, seed) as made, made.lab.connect() as mq:
         world, running, change = made.world, {}, mq.admin.elections.change_controllers
@@ -93,6 +94,7 @@ async def test_a_new_node_copies_a_snapshot_whose_list_lacks_it(autojump_clock, 
         await until(lambda: running["n1"].node.raft.settled or running["n2"].node.raft.settled, 5)
 
 
+@pytest.mark.slow
 async def test_brokers_find_the_next_leader_when_all_nodes_of_their_list_are_gone(autojump_clock, seed):
     async with group("controller", 2, seed) as made, made.lab.connect() as mq:
         world, running, change = made.world, {}, mq.admin.elections.change_controllers
@@ -230,6 +232,7 @@ async def test_a_removed_id_returns_at_another_address(autojump_clock, seed):
         assert {one.node.peers.group.peers for one in running.values()} == {peers}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", [False, True])
 async def test_any_node_may_die_as_soon_as_a_node_was_added(autojump_clock, seed, cut):
     async with group("none", 0, seed) as made, made.lab.connect() as mq:

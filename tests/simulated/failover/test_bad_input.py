@@ -29,6 +29,7 @@ async def whole(made: Group) -> str:
     return master
 
 
+@pytest.mark.slow
 async def test_a_store_that_has_nothing_but_its_id_is_not_elected(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         master = await whole(made)
@@ -48,6 +49,7 @@ async def test_a_store_that_has_nothing_but_its_id_is_not_elected(autojump_clock
         assert await made.read(slave) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_claim_that_a_kill_has_left_does_not_bring_the_place_in_the_set_back(autojump_clock):
     """`trmq store resync` removes the id, so that a store without a log is not elected."""
     async with group("controller", 2) as made:
@@ -81,6 +83,7 @@ async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_cl
         assert "if this store is a copy" in copy.failover.problem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("of_master", [False, True], ids=["slave", "master"])
 async def test_a_copy_of_a_running_broker_stops_before_it_can_get_the_id(autojump_clock, seed, of_master):
     async with group("controller", 2, seed) as made:
@@ -93,6 +96,7 @@ async def test_a_copy_of_a_running_broker_stops_before_it_can_get_the_id(autojum
             await Broker(copy, original.configured.config).run()
 
 
+@pytest.mark.slow
 async def test_brokers_that_move_while_the_controller_restarts_are_not_taken_for_copies(autojump_clock, seed):
     async with group("controller", 2, seed) as made, trio.open_nursery() as nursery:
         master = await whole(made)
@@ -109,6 +113,7 @@ async def test_brokers_that_move_while_the_controller_restarts_are_not_taken_for
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_clock, seed):
     async def take_the_id_and_win() -> None:
         await trio.sleep(3)
@@ -133,6 +138,7 @@ async def test_a_broker_does_not_serve_an_epoch_that_its_copy_has_won(autojump_c
             await Broker(host, config).run()
 
 
+@pytest.mark.slow
 async def test_a_controller_with_an_old_copy_of_its_log_brings_back_no_old_epoch(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         old = await whole(made)
@@ -152,6 +158,7 @@ async def test_a_controller_with_an_old_copy_of_its_log_brings_back_no_old_epoch
         assert await made.read(master) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_a_master_that_reaches_its_slaves_but_not_the_controller_is_replaced(autojump_clock, seed):
     async with group("controller", seed=seed) as made:
         old = await whole(made)
@@ -164,6 +171,7 @@ async def test_a_master_that_reaches_its_slaves_but_not_the_controller_is_replac
         assert await made.read(new) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_clocks_that_jump_by_an_hour_cause_no_election_and_delay_none(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made:

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.parametrize("mode", MODES)
 FLUSHES = pytest.mark.parametrize("flush", ["ASYNC_FLUSH", "SYNC_FLUSH"])
 
 
+@pytest.mark.slow
 @FLUSHES
 async def test_a_killed_master_is_replaced_within_half_a_second_and_returns_as_a_slave(autojump_clock, mode, flush, seed):
     async with group(mode, seed=seed, flush_disk_type=flush) as made:
@@ -28,6 +29,7 @@ async def test_a_killed_master_is_replaced_within_half_a_second_and_returns_as_a
         assert not made[new].is_slave
 
 
+@pytest.mark.slow
 async def test_a_master_that_is_cut_off_acknowledges_and_shows_nothing_and_later_truncates(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made:
         old = await made.master()
@@ -55,6 +57,7 @@ async def _never_succeeds(client: Client) -> None:
         pass
 
 
+@pytest.mark.slow
 async def test_a_paused_master_that_resumes_acknowledges_nothing(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made:
         old = await made.master()
@@ -71,6 +74,7 @@ async def test_a_paused_master_that_resumes_acknowledges_nothing(autojump_clock,
         assert await made.read(old) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_an_orderly_stop_hands_over_quickly(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made:
         old = await made.master()
@@ -82,6 +86,7 @@ async def test_an_orderly_stop_hands_over_quickly(autojump_clock, mode, seed):
         assert await made.read(new) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_power_fails_everywhere(autojump_clock, mode, seed):
     async with group(mode, seed=seed, flush_disk_type="SYNC_FLUSH") as made:
         assert await made.send(await made.master(), b"1", b"2") == [OK, OK]
@@ -94,6 +99,7 @@ async def test_power_fails_everywhere(autojump_clock, mode, seed):
         assert [await made.read(name) for name in made.names] == [[b"1", b"2"]] * 3
 
 
+@pytest.mark.slow
 async def test_a_master_that_lost_its_unflushed_end_does_not_make_its_slaves_lose_it(autojump_clock, mode, seed):
     async with group(mode, seed=seed, flush_interval_commit_log=60_000) as made:
         old = await made.master()
@@ -104,6 +110,7 @@ async def test_a_master_that_lost_its_unflushed_end_does_not_make_its_slaves_los
         assert [await made.read(name) for name in made.names] == [[b"1", b"2"]] * 3
 
 
+@pytest.mark.slow
 async def test_a_broker_with_a_new_disk_copies_the_log(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made:
         old = await made.master()
@@ -114,6 +121,7 @@ async def test_a_broker_with_a_new_disk_copies_the_log(autojump_clock, mode, see
         assert await made.read(old) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_the_route_names_the_new_master(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made, made.lab.connect() as mq, mq.producer(group="p") as producer:
         old = await made.master()
@@ -125,12 +133,14 @@ async def test_the_route_names_the_new_master(autojump_clock, mode, seed):
         await until(lambda: b"1" in made.log(new), 1)
 
 
+@pytest.mark.slow
 async def test_an_operator_cannot_make_a_second_master(autojump_clock, mode):
     async with group(mode) as made:
         with pytest.raises(ConfigError, match="an election chooses the master"):
             await made[made.others(await made.master())[0]].change_role("SYNC_MASTER")
 
 
+@pytest.mark.slow
 async def test_a_transfer_takes_the_consumer_offsets_along(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made, made.lab.connect() as mq:
         old = await made.master()
@@ -148,6 +158,7 @@ async def test_a_transfer_takes_the_consumer_offsets_along(autojump_clock, mode,
         assert told.epoch_list[-2].end_offset == told.epoch_list[-1].start_offset > 0
 
 
+@pytest.mark.slow
 async def test_a_retry_at_the_new_master_gets_the_first_answer(autojump_clock, mode, seed):
     async with group(mode, seed=seed, duplicate_window_keys=100) as made:
         old = await made.master()
@@ -159,6 +170,7 @@ async def test_a_retry_at_the_new_master_gets_the_first_answer(autojump_clock, m
         assert await made.read(new) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_manual_pair_moves_to_elections_and_back_by_its_configuration(autojump_clock, mode, seed):
     async with group(mode, seed=seed, start=False) as made:
 
@@ -189,6 +201,7 @@ async def test_a_manual_pair_moves_to_elections_and_back_by_its_configuration(au
         assert not made["2"].host.disk.exists("epochFileCheckpoint")
 
 
+@pytest.mark.slow
 @FLUSHES
 async def test_a_master_whose_flush_hangs_is_replaced(autojump_clock, mode, flush, seed):
     async with group(mode, seed=seed, flush_disk_type=flush, slave_timeout=500, sync_flush_timeout=500) as made:

@@ -26,6 +26,7 @@ async def lose_both_holders(made: Group, how: str, **options: str) -> str:
     return master
 
 
+@pytest.mark.slow
 @both_modes
 async def test_a_rebooted_broker_waits_for_the_one_that_has_what_it_lost(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **NEVER_FLUSHES) as made:
@@ -39,6 +40,7 @@ async def test_a_rebooted_broker_waits_for_the_one_that_has_what_it_lost(autojum
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 @both_modes
 @pytest.mark.parametrize(("how", "within"), [("kill", 10), ("power", COMPARE_S + 10)])
 async def test_the_group_goes_on_if_that_one_never_returns_and_at_once_after_a_kill(autojump_clock, mode, how, within, seed):
@@ -47,6 +49,7 @@ async def test_the_group_goes_on_if_that_one_never_returns_and_at_once_after_a_k
         assert await made.send(await made.master(within=within), b"2") == [OK]
 
 
+@pytest.mark.slow
 @both_modes
 async def test_after_a_power_cut_of_all_the_longest_log_wins_although_it_starts_last(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **NEVER_FLUSHES) as made:
@@ -65,6 +68,7 @@ async def test_after_a_power_cut_of_all_the_longest_log_wins_although_it_starts_
         assert await made.read(await made.master(within=3)) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_heartbeat_from_before_a_power_cut_wins_no_election(autojump_clock, monkeypatch):
     async with group("controller", controller_heartbeat_timeout_ms=10_000, **NEVER_FLUSHES) as made:
         master, rebooted, sound = await whole(made)
@@ -80,6 +84,7 @@ async def test_a_heartbeat_from_before_a_power_cut_wins_no_election(autojump_clo
         assert masters(made) == [sound]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wiped", [0, 1])
 async def test_a_wiped_broker_keeps_its_id_and_is_elected_when_it_has_copied(autojump_clock, wiped, seed):
     async with group("controller", 2, seed) as made:
@@ -94,6 +99,7 @@ async def test_a_wiped_broker_keeps_its_id_and_is_elected_when_it_has_copied(aut
         assert (masters(made), await made.read(names[wiped])) == ([names[wiped]], [b"1"])
 
 
+@pytest.mark.slow
 async def test_a_wiped_broker_does_not_join_the_set_by_the_connection_of_its_former_store(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         master, slave = await whole(made)
@@ -108,6 +114,7 @@ async def test_a_wiped_broker_does_not_join_the_set_by_the_connection_of_its_for
         assert made[slave].is_slave
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flush", ["SYNC_FLUSH", "ASYNC_FLUSH"])
 async def test_an_old_copy_does_not_take_the_id_of_a_member_that_the_controller_does_not_hear(autojump_clock, flush, seed):
     async with group("controller", 2, seed, flush_disk_type=flush) as made:
@@ -124,6 +131,7 @@ async def test_an_old_copy_does_not_take_the_id_of_a_member_that_the_controller_
         await until(lambda: masters(made) == [slave], 15)
 
 
+@pytest.mark.slow
 async def test_a_store_that_was_only_out_of_reach_does_not_inherit_the_place_of_its_successor(autojump_clock, seed):
     async with group("controller", 2, seed) as made:
         master, slave = await whole(made)
@@ -141,6 +149,7 @@ async def test_a_store_that_was_only_out_of_reach_does_not_inherit_the_place_of_
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 @both_modes
 async def test_a_longer_log_that_begins_later_makes_no_consumer_skip(autojump_clock, mode, seed):
     async with group(mode, seed=seed, ha_max_time_slave_not_catchup=5000, **SMALL) as made:
@@ -156,6 +165,7 @@ async def test_a_longer_log_that_begins_later_makes_no_consumer_skip(autojump_cl
         assert (await made.read(complete))[0] == b"old"
 
 
+@pytest.mark.slow
 @both_modes
 async def test_a_master_hands_over_when_the_older_records_return_unless_an_operator_chose_it(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **SMALL) as made, made.lab.connect() as mq:
@@ -174,6 +184,7 @@ async def test_a_master_hands_over_when_the_older_records_return_unless_an_opera
         assert masters(made) == [short[0]]
 
 
+@pytest.mark.slow
 @both_modes
 async def test_retention_at_the_master_causes_no_election(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **SMALL) as made:

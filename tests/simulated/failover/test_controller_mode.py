@@ -32,6 +32,7 @@ async def test_sends_go_on_without_a_silent_slave_and_wait_for_it_again_when_it_
         await until(lambda: waits_for(made, master) == 2, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("least", "code"), [(1, ResponseCode.SLAVE_NOT_AVAILABLE), (2, ResponseCode.SYSTEM_ERROR)])
 async def test_a_master_that_is_alone_in_its_set_never_says_send_ok(autojump_clock, seed, least, code):
     async with group("controller", 2, seed, min_in_sync_replicas=least) as made:
@@ -71,6 +72,7 @@ async def test_a_slave_outside_the_set_is_not_elected(autojump_clock, seed):
         assert await made.read(slave) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["falls silent", "has a full disk"])
 async def test_a_winner_that_never_serves_is_replaced_by_the_former_master(autojump_clock, seed, fault):
     async with group("controller", 2, seed) as made:
@@ -90,6 +92,7 @@ async def test_a_winner_that_never_serves_is_replaced_by_the_former_master(autoj
         assert await made.read(master) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_a_winner_whose_disk_hangs_is_replaced(autojump_clock, seed):
     async with group("controller", seed=seed) as made:
         old = await made.master()
@@ -103,6 +106,7 @@ async def test_a_winner_whose_disk_hangs_is_replaced(autojump_clock, seed):
         made.crash(hung)
 
 
+@pytest.mark.slow
 async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_clock, monkeypatch):
     async def slowly(roles: ElectedRoles) -> None:
         await trio.sleep(7)
@@ -115,6 +119,7 @@ async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_cloc
         await until(lambda: any(made[name].failover.assignment.rule and made[name].replication.master for name in made.others(old)), 60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "late_s", "stays"), [(3, 4, True), (3, 7, False), (4, 1, True), (4, 2.5, False)])
 async def test_a_new_master_waits_for_a_live_member_and_longer_for_its_last_one(autojump_clock, seed, size, late_s, stays):
     async with group("controller", size, seed, start=False) as made:
@@ -188,6 +193,7 @@ async def test_a_copy_of_the_masters_store_does_not_start(autojump_clock, seed):
         assert await made.send(master, b"1") == [OK]
 
 
+@pytest.mark.slow
 async def test_the_controller_elects_the_slave_that_an_operator_names(autojump_clock, seed):
     async with group("controller", seed=seed) as made, made.lab.connect() as mq:
         master = await made.master()
@@ -198,6 +204,7 @@ async def test_the_controller_elects_the_slave_that_an_operator_names(autojump_c
         assert await made.master(but=master) == slave
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("favourite", ["1", "2"])
 async def test_the_priority_of_a_broker_decides_between_equal_logs(autojump_clock, favourite):
     async with group("controller", start=False) as made:
@@ -219,6 +226,7 @@ async def test_the_key_for_unclean_elections_lets_a_broker_outside_the_set_win(a
         await until(lambda: not made["1"].is_slave, 3)
 
 
+@pytest.mark.slow
 async def test_a_master_without_room_is_replaced_by_a_member_that_has_some(autojump_clock, seed):
     async with group("controller", seed=seed, clean_resource_interval=500) as made:
         old = await made.master()
@@ -235,6 +243,7 @@ async def test_a_master_without_room_is_replaced_by_a_member_that_has_some(autoj
         assert await made.read(roomy) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_a_member_that_cannot_serve_leaves_the_role_to_a_master_without_room(autojump_clock):
     async with group("controller", 2, clean_resource_interval=500) as made:
         old = await made.master()

@@ -41,6 +41,7 @@ TRIES = 20_000
 WINDOW_BUGS = {name: {"P-ONCE-1"} for name in STORE_TWICE} | {"a_retry_is_answered_at_once": {"P-EL-6", "P-EL-7"}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in BUGS if name not in IN_A_TASK and TABLES.isdisjoint(BUGS[name].clauses)])
 def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     bug, first = BUGS[name], RARE.get(name, 0)
@@ -54,6 +55,7 @@ def test_a_seeded_bug_breaks_a_clause_that_lists_it(name: str, monkeypatch: pyte
     assert EVENTS.search([found["seed"]]).violations == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WINDOW_BUGS)
 def test_a_seeded_bug_of_the_window_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     clauses, first = WINDOW_BUGS[name], RARE.get(name, 0)
@@ -65,6 +67,7 @@ def test_a_seeded_bug_of_the_window_is_found(name: str, monkeypatch: pytest.Monk
     assert EVENTS.search([found["seed"]]).violations == []
 
 
+@pytest.mark.slow
 @checks(*ELECTIONS, "P-ONCE-1", "P-ONCE-2")
 def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""

@@ -86,6 +86,7 @@ async def counts_around(made: Group, name: str, due: float) -> tuple[int, int]:
     return len(await after(made[name], due - 0.2 - trio.current_time())), len(await after(made[name], 2.5))
 
 
+@pytest.mark.slow
 @replicated
 @both_ways
 @pytest.mark.parametrize("how", ["kill", "power"])
@@ -102,6 +103,7 @@ async def test_a_slave_with_a_wrong_clock_continues_that_of_its_idle_group(autoj
         assert await counts_around(made, new, due) == (0, 5)
 
 
+@pytest.mark.slow
 @replicated
 @both_ways
 async def test_a_master_whose_clock_steps_keeps_the_groups_and_is_reported(autojump_clock, mode, skew_ms):
@@ -117,6 +119,7 @@ async def test_a_master_whose_clock_steps_keeps_the_groups_and_is_reported(autoj
         assert (CLOCK_SKEW, (), pytest.approx(skew_ms / 1000)) in replication_points(made[master])
 
 
+@pytest.mark.slow
 @both_ways
 @pytest.mark.parametrize(("mode", "how"), [("single", "kill"), ("manual", "kill"), ("manual", "power")])
 async def test_a_master_that_restarts_with_a_wrong_clock_is_punctual(autojump_clock, mode, how, skew_ms):
@@ -127,6 +130,7 @@ async def test_a_master_that_restarts_with_a_wrong_clock_is_punctual(autojump_cl
         assert await counts_around(made, "0", due) == (0, 2)
 
 
+@pytest.mark.slow
 @replicated
 @both_ways
 async def test_a_total_outage_counts_by_the_right_clocks(autojump_clock, mode, skew_ms):
@@ -184,6 +188,7 @@ async def test_a_master_in_doubt_takes_a_far_date_with_an_old_born_time_only_fro
         assert (await (await made.client("0")).send("T", b"x", properties, born_timestamp=true_ms(made))).code == code
 
 
+@pytest.mark.slow
 async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_returns(autojump_clock):
     async with brokers("manual") as made:
         await send_timers(made, "0", due := trio.current_time() + 500)
@@ -200,6 +205,7 @@ async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_return
         assert await counts_around(made, "0", due) == (0, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_heard", [True, False])
 async def test_a_promoted_slave_takes_neither_an_outage_nor_its_wrong_clock_for_age(autojump_clock, monkeypatch, is_heard):
     async with brokers("manual") as made:
@@ -229,6 +235,7 @@ async def test_one_timer_from_the_future_of_another_kind_of_master_hurries_no_ot
         assert await counts_around(made, "0", due) == (0, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["single", "manual", "vote", "controller"])
 @pytest.mark.parametrize("skew_ms", [70_000, -HOURS_MS])
 async def test_a_clock_that_is_corrected_everywhere_takes_effect_and_outlasts_the_master(autojump_clock, mode, skew_ms):
@@ -280,6 +287,7 @@ async def test_a_rolled_timer_keeps_its_clock_when_the_correction_has_left_the_l
         assert await counts_around(made, "0", due) == (0, 1)
 
 
+@pytest.mark.slow
 @both_ways
 @pytest.mark.parametrize("mode", ["single", "manual"])
 async def test_a_recall_succeeds_only_before_the_delivery(autojump_clock, mode, skew_ms):
@@ -294,6 +302,7 @@ async def test_a_recall_succeeds_only_before_the_delivery(autojump_clock, mode, 
         assert await after(made[name], 30) == [b"delivered"]
 
 
+@pytest.mark.slow
 @both_ways
 @pytest.mark.parametrize("mode", ["single", "manual"])
 async def test_a_topics_time_counts_across_a_wrong_clock_and_a_new_master(autojump_clock, mode, skew_ms):

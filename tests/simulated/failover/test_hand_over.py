@@ -17,6 +17,7 @@ SYNC_S = 0.015
 """A slow disk. Most of the time goes into syncs that follow one another."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "transfer"])
 @pytest.mark.parametrize("mode", MODES)
 async def test_sends_pause_for_at_most_300_ms_and_all_get_two_copies(autojump_clock, mode, how, seed):
@@ -45,6 +46,7 @@ async def test_sends_pause_for_at_most_300_ms_and_all_get_two_copies(autojump_cl
         assert {sent.status for _, sent in acks} == {SendStatus.SEND_OK}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "k"])
 @pytest.mark.parametrize("how", ["stop", "drain", "transfer"])
 @pytest.mark.parametrize("mode", MODES)
@@ -79,6 +81,7 @@ async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mod
         assert [error for error in failures if not (how == "stop" and key and error.unknown)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_group", [False, True])
 async def test_a_send_waits_for_the_end_of_a_failing_transfer_unless_another_group_takes_it(autojump_clock, other_group):
     async with group("vote") as made, made.lab.connect() as mq, mq.producer(group="p") as producer:
@@ -93,6 +96,7 @@ async def test_a_send_waits_for_the_end_of_a_failing_transfer_unless_another_gro
         assert (trio.current_time() - began < 0.05) == other_group
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("planned", [0, 1])
 async def test_a_stop_has_one_successor_so_the_other_voter_takes_the_next_transfer(autojump_clock, planned, seed):
     """The election of a stopping master may choose a successor before the planned hand-over does. A loser would decline for 10 s."""

@@ -20,6 +20,7 @@ async def fail_over(made: Group, old: str) -> str:
     return await made.master()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("modes", ["vote controller vote", "controller vote controller"])
 async def test_a_group_moves_to_the_other_election_and_back(autojump_clock, modes, seed):
     """On the way back, the controller's state is older than the logs."""
@@ -38,6 +39,7 @@ async def test_a_group_moves_to_the_other_election_and_back(autojump_clock, mode
         assert epochs == sorted(set(epochs))
 
 
+@pytest.mark.slow
 async def test_a_vote_from_before_the_move_does_not_let_two_short_logs_win(autojump_clock, seed):
     """Under a controller, one broker may be the only one with a committed record. So the first vote afterwards needs all voters."""
     async with group("vote", seed=seed, in_sync_replicas=1) as made:
@@ -92,6 +94,7 @@ async def leave_one_behind(made: Group) -> tuple[str, str]:
     return master, short
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["vote", "controller"])
 @pytest.mark.parametrize("second", ["nobody", "empty"])
 async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first(autojump_clock, mode, second, seed):
@@ -106,6 +109,7 @@ async def test_a_new_controller_does_not_elect_the_shorter_log_that_starts_first
         assert await made.read(await made.master(within=COMPARE_S + 10)) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_they_can_win(autojump_clock, caplog, mode, seed):
     async with group(mode, seed=seed, start=False, **SMALL) as made:
@@ -117,6 +121,7 @@ async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_th
         assert "another slave has all its own: this broker drops its log" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_slaves_without_room_for_the_older_records_follow_with_the_log_they_have(autojump_clock, caplog, mode, seed):
     async with group(mode, seed=seed, start=False, **SMALL) as made:
@@ -131,6 +136,7 @@ async def test_slaves_without_room_for_the_older_records_follow_with_the_log_the
         assert (made["1"].store.min_phy > 0, made["2"].store.min_phy > 0, "its disk has room" in caplog.text) == (True, True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["vote", "controller"])
 async def test_a_log_that_comes_too_late_for_a_new_controller_is_not_truncated(autojump_clock, mode, seed):
     async with group(mode, seed=seed) as made, made.lab.connect() as mq:
@@ -150,6 +156,7 @@ async def test_a_log_that_comes_too_late_for_a_new_controller_is_not_truncated(a
         assert await made.read(master) == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_a_store_from_an_earlier_vote_does_not_remove_what_a_manual_master_wrote(autojump_clock, seed):
     async with group("vote", seed=seed) as made:
         master = await made.master()

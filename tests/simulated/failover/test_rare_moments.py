@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from msgspec.structs import replace
 
@@ -19,6 +20,7 @@ from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.settings import SEGMENT
 
 
+@pytest.mark.slow
 def test_a_slave_follows_a_master_that_wrote_the_same_blank_in_another_epoch() -> None:
     """The blank at the end of a segment has the same bytes, whoever writes it."""
 
@@ -41,6 +43,7 @@ def test_a_slave_follows_a_master_that_wrote_the_same_blank_in_another_epoch() -
     holds(CONTROLLER, story)
 
 
+@pytest.mark.slow
 def test_a_truncation_that_met_a_full_disk_is_repeated_soon() -> None:
     async def story(run: Run) -> None:
         servers, old = run.servers, roles(run)[0]
@@ -63,6 +66,7 @@ def test_a_truncation_that_met_a_full_disk_is_repeated_soon() -> None:
     holds(VOTE, story)
 
 
+@pytest.mark.slow
 def test_a_voter_with_a_full_disk_does_not_collect_answers(monkeypatch) -> None:
     bursts, send = [0], Peers.send
 

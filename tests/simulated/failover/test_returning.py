@@ -24,6 +24,7 @@ def tails(broker: Broker) -> bytes:
     return b"".join(disk.peek(f"trmq/{name}") for name in disk.names("trmq") if name.startswith("tail-"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_broker_that_outlived_retention_keeps_its_id_and_counts_again(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **SMALL) as made:
@@ -39,6 +40,7 @@ async def test_a_broker_that_outlived_retention_keeps_its_id_and_counts_again(au
         assert (await bodies(Pair(made.lab), away))[-2:] == [b"new", b"later"]
 
 
+@pytest.mark.slow
 async def test_it_keeps_its_vote_so_it_need_not_wait_for_a_destroyed_voter(autojump_clock, seed):
     async with group("vote", seed=seed, **SMALL) as made:
         master, away, other = await outlive(made)
@@ -49,6 +51,7 @@ async def test_it_keeps_its_vote_so_it_need_not_wait_for_a_destroyed_voter(autoj
         assert await made.send(master, b"later") == [OK]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_it_is_not_elected_with_its_empty_log(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **SMALL) as made:
@@ -67,6 +70,7 @@ async def test_it_is_not_elected_with_its_empty_log(autojump_clock, mode, seed):
         await until(lambda: is_copy(made[away], made[other]), 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_former_master_saves_its_uncommitted_tail_first(autojump_clock, mode, seed):
     async with group(mode, seed=seed, **SMALL) as made:
@@ -86,6 +90,7 @@ async def test_a_former_master_saves_its_uncommitted_tail_first(autojump_clock, 
         assert (b"doubtful" in tails(back), b"committed" in tails(back)) == (True, False)
 
 
+@pytest.mark.slow
 async def test_a_full_disk_only_delays_the_new_copy(autojump_clock, seed):
     async with group("vote", seed=seed, **SMALL) as made:
         master, away, _ = await outlive(made)
@@ -95,6 +100,7 @@ async def test_a_full_disk_only_delays_the_new_copy(autojump_clock, seed):
         await until(lambda: is_copy(back, made[master]), 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "stop"])
 @pytest.mark.parametrize("short", [0, 1])
 @pytest.mark.parametrize("mode", MODES)

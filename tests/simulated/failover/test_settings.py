@@ -39,6 +39,7 @@ def only_the_log(monkeypatch):
     monkeypatch.setattr(SlaveRole, "copy_table", lambda *_: trio.lowlevel.checkpoint())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_log_brings_a_setting_to_the_next_master_and_to_a_wiped_broker(mode, only_the_log, autojump_clock):
     async with group(mode) as made, made.lab.connect() as mq:
@@ -51,6 +52,7 @@ async def test_the_log_brings_a_setting_to_the_next_master_and_to_a_wiped_broker
         await until(lambda: hours(made.lab) == {720}, 20)
 
 
+@pytest.mark.slow
 async def test_a_new_master_deletes_nothing_by_the_retention_that_its_log_replaces(only_the_log, monkeypatch, autojump_clock):
     """The slaves have the record, but apply it only at their promotion. That takes long here, as with a slow disk."""
     apply = ChangeReader.apply
@@ -72,6 +74,7 @@ async def test_a_new_master_deletes_nothing_by_the_retention_that_its_log_replac
         assert (made[new].config.file_reserved_time, made[new].store.min_phy) == (720, 0)
 
 
+@pytest.mark.slow
 async def test_a_round_of_the_cleaner_ends_when_the_retention_is_raised(autojump_clock):
     async with pair(slaves=0, broker_role="ASYNC_MASTER", **EXPIRES_AT_ONCE | {"clean_resource_interval": 60_000}) as made:
         broker, client = made.lab.brokers["a"], await made.client()
@@ -156,6 +159,7 @@ async def test_a_slave_passes_a_setting_to_the_admin_port_in_the_name_and_with_t
         assert hours(lab) == {720}
 
 
+@pytest.mark.slow
 async def test_a_later_edit_of_a_file_counts_there_and_for_the_group_once_that_broker_is_the_master(autojump_clock):
     async with group("vote") as made, made.lab.connect() as mq:
         old = await made.master()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 import trio
 
 from simulated.failover.group import OK, group
@@ -36,6 +37,7 @@ async def test_a_longer_election_timeout_keeps_a_master_that_stalls_but_not_a_de
         await made.master(within=1)
 
 
+@pytest.mark.slow
 async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed):
     async with group("vote", seed=seed, preferred_leader_id="n1") as made:
         await trio.sleep(2)
@@ -48,6 +50,7 @@ async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(
         assert 0 < made["0"].failover.assignment.epoch - first <= 9
 
 
+@pytest.mark.slow
 async def test_a_group_whose_promotions_are_all_slow_gets_a_master(autojump_clock, seed, monkeypatch):
     open_epoch = Failover.open_epoch
 

@@ -128,6 +128,7 @@ async def test_controllers_serve_only_their_user_and_still_replace_a_master(auto
         assert await send(lab) is SendStatus.SEND_OK
 
 
+@pytest.mark.slow
 async def test_the_secret_changes_while_the_controller_checks_none(autojump_clock, seed):
     async def restart_controller(secret: dict[str, str], *, checks: bool) -> None:
         made.world.host("n0").crash()

@@ -67,6 +67,7 @@ async def change_everything(client: Client) -> None:
     await done(client, Code.INVOKE_BROKER_TO_RESET_OFFSET, ResetConsumerClientOffset("T", "h", 0, True, 0, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_the_log")
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_new_master_has_every_answered_change(autojump_clock, mode, seed):
@@ -106,6 +107,7 @@ async def test_deletions_survive_and_spare_what_came_after_them(autojump_clock, 
         assert (made[new].offsets.table, await made.read(new)) == ({"T@h": {0: 1}}, [b"again"])
 
 
+@pytest.mark.slow
 async def test_a_master_that_is_cut_off_confirms_no_change_and_deletes_nothing(autojump_clock):
     async with group("vote", slave_timeout=100) as made:
         old, client = await begin(made)
@@ -168,6 +170,7 @@ async def test_a_slave_that_skips_the_old_records_gets_all_entries(autojump_cloc
         assert tables(made, "1") == tables(made, "0")
 
 
+@pytest.mark.slow
 async def test_the_saved_position_is_never_ahead_of_the_saved_tables(autojump_clock, monkeypatch, seed):
     monkeypatch.setattr(change_reader, "SAVE_S", 0.2)
     async with group("vote", seed=seed, flush_disk_type="SYNC_FLUSH") as made:
@@ -222,6 +225,7 @@ async def start_without_the_queue(made: Group, name: str, *, learns_s: float) ->
     await made.start(name)  # no longer a learner, so it can be elected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delayed", [False, True])
 async def test_old_records_skip_no_message_of_a_queue_that_began_again(autojump_clock, delayed):
     """The new master lacks the queue, and restarts before it has saved its position."""
@@ -242,6 +246,7 @@ async def test_old_records_skip_no_message_of_a_queue_that_began_again(autojump_
         assert (await made.read("1"), made["1"].offsets.query("g", "T", 0)) == ([b"new"], 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delayed", [False, True])
 async def test_offsets_that_an_earlier_start_has_lowered_get_a_record_too(autojump_clock, delayed):
     """Broker 1 lowers them, restarts, and is elected. Broker 2 applies the old records again at its next start."""
@@ -294,6 +299,7 @@ async def test_a_deletion_is_in_the_log_before_the_next_message_of_its_topic(aut
         assert b'["deletion","T"' in made.log(old).partition(b"next life")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_the_log")
 async def test_a_commit_that_a_full_disk_refused_is_written_later(autojump_clock):
     async with group("vote") as made:

@@ -71,6 +71,7 @@ async def test_a_batch_that_is_half_committed_is_not_stored_again(autojump_clock
         assert store.find_queue("T", 0).next_offset == 21
 
 
+@pytest.mark.slow
 async def test_a_wiped_voter_does_not_help_a_lagging_one_to_win(autojump_clock, seed):
     async with group("vote", seed=seed) as made:
         master = await made.master()
@@ -89,6 +90,7 @@ async def test_a_wiped_voter_does_not_help_a_lagging_one_to_win(autojump_clock, 
         assert await made.read(lagging) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_the_preferred_voter_takes_over_when_it_has_the_log(autojump_clock, seed):
     async with group("vote", seed=seed, preferred_leader_id="n1") as made:
         await until(lambda: not made["1"].is_slave, 5)
@@ -100,6 +102,7 @@ async def test_the_preferred_voter_takes_over_when_it_has_the_log(autojump_clock
         assert await made.read("1") == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_preferred_voter_that_cannot_serve_leaves_the_role_to_another(autojump_clock, seed):
     async with group("vote", seed=seed, preferred_leader_id="n1") as made:
         await trio.sleep(0.5)
@@ -122,6 +125,7 @@ async def test_a_master_without_room_hands_over_to_a_voter_that_has_some(autojum
         assert await made.send(await made.master(), b"1") == [OK]
 
 
+@pytest.mark.slow
 async def test_a_transfer_succeeds_while_timers_fall_due(autojump_clock, seed):
     """The master's own records would keep its log ahead of the successor's."""
     async with group("vote", seed=seed) as made, made.lab.connect() as mq, mq.producer() as producer:
@@ -245,6 +249,7 @@ async def test_four_voters_elect_a_master_and_warn_of_their_number(autojump_cloc
     assert "offset None" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_the_first_record_waits_for_a_held_write_at_the_end_of_a_segment(autojump_clock):
     """A winner whose log has lost its beginning writes the progress of delayed messages before that record."""
 

@@ -73,6 +73,7 @@ async def test_one_voter_becomes_three_without_an_election_and_old_settings_do_n
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_broker_that_is_not_added_yet_copies_but_does_not_count(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         master = await made.master()
@@ -87,6 +88,7 @@ async def test_a_broker_that_is_not_added_yet_copies_but_does_not_count(autojump
         assert (masters(made), await made.read("3")) == ([], [b"1"])
 
 
+@pytest.mark.slow
 async def test_removed_voters_that_are_a_majority_of_their_old_list_elect_nobody(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         names = master = await made.master()
@@ -108,6 +110,7 @@ async def test_removed_voters_that_are_a_majority_of_their_old_list_elect_nobody
         assert (made[master].failover.assignment, await made.read(first)) == (assignment, [b"1"])
 
 
+@pytest.mark.slow
 async def test_a_wiped_voter_with_old_settings_learns_the_present_voters(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         master = await made.master()
@@ -122,6 +125,7 @@ async def test_a_wiped_voter_with_old_settings_learns_the_present_voters(autojum
         assert await made.send(await made.master(), b"1") == [OK]
 
 
+@pytest.mark.slow
 async def test_a_change_that_is_unsafe_or_mistyped_is_refused_and_changes_nothing(autojump_clock):
     async with group("vote") as made:
         master = await made.master()
@@ -146,6 +150,7 @@ async def test_a_change_that_is_unsafe_or_mistyped_is_refused_and_changes_nothin
         await refuses(listed(made, "0123"), f"start or remove n{dead}")
 
 
+@pytest.mark.slow
 async def test_all_voters_move_one_by_one_and_find_each_other_after_a_restart(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         for name in "012":
@@ -161,6 +166,7 @@ async def test_all_voters_move_one_by_one_and_find_each_other_after_a_restart(au
         assert await made.read(await made.master()) == [b"0", b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_all_voters_move_at_once_with_new_settings(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         assert await made.send(await made.master(), b"1") == [OK]
@@ -171,6 +177,7 @@ async def test_all_voters_move_at_once_with_new_settings(autojump_clock, seed):
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_store", [False, True])
 async def test_the_former_machine_of_a_voter_does_not_elect_with_a_lagging_one(autojump_clock, seed, with_store):
     async with group("vote", 3, seed) as made:
@@ -189,6 +196,7 @@ async def test_the_former_machine_of_a_voter_does_not_elect_with_a_lagging_one(a
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_store_that_was_only_out_of_reach_returns_like_a_wiped_one(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         master = await made.master()
@@ -211,6 +219,7 @@ async def test_a_store_that_was_only_out_of_reach_returns_like_a_wiped_one(autoj
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_edited_settings_do_not_let_two_lagging_voters_elect(autojump_clock, seed):
     async with group("vote", 5, seed) as made:
         master = await made.master()
@@ -236,6 +245,7 @@ async def restart_with(made: Group, names: str, **config: str) -> None:
     await trio.sleep(6)
 
 
+@pytest.mark.slow
 async def test_an_edit_of_all_lists_changes_the_voters(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         assert await made.send(await made.master(), b"1") == [OK]
@@ -246,6 +256,7 @@ async def test_an_edit_of_all_lists_changes_the_voters(autojump_clock, seed):
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_voter_refuses_the_next_list_until_the_last_one_counts(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         await made.settled()
@@ -254,6 +265,7 @@ async def test_a_voter_refuses_the_next_list_until_the_last_one_counts(autojump_
         await refused(made, "0", listed(made, "034"))
 
 
+@pytest.mark.slow
 async def test_settings_that_have_followed_only_the_first_of_two_changes_do_not_undo_the_second(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         await add(made, "0123")
@@ -263,6 +275,7 @@ async def test_settings_that_have_followed_only_the_first_of_two_changes_do_not_
         assert made[await made.master()].failover.voters == listed(made, "01234")
 
 
+@pytest.mark.slow
 async def test_no_epoch_is_used_again_after_voters_were_removed(autojump_clock, seed):
     """Only the removed master has a record of its epoch, because no slave reaches it."""
     async with group("vote", 3, seed, broker_ip2="10.9.9.9") as made:
@@ -277,6 +290,7 @@ async def test_no_epoch_is_used_again_after_voters_were_removed(autojump_clock, 
         assert made[await made.master()].failover.epochs.last_number > epoch
 
 
+@pytest.mark.slow
 async def test_removed_voters_that_return_do_not_elect_with_a_lagging_one(autojump_clock):
     async with group("vote", 5) as made:
         await made.settled()
@@ -297,6 +311,7 @@ async def test_removed_voters_that_return_do_not_elect_with_a_lagging_one(autoju
         assert await made.read(await made.master()) == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojump_clock, seed):
     """The others use its epoch too, at the same offset."""
     async with group("vote", 3, seed) as made:
@@ -318,6 +333,7 @@ async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojum
         assert await made.read("0") == [b"1"]
 
 
+@pytest.mark.slow
 async def test_a_wrong_address_does_not_mix_two_groups_with_one_name(autojump_clock, seed, caplog):
     async with group("vote", 3, seed) as made:
         assignment = made[master := await made.master()].failover.assignment

@@ -156,6 +156,7 @@ async def test_a_real_listener_hands_out_its_waiting_connections_as_it_closes():
             await stream.aclose()
 
 
+@pytest.mark.slow
 async def test_a_producer_is_asked_at_the_endpoint_that_has_its_stream(autojump_clock, seed):
     """All its other calls reach another endpoint, which had its former stream. One check that went there would be the last."""
     async with running(seed, transactionCheckMax=1) as rig:

@@ -22,6 +22,7 @@ from trmq.wire.roster import RosterEntry
 from trmq_lab.features.search import FeatureStory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["raft", "controller"])
 async def test_a_held_receive_a_receipt_and_a_send_go_on_at_the_next_master(autojump_clock, seed, mode):
     async with running(seed, mode=mode) as rig, trio.open_nursery() as nursery:
@@ -40,6 +41,7 @@ async def test_a_held_receive_a_receipt_and_a_send_go_on_at_the_next_master(auto
         await client.send("T", b"after")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["briefly", "for long", "new proxy"])
 async def test_while_a_group_is_down_only_messages_without_a_message_group_move(autojump_clock, seed, case):
     async with running(seed, groups=2) as rig:
@@ -86,6 +88,7 @@ def test_a_new_endpoint_that_sees_only_a_slave_takes_the_writable_queues_of_its_
     assert topic.uncounted == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sent_after", [None, 3.5])
 async def test_a_simple_consumer_gets_the_message_of_a_group_that_it_did_not_name(autojump_clock, seed, sent_after):
     async with running(seed, groups=3) as rig, rig.mq.producer() as producer:

@@ -99,6 +99,7 @@ async def test_a_send_whose_outcome_is_unknown_is_not_repeated(autojump_clock, s
         assert (bodies(await rig.stored("T")), in_work(rig)) == ([b"first", b"x"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("invisible", [10, None], ids=["simple", "push"])
 async def test_acks_finish_exactly_their_messages_also_after_a_restart(autojump_clock, seed, handled, invisible):
     async with running(seed) as rig:

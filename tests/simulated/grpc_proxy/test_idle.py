@@ -30,6 +30,7 @@ async def test_only_an_idle_push_consumers_receive_is_held_as_long_as_it_allows(
         assert await held_for(consumer) == 5
 
 
+@pytest.mark.slow
 async def test_idle_consumers_stay_in_their_group_with_few_requests(autojump_clock, seed, monkeypatch):
     asked, handle = Counter(), MainPort.handle
 

@@ -63,6 +63,7 @@ async def comes_again(rival, within):
     return [message.system_properties.delivery_attempt for message in found]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("end", ["drain", "kill"])
 async def test_a_lease_outlasts_its_endpoint(autojump_clock, seed, kind, end):
@@ -81,6 +82,7 @@ async def test_a_lease_outlasts_its_endpoint(autojump_clock, seed, kind, end):
         assert await comes_again(rival, 40) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["raft", "controller"])
 async def test_a_lease_outlasts_a_failover(autojump_clock, seed, mode):
     async with running(seed, mode=mode) as rig:
@@ -93,6 +95,7 @@ async def test_a_lease_outlasts_a_failover(autojump_clock, seed, mode):
         await worker.ack("g", job)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("after_s", [0.1, JOB_S])
 async def test_a_failure_at_another_endpoint_ends_the_lease_after_the_groups_delay(autojump_clock, seed, kind, after_s):
@@ -107,6 +110,7 @@ async def test_a_failure_at_another_endpoint_ends_the_lease_after_the_groups_del
         assert await comes_again(rival, 2) == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps", [True, False], ids=["trmq", "apache"])
 async def test_a_dead_clients_message_comes_again_within_30_s(autojump_clock, seed, request, keeps):
     if not keeps:
@@ -120,6 +124,7 @@ async def test_a_dead_clients_message_comes_again_within_30_s(autojump_clock, se
         assert await comes_again(rival, 30) == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_client_that_leaves_at_another_endpoint_gives_its_message_back(autojump_clock, seed, kind):
     async with running(seed) as rig:
@@ -146,6 +151,7 @@ async def test_rusts_client_lives_on_with_a_heartbeat_every_30_s(autojump_clock,
             await worker.call("Heartbeat", group="g")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_promoted_slave_keeps_no_lease_whose_ack_it_may_lack(autojump_clock, seed, restarts):
     """The client has dropped that message, and its orderly queue would stand still."""
@@ -200,6 +206,7 @@ async def test_a_lease_ends_after_three_hours(autojump_clock, seed):
         assert await comes_again(rival, 31) == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps", [True, False], ids=["trmq", "apache"])
 async def test_a_lease_goes_on_behind_a_balancer_that_has_a_connection_for_each_call(autojump_clock, seed, request, keeps):
     """nginx closes it after the response, and answers no ping."""
@@ -215,6 +222,7 @@ async def test_a_lease_goes_on_behind_a_balancer_that_has_a_connection_for_each_
         assert await comes_again(rival, 40) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("timeout_s", "pings"), [(5, 2), (1, 5), (PING_GAP_S / 2, 5)], ids=["far deadline", "near deadline", "within the gap"]
 )
@@ -330,6 +338,7 @@ async def test_an_abandoned_receive_does_not_take_the_messages_of_its_repetition
         await second.ack("g", job)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase_s", [0, 5, 10])
 async def test_an_idle_consumers_lease_outlasts_its_endpoint_and_a_lost_heartbeat(autojump_clock, seed, phase_s):
     """Its job is so long that it counts as idle. Its reports must not become rare."""
@@ -347,6 +356,7 @@ async def test_an_idle_consumers_lease_outlasts_its_endpoint_and_a_lost_heartbea
         assert await comes_again(rig.client("rival", at="other"), JOB_S) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase_s", [0, 5, 10])
 async def test_an_endpoint_with_rare_reports_keeps_a_lease_from_another_endpoint(autojump_clock, seed, phase_s):
     """That one has last heard from the client at the start of a long receive, so its confirmation counts only for a few seconds."""

@@ -27,6 +27,7 @@ SENDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", SENDS)
 async def test_an_unusual_message_is_delivered_at_once(autojump_clock, seed, case):
     async with running(seed) as rig:

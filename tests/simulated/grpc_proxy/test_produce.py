@@ -62,6 +62,7 @@ async def test_each_protocol_gets_all_fields_of_the_other(autojump_clock, seed, 
             assert {name: getattr(message.system_properties, name) for name in fields} == fields
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "fields"),
     [
@@ -128,6 +129,7 @@ async def test_a_producer_that_has_sent_nothing_is_asked_and_a_new_proxy_takes_i
         assert bodies(await client.receive("T", "g")) == [b"half"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("language", "version", "knows_priority"),
     [

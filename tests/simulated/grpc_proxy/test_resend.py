@@ -53,6 +53,7 @@ async def test_a_waiting_receive_gets_the_copy_at_once_and_no_other_group_does(a
         assert [(one["state"], one["values"]["resent"]) for one in fate["groups"]] == [("passed", True), ("passed", False)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"mode": "raft"}, {}], ids=["failover", "restart"])
 async def test_a_copy_outlives_its_master_and_can_die_again(autojump_clock, seed, options):
     async with running(seed, **options) as rig:
@@ -91,6 +92,7 @@ async def master_of(rig):
     return rig.cluster._nodes[await rig.cluster.master()].server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"mode": "raft"}, {}], ids=["elected", "manual"])
 async def test_a_purge_takes_the_copies_that_were_resent_before_it(autojump_clock, seed, options):
     async with running(seed, **options) as rig:
@@ -115,6 +117,7 @@ async def test_a_purge_takes_apaches_retry_topic_unless_it_is_another_groups(aut
         assert broker.store.pull("%RETRY%G_T", 0, 0, 9, 9999).count == left
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"mode": "raft"}, {}], ids=["elected", "manual"])
 async def test_the_topic_of_the_copies_is_deleted_with_its_group(autojump_clock, seed, options):
     async with running(seed, **options) as rig:
@@ -180,6 +183,7 @@ async def received_within(client, seconds):
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("waits_in", "origin", "orderly"),
     [("%RETRY%G", "Elsewhere", False), ("%RETRY%G", "U", False), ("%RETRY%G", "T", True), ("%RETRY%G+T", "T", True)],
@@ -225,6 +229,7 @@ async def test_a_new_master_waits_for_the_heartbeats_of_members_that_pull(autoju
         assert await received_within(client, 2 * GRACE_S) == [b"retry"]
 
 
+@pytest.mark.slow
 async def test_a_member_that_pulls_keeps_its_retry_when_another_leaves(autojump_clock, seed):
     async with running(seed) as rig, rig.mq.consumer("T", group="G"):
         await leave_retry(rig, "%RETRY%G", b"in work", {RETRY_TOPIC: "T"})

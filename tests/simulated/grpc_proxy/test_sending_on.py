@@ -82,6 +82,7 @@ async def dead_after_pops(rig, client):
     return "%DLQ%first"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "story",
     [

@@ -28,6 +28,7 @@ BAD = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", BAD)
 async def test_a_bad_call_ends_only_its_stream(autojump_clock, seed, case):
     method, headers, data, status = BAD[case]

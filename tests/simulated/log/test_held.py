@@ -96,6 +96,7 @@ async def test_a_store_that_closes_waits_for_what_is_held(autojump_clock: object
         assert everything(service) == {("A", 0): [b"one"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "os", "power"])
 async def test_a_crash_while_writes_are_held_loses_nothing_that_was_committed(autojump_clock: object, how: Crash, seed: int) -> None:
     """Each round writes groups, some of them held, and crashes. All records whose `commit` returned must survive, in order."""

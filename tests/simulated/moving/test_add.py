@@ -41,6 +41,7 @@ async def test_the_new_group_gets_the_definitions_and_the_pauses_of_the_others(a
         assert (new.topics.version, new.groups.version) == versions
 
 
+@pytest.mark.slow
 async def test_a_topic_of_only_some_groups_is_named_and_comes_with_like(autojump_clock):
     async with running("a", "b") as lab, lab.connect() as mq:
         await mq.admin.create_topic("orders")
@@ -77,6 +78,7 @@ async def test_a_running_orderly_consumer_stops_the_command_before_any_change(au
             assert "steps" not in new.topics
 
 
+@pytest.mark.slow
 async def test_an_ordered_topic_can_wait_for_the_drain(autojump_clock):
     async with running("a") as lab, lab.connect() as mq:
         await mq.admin.create_topic("steps", order=True)
@@ -175,6 +177,7 @@ async def test_no_group_is_added_while_another_is_down(autojump_clock):
             await add_group(Session(mq, Lines()), "c")
 
 
+@pytest.mark.slow
 async def test_a_group_that_would_allow_more_than_the_others_is_not_added(autojump_clock):
     root = {"inner_client_authentication_credentials": '{"accessKey":"root","secretKey":"secret-1"}'}
     async with running("open") as lab, lab.connect(credentials=trmq.Credentials("root", "secret-1")) as mq:
@@ -203,6 +206,7 @@ async def test_an_unguarded_broker_of_apache_4_is_not_opened_beside_guarded_ones
         await check_access(SimpleNamespace(name="b", config={"aclEnable": "false"}), [guarded])
 
 
+@pytest.mark.slow
 async def test_no_drain_is_undone_for_a_group_that_has_missed_the_deletion_of_a_user(autojump_clock):
     root = {"inner_client_authentication_credentials": '{"accessKey":"root","secretKey":"secret-1"}'}
     async with running("open") as lab, lab.connect(credentials=trmq.Credentials("root", "secret-1")) as mq:

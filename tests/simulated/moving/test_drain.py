@@ -18,6 +18,7 @@ from trmq.survey.waiting import pending_timers
 from trmq_lab.moving_shop import Lines
 
 
+@pytest.mark.slow
 async def test_a_drained_group_refuses_sends_and_can_be_retired_until_the_drain_is_undone(autojump_clock):
     async with two_groups() as (lab, mq, producer):
         assert (await drain(mq))[1]
@@ -36,6 +37,7 @@ async def test_a_drained_group_refuses_sends_and_can_be_retired_until_the_drain_
             await forget_group(mq, "a")
 
 
+@pytest.mark.slow
 async def test_a_producer_that_names_its_queue_holds_the_drain_up_and_is_shown(autojump_clock):
     async with two_groups() as (_, mq, producer), trio.open_nursery() as nursery:
 
@@ -50,6 +52,7 @@ async def test_a_producer_that_names_its_queue_holds_the_drain_up_and_is_shown(a
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_stopped_group_holds_the_drain_up_until_it_skips_its_backlog(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await mq.admin.create_group("billing")
@@ -62,12 +65,14 @@ async def test_a_stopped_group_holds_the_drain_up_until_it_skips_its_backlog(aut
         assert (await drain(mq))[1]
 
 
+@pytest.mark.slow
 async def test_messages_that_no_group_reads_are_named(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD)
         assert any("no consumer group has an offset in orders" in line for line in (await drain(mq))[0].said)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recalls", ["true", "false"])
 async def test_a_far_timer_moves_whole_and_a_recalled_one_does_not(autojump_clock, recalls):
     async with two_groups() as (lab, mq, producer):
@@ -88,6 +93,7 @@ async def test_a_far_timer_moves_whole_and_a_recalled_one_does_not(autojump_cloc
         assert got.born_ms == original["born_ms"]
 
 
+@pytest.mark.slow
 async def test_a_timer_whose_file_expires_between_scan_and_copy_still_moves(autojump_clock, monkeypatch):
     async with two_groups() as (lab, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
@@ -108,6 +114,7 @@ async def test_a_timer_whose_file_expires_between_scan_and_copy_still_moves(auto
         assert await timer_keys(mq) == [("b", "far")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [200_000, -200_000])
 async def test_a_timer_from_before_a_correction_of_the_clock_keeps_its_delay_when_it_moves(autojump_clock, skew_ms):
     async with two_groups() as (lab, mq, producer):
@@ -121,6 +128,7 @@ async def test_a_timer_from_before_a_correction_of_the_clock_keeps_its_delay_whe
         assert lab.brokers["b"].timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [200_000, -200_000])
 async def test_no_timer_moves_while_the_clock_of_the_target_differs(autojump_clock, skew_ms):
     async with two_groups() as (lab, mq, producer):
@@ -133,6 +141,7 @@ async def test_no_timer_moves_while_the_clock_of_the_target_differs(autojump_clo
         assert (await drain(mq))[1]
 
 
+@pytest.mark.slow
 async def test_a_timer_is_not_early_at_a_target_whose_clock_is_a_little_ahead(autojump_clock):
     async with two_groups() as (lab, mq, producer):
         lab.world.host("broker-b").clock.skew_ms = 1800
@@ -143,6 +152,7 @@ async def test_a_timer_is_not_early_at_a_target_whose_clock_is_a_little_ahead(au
         assert lab.brokers["b"].timers.pending.earliest_ms > due_ms - 100
 
 
+@pytest.mark.slow
 async def test_a_timer_can_move_back_and_forth(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
@@ -155,6 +165,7 @@ async def test_a_timer_can_move_back_and_forth(autojump_clock):
         assert await timer_keys(mq) == [("b", "far")]
 
 
+@pytest.mark.slow
 async def test_a_timer_that_the_target_refuses_stays_and_the_others_move(autojump_clock):
     async with two_groups(timer_max_delay_sec=DAY_S) as (_, mq, producer):
         for key, delay in ("far", 2 * DAY_S), ("nearer", DAY_S / 2):
@@ -165,6 +176,7 @@ async def test_a_timer_that_the_target_refuses_stays_and_the_others_move(autojum
         assert await timer_keys(mq) == [("a", "far"), ("b", "nearer")]
 
 
+@pytest.mark.slow
 async def test_dead_letters_are_copied_once_and_can_be_resent(autojump_clock):
     async with two_groups() as (lab, mq, producer), mq.consumer("orders", group="billing", from_where="first") as consumer:
         for number in range(40):
@@ -192,6 +204,7 @@ async def test_the_last_home_of_a_topic_is_not_drained(autojump_clock):
         assert OLD in (await mq.admin.route("orders")).publish
 
 
+@pytest.mark.slow
 async def test_the_state_in_a_compaction_topic_is_given_up_only_by_force(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await mq.admin.create_topic("prices", queues=1, attributes={"cleanup.policy": "COMPACTION"})
@@ -213,6 +226,7 @@ def before_first_copy(monkeypatch, action):
     monkeypatch.setattr(copies, "send", sending)
 
 
+@pytest.mark.slow
 async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_clock, monkeypatch):
     """Two drains run at once, as after a failover that has lost the lease. One sends the copy, and the other finds it."""
     delays_s, has_record = iter([0, 10]), BrokerGroup.has_record
@@ -239,6 +253,7 @@ async def test_a_timer_is_not_recalled_while_no_slave_has_its_copy(autojump_cloc
         assert await timer_keys(mq) == [("b", "far")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interrupted", [False, True])
 @pytest.mark.parametrize("kind", ["timer", "dead letter"])
 async def test_a_copy_that_waits_for_a_slow_slave_is_not_sent_again(autojump_clock, monkeypatch, kind, interrupted):
@@ -264,6 +279,7 @@ async def test_a_copy_that_waits_for_a_slow_slave_is_not_sent_again(autojump_clo
         assert lab.brokers["b"].store.queue(TIMER_TOPIC if kind == "timer" else "%DLQ%billing", 0).max_offset == 3
 
 
+@pytest.mark.slow
 async def test_the_timers_of_a_deleted_topic_do_not_move_into_its_successor(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="deleted")
@@ -274,6 +290,7 @@ async def test_the_timers_of_a_deleted_topic_do_not_move_into_its_successor(auto
         assert await timer_keys(mq) == [("b", "new")]
 
 
+@pytest.mark.slow
 async def test_moved_timers_use_up_no_send_limit(autojump_clock):
     async with two_groups() as (lab, mq, producer):
         for _ in range(20):
@@ -283,6 +300,7 @@ async def test_moved_timers_use_up_no_send_limit(autojump_clock):
         assert lab.brokers["b"].send_limits.refused("topic", "orders") == 0
 
 
+@pytest.mark.slow
 async def test_a_dead_letter_that_returns_to_its_first_group_is_there_once_and_moves_on(autojump_clock):
     async with two_groups() as (lab, mq, producer):
         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
@@ -300,6 +318,7 @@ async def test_a_dead_letter_that_returns_to_its_first_group_is_there_once_and_m
         assert [(stats.queue.broker_name, stats.max_offset) for stats in letters] == [("a", 1), ("c", 1)]
 
 
+@pytest.mark.slow
 async def test_in_a_pause_no_group_takes_a_send_under_a_route_between_the_old_and_the_new(autojump_clock, monkeypatch):
     async with two_groups() as (lab, mq, _):
         await mq.admin.create_topic("steps", queues=1, order=True)
@@ -318,6 +337,7 @@ async def test_in_a_pause_no_group_takes_a_send_under_a_route_between_the_old_an
         assert {route for route, _ in seen} == {"ab", "c"}
 
 
+@pytest.mark.slow
 async def test_a_drain_outlasts_the_restart_of_the_only_name_server(autojump_clock):
     async with two_groups() as (lab, mq, _), trio.open_nursery() as nursery:
 

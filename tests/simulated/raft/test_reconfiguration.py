@@ -92,6 +92,7 @@ class Run:
             self.split()
 
 
+@pytest.mark.slow
 def test_each_term_has_one_leader_and_it_has_all_committed_records(seed, profile):
     assert sum(Run(seed + number).play() for number in range(2000 if profile == "long" else 20)) > 50
 

@@ -15,6 +15,7 @@ from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL, UNTIL_RESUMED
 from trmq_specs.clause import checks
 
 
+@pytest.mark.slow
 @checks("P-RATE-1", "P-RATE-4")
 @pytest.mark.parametrize("count", [1, 10])
 @pytest.mark.parametrize("kind", KINDS)
@@ -30,6 +31,7 @@ async def test_a_group_limited_to_100_gets_90_to_110_and_its_members_get_equal_s
         assert len(shares(members.got, "queue")) == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pull", "grpc-push"])
 async def test_a_second_group_gets_each_message_at_once_and_arrivals_do_not_wake_the_limited_one(autojump_clock, seed, kind, monkeypatch):
     async def latencies(producer, other):
@@ -58,6 +60,7 @@ async def test_a_second_group_gets_each_message_at_once_and_arrivals_do_not_wake
         assert 0 < sum(header.consumer_group == "g" for header in looks) <= (len(limited.got) - before) / 10 + 1  # once for each turn
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pull", "grpc-simple"])
 async def test_nobody_starves_in_a_line_that_is_longer_than_a_request_waits(autojump_clock, seed, kind):
     """Forty readers get one turn a second, and each request ends after 15 or 20 s."""
@@ -70,6 +73,7 @@ async def test_nobody_starves_in_a_line_that_is_longer_than_a_request_waits(auto
         assert max(turns.values()) - min(turns.values()) <= 1
 
 
+@pytest.mark.slow
 @checks("P-RATE-2")
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_pause_holds_waiting_consumers_and_ends_at_once_or_by_itself(autojump_clock, seed, kind):
@@ -93,6 +97,7 @@ async def test_a_pause_holds_waiting_consumers_and_ends_at_once_or_by_itself(aut
         assert rig.cluster._nodes["a-0"].server.throttles.get("g") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pull", "grpc-push"])
 async def test_a_new_rate_applies_to_the_requests_that_are_held(autojump_clock, seed, kind):
     async with running(seed) as rig:
@@ -121,6 +126,7 @@ async def test_a_batch_topic_counts_by_messages(autojump_clock, seed):
         assert 90 <= await members.per_s(10) <= 110
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pull", "grpc-simple"])
 async def test_each_broker_group_gives_the_rate(autojump_clock, seed, kind):
     async with running(seed, groups=2) as rig:
@@ -133,6 +139,7 @@ async def test_each_broker_group_gives_the_rate(autojump_clock, seed, kind):
         assert all(sum(one.body.startswith(broker) for one in got) <= 550 for broker in (b"a", b"b"))
 
 
+@pytest.mark.slow
 @checks("P-RATE-1", "P-RATE-2")
 @pytest.mark.parametrize("mode", ["restart", "slave", "raft"])
 async def test_limit_and_pause_hold_after_the_master_is_killed_at_once(autojump_clock, seed, mode):

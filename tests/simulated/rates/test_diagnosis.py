@@ -18,6 +18,7 @@ async def causes(rig):
     return {finding["cause"]: finding["stuck"] for finding in view["findings"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["resume", "time"])
 @pytest.mark.parametrize("kind", ["pull", "grpc-push"])
 async def test_a_paused_group_is_not_stuck_nor_just_after_its_pause(autojump_clock, seed, kind, ending):
@@ -39,6 +40,7 @@ async def test_a_paused_group_is_not_stuck_nor_just_after_its_pause(autojump_clo
             assert "paused" not in found
 
 
+@pytest.mark.slow
 async def test_queues_that_wait_minutes_for_their_turn_are_not_stuck_and_the_group_is_not_too_slow(autojump_clock, seed):
     async with running(seed) as rig:
         await backlog(rig, 500, queues=100, rate=1)

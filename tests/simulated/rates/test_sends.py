@@ -39,6 +39,7 @@ async def flood(send, seconds, pause=0.002):
     return taken
 
 
+@pytest.mark.slow
 @checks("P-RATE-3")
 @pytest.mark.parametrize(("size", "queue_type"), [(1, "SimpleCQ"), (30, "SimpleCQ"), (30, "BatchCQ"), (250, "SimpleCQ")])
 async def test_a_topic_takes_its_rate_and_a_batch_counts_by_its_messages(autojump_clock, seed, size, queue_type):
@@ -74,6 +75,7 @@ async def test_a_refusal_names_the_limit_in_both_protocols_and_other_topics_go_o
             await client.send("Other", b"x")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["send", "keyed", "enqueue", "in-group"])
 async def test_the_python_client_waits_for_the_rate_until_its_timeout(autojump_clock, seed, way):
     async with running(seed) as rig, rig.mq.producer(**({"retry_in_group": 5} if way == "in-group" else {})) as producer:
@@ -124,6 +126,7 @@ async def with_ann(seed, **shape):
         yield rig
 
 
+@pytest.mark.slow
 @checks("P-RATE-3")
 async def test_a_user_has_one_rate_for_all_topics_and_both_protocols(autojump_clock, seed):
     async with with_ann(seed) as rig, trmq.connect(rig.cluster.namesrv, credentials=ANN) as mq, mq.producer(timeout=0.1) as producer:
@@ -143,6 +146,7 @@ async def test_a_user_has_one_rate_for_all_topics_and_both_protocols(autojump_cl
         assert taken["root"] > 350
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [{}, {"slaves": 1, "role": "sync_master"}, {"mode": "raft"}], ids=["restart", "promotion", "election"])
 async def test_the_limits_of_users_and_topics_hold_after_the_master_is_killed(autojump_clock, seed, shape):
     async with with_ann(seed, **shape) as rig:
@@ -215,6 +219,7 @@ async def test_a_limit_leaves_the_stored_users_as_earlier_releases_read_them(aut
         assert table.table["ann"].rights == User("ann").rights
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"sharding_key": "k"}, {}, {"delay": 1}], ids=["keyed", "any-queue", "alone"])
 async def test_enqueued_messages_wait_for_the_rate_and_leave_room_for_other_producers(autojump_clock, seed, options):
     count = 600 if "delay" in options else 2500

@@ -53,6 +53,7 @@ async def member(stack, lab, name, topic="T", **options):
     return mq, await stack.enter_async_context(mq.consumer(topic, group="g", from_where="first", **options))
 
 
+@pytest.mark.slow
 async def test_a_group_that_keeps_up_has_no_finding_although_its_filter_rejects_everything(autojump_clock):
     async with running("a", "b") as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=2)
@@ -179,6 +180,7 @@ async def test_a_lock_of_a_dead_member_until_it_expires(autojump_clock):
         assert await causes(mq) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["consumer", "simple_consumer"])
 @pytest.mark.parametrize("delays", [None, [7, 1000]], ids=["levels", "timers"])
 async def test_retries_count_in_the_lag_and_many_are_a_storm(kind, delays, autojump_clock):
@@ -193,6 +195,7 @@ async def test_retries_count_in_the_lag_and_many_are_a_storm(kind, delays, autoj
             assert (await group_view(mq, "g"))["lag"] == sum((await scraped(lab.brokers["a"], LAG)).values()) == 30
 
 
+@pytest.mark.slow
 async def test_a_slow_group_gets_the_time_to_catch_up(autojump_clock):
     async with running() as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)
@@ -208,6 +211,7 @@ async def test_a_slow_group_gets_the_time_to_catch_up(autojump_clock):
             assert (await group_view(mq, "g"))["findings"][0]["values"]["catch_up_ms"] is None
 
 
+@pytest.mark.slow
 async def test_a_slow_group_that_takes_many_queues_in_turn_is_not_stuck(autojump_clock):
     async with running() as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=16)
@@ -221,6 +225,7 @@ async def test_a_slow_group_that_takes_many_queues_in_turn_is_not_stuck(autojump
                 assert view["findings"][0]["values"]["lag"] == view["lag"]
 
 
+@pytest.mark.slow
 async def test_a_member_that_hangs_in_a_quiet_group_is_stuck_and_not_slow(autojump_clock):
     async with running() as lab, lab.connect() as mq, AsyncExitStack() as stack:
         await mq.admin.create_topic("T", queues=16)
@@ -294,6 +299,7 @@ async def test_a_group_that_is_switched_off_is_refused(autojump_clock):
             assert await causes(mq) == {"refused": True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("password", ["shop-secret", "wrong"])
 async def test_a_consumer_that_access_control_refuses(password, autojump_clock):
     async def try_again_and_again():

@@ -43,6 +43,7 @@ async def send(mq: trmq.Client, count: int, **options: Any) -> list[trmq.SendRes
         return [await producer.send("T", b"%d" % number, queue=QUEUE, **options) for number in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("apache", [False, True])
 async def test_a_pulled_message_waits_is_in_work_is_retried_dies_and_is_resent(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, apache: bool
@@ -161,6 +162,7 @@ async def test_a_group_that_only_another_broker_group_knows_has_the_message_befo
         assert "Broker group b" in " ".join((await fate(mq, last))["unknown"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("apache", [False, True])
 async def test_timers_and_transactions_say_why_they_are_in_no_topic(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, apache: bool
@@ -258,6 +260,7 @@ async def test_a_user_sees_only_its_groups_and_no_reason_of_a_closed_dead_letter
         assert "1234" not in str(found)
 
 
+@pytest.mark.slow
 async def test_a_new_master_tells_the_same_fates(autojump_clock: MockClock) -> None:
     async with group("vote") as voters, voters.lab.connect() as mq:
         master = await voters.master()

@@ -81,6 +81,7 @@ async def test_a_group_elects_a_new_master_over_tls(autojump_clock, ca, wire, mo
     assert b'"code"' not in wire
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("named", [True, False])
 async def test_a_voters_certificate_must_name_its_host_in_the_list(autojump_clock, ca, caplog, named):
     async with cluster(**ca.server(NAMES)) as lab:

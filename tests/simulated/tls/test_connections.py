@@ -327,6 +327,7 @@ async def test_a_flood_of_key_updates_breaks_the_connection(autojump_clock, ca, 
         assert await is_closed(stream, 2) == closed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "take_turns"), [(1, True), (300, False)])
 async def test_connections_with_little_content_in_their_records_take_turns(autojump_clock, ca, size, take_turns):
     world, peers, reads, streams = World(1), 40, 5, []

@@ -59,6 +59,7 @@ async def test_without_a_named_client_the_peer_is_the_client(autojump_clock, nur
         assert (await born_host(lab, client))[0] == ip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "ip", "first"), [({}, BALANCER, HEADER), (TRUSTING, STRANGER, b"PROXY UNKNOWN\r\n"), (TRUSTING, BALANCER, HEADER * 2)]
 )

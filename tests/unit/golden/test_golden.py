@@ -96,6 +96,7 @@ def our_type(java: str) -> type[headers.Header]:
     return OUR_HEADERS[OTHER_NAMES.get(name, name)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [key for key in HEADERS if key.split("Request")[0] not in NO_FIELDS and not key.startswith(NOT_READ)])
 def test_every_header_reads_and_writes_the_fields_of_its_java_class(key: str) -> None:
     """Java gave each field a distinct value. We must read all of these fields, and write no others."""

@@ -12,6 +12,7 @@ from simulated.client.lab import running
 from trmq.cli.servers.garbage import OLD_AFTER_S, YOUNG_EVERY_S, collect_old, collect_young, keep_survivors, settle_memory
 
 
+@pytest.mark.slow
 async def test_the_collector_looks_at_what_stays_once(autojump_clock: object) -> None:
     """A full collection blocks the event loop for a time that grows with the number of objects."""
     gc.callbacks.append(keep_survivors)

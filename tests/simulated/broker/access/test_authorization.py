@@ -40,6 +40,7 @@ def filled(header: Any) -> dict[str, str]:
     return {one.encode_name: "0" for one in fields if one.required} | named
 
 
+@pytest.mark.slow
 async def test_each_line_needs_the_rights_that_it_names(autojump_clock: MockClock) -> None:
     """A new line with topics or groups fails here until `server/rules.py` lists it."""
     body = msgspec.json.encode(EVERYTHING | NESTED)

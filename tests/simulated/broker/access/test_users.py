@@ -95,6 +95,7 @@ async def test_the_table_has_limits(autojump_clock: MockClock, monkeypatch: pyte
         assert [(await grant(root, "one", f"Topic:{letter * 100}", "Pub")).code for letter in "ab"] == [0, DENIED]
 
 
+@pytest.mark.slow
 async def test_a_slave_has_a_change_when_it_is_answered(autojump_clock: MockClock) -> None:
     async with pair(slave=SECURED, broker_role="SYNC_MASTER", **SECURED) as lab:
         assert (await (await member(lab, "shop", "Topic:T All")).send("T")).code == 0, "the slave replicates"
@@ -129,6 +130,7 @@ async def test_a_second_master_is_still_noticed(autojump_clock: MockClock) -> No
             await refuse_duplicate_broker(lab.world.host("other"), lab.brokers["a"].config, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_new_master_has_the_users_from_its_log(mode: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(users.UserTable, "replace", lambda table, theirs: iter(()))  # no whole copies

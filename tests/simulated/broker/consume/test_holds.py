@@ -187,6 +187,7 @@ def test_an_expired_hold_counts_until_it_is_answered_or_dropped() -> None:
     assert holds.add(held("b"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy_with", ["arrival", "deadline"])
 @pytest.mark.parametrize("waits_for", ["same queue", "other queue", "deadline"])
 async def test_connections_take_turns(mock_clock: trio.testing.MockClock, busy_with: str, waits_for: str) -> None:

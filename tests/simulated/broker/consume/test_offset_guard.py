@@ -160,6 +160,7 @@ async def test_a_commit_does_not_vouch_for_what_its_consumer_had_read_on(autojum
         assert (answer.code, numbers(answer)[1]) == (MOVED, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("commit_offset", "moved_to"), [(0, 0), (2, 2), (7, 5)])
 async def test_a_push_consumer_whose_group_has_no_offset_keeps_its_unhandled_messages(commit_offset, moved_to, autojump_clock):
     """Java's pull has no commit flag while the route shows the broker as a slave."""
@@ -252,6 +253,7 @@ async def test_a_filter_gives_no_bound_for_what_a_broadcasting_member_has_not_ha
         assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("subscribed_s", "resumes_at"), [(30, 0), (650, 3)])
 async def test_a_filtered_broadcasting_member_that_starts_much_later_does_not_replay_its_queue(
     autojump_clock, monkeypatch, subscribed_s, resumes_at
@@ -266,6 +268,7 @@ async def test_a_filtered_broadcasting_member_that_starts_much_later_does_not_re
         assert (answer.code, numbers(answer)[1]) == (MOVED, resumes_at)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last_joins", [True, False])
 async def test_a_broadcasting_member_stays_after_a_planned_switch_and_back(autojump_clock, last_joins):
     async with pair() as two:

@@ -99,6 +99,7 @@ async def test_each_pull_reads_the_long_expression_of_a_heartbeat_in_its_own_ste
         assert max(reads) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [RequestCode.PULL_MESSAGE, RequestCode.POP_MESSAGE, RequestCode.NOTIFICATION])
 async def test_a_held_pull_does_not_wait_for_all_expressions_of_another_connection(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, code: RequestCode

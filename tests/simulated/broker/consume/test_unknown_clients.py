@@ -205,6 +205,7 @@ async def test_a_disk_that_fails_under_a_request_of_any_kind_stops_the_broker(
     assert caught.value.subgroup(DiskFailed) is not None
 
 
+@pytest.mark.slow
 async def test_a_batch_of_very_many_messages_is_stored_whole_or_refused(autojump_clock: MockClock) -> None:
     async with running(mapped_file_size_commit_log=1 << 24) as lab:
         client = await lab.client()

@@ -12,6 +12,7 @@ from simulated.broker.timed import RESTFUL, after, later
 from trmq.sim.world import World
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.87, 0.92])
 @pytest.mark.parametrize("files", [2, 6])
 async def test_timers_are_copied_before_their_file_is_deleted(autojump_clock, files, share):

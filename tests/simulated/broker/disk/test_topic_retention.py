@@ -339,6 +339,7 @@ async def test_a_stricter_rule_needs_the_right_to_delete(autojump_clock):
 # --- second lives
 
 
+@pytest.mark.slow
 async def test_an_elected_master_keeps_only_a_purge_that_its_group_has_committed(autojump_clock, monkeypatch):
     async with testing.cluster(mode="raft", seed=3, topics={"T": 1}) as group, connect(group.namesrv) as mq, mq.producer() as producer:
         await producer.send("T", b"purged")
@@ -368,6 +369,7 @@ async def test_an_elected_master_keeps_only_a_purge_that_its_group_has_committed
         assert len({broker.deleted.hidden_below("T") for broker in brokers}) == 1
 
 
+@pytest.mark.slow
 async def test_each_member_of_an_electing_group_hides_what_has_expired(autojump_clock):
     async with testing.cluster(mode="raft", seed=3, topics={"T": 1}) as group, connect(group.namesrv) as mq, mq.producer() as producer:
         await producer.send("T", b"old")

@@ -52,6 +52,7 @@ async def leave_free(lab: BrokerRig, size: int) -> None:
     lab.disk.capacity = lab.disk.used + size
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_fits_is_written_although_all_keys_have_changed(autojump_clock):
     async with running(**SMALL, clean_file_forcibly_enable=False) as lab:
         client = await lab.client()
@@ -167,6 +168,7 @@ async def test_a_start_warns_of_apaches_copies_once_the_log_lacks_messages(autoj
         assert "the compaction topics prices lack" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [3, OFFSET_AT + 7, 500], ids=["size", "offset", "body"])
 async def test_a_damaged_message_does_not_replace_the_slaves_good_copy(autojump_clock, caplog, at):
     async with pair(broker_role="ASYNC_MASTER", slave=EXPIRING | {"slave_read_enable": True}, **SMALL) as made:
@@ -197,6 +199,7 @@ async def test_a_reader_of_a_deleted_topic_gets_the_kept_messages_of_the_new_one
         assert await read(client, int(answer.ext["nextBeginOffset"])) == "0x 1y"
 
 
+@pytest.mark.slow
 async def test_a_slave_reads_the_seals_of_a_master_that_numbers_them_from_zero_again(autojump_clock):
     async with pair(broker_role="ASYNC_MASTER", slave=SMALL | {"slave_read_enable": True}, **SMALL) as made:
         client, master, slave = await made.client(), made.lab.brokers["a"], made.lab.brokers["a1"]

@@ -147,6 +147,7 @@ async def delete_topic(client: Client) -> None:
     await fill(client, 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kill", ["never", "before the pop", "after the pop"])
 @pytest.mark.parametrize("begin_again", [reset, delete_group, delete_topic])
 async def test_earlier_acks_and_handles_do_not_count_after_a_new_beginning(autojump_clock: MockClock, begin_again: Step, kill: str) -> None:

@@ -57,6 +57,7 @@ async def test_messages_without_an_ack_come_again_once(autojump_clock: MockClock
         assert await pop(await lab.client(), pollTime=15_000) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [20.5, 22.2, 27])
 @pytest.mark.parametrize("full", [False, True])
 async def test_a_full_disk_and_a_power_cut_skip_none(autojump_clock: MockClock, after_s: float, full: bool) -> None:

@@ -21,6 +21,7 @@ from trmq.wire.recall import FIRST_OFFSET
 LOG = f"commitlog/{0:020d}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits", [{"TIMER_DELAY_MS": "5000"}, {"DELAY": "2"}])
 async def test_a_topic_that_a_new_master_has_not_saved_is_not_deleted(autojump_clock: MockClock, waits: dict[str, str]) -> None:
     async with pair() as two:

@@ -234,6 +234,7 @@ async def test_a_timer_that_an_earlier_release_has_passed_over_comes_once(autoju
             assert await after(lab.broker, 30) == [b"x"]
 
 
+@pytest.mark.slow
 async def test_more_timers_than_a_block_at_one_time_come_once_and_in_order(autojump_clock: MockClock) -> None:
     async with running(world := World(7)) as lab:
         await (await lab.client()).send("T", b"first")

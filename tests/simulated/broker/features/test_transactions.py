@@ -177,6 +177,7 @@ async def test_a_delay_begins_at_the_commit(autojump_clock: MockClock, delay: di
         assert bodies(lab) == [b"K"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("torn", ["commit", "delayed commit", "timed commit", "check", "discard"])
 async def test_a_result_whose_op_record_was_lost_does_not_come_twice(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, torn: str

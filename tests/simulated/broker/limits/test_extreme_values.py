@@ -121,6 +121,7 @@ class Stranger:
     STEPS = (*[send] * 8, *[pop] * 4, recall, pop_lite, move, configure, wait)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(16))
 async def test_a_broker_bears_what_it_accepts(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture, number: int) -> None:
     world, random = World(number), Random(number)

@@ -120,6 +120,7 @@ async def test_a_new_slave_does_not_answer_a_waiting_retry_whose_first_copy_it_s
     assert again == first
 
 
+@pytest.mark.slow
 async def test_a_batch_that_an_election_has_cut_is_completed_once(autojump_clock: MockClock) -> None:
     """The log ends with the batch "a, b". Its bytes are those that a slave keeps of "a, b, c" if the master dies in between."""
     async with group("vote", **ON) as made:

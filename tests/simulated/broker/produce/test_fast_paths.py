@@ -54,6 +54,7 @@ async def outcome(properties: dict[str, str]) -> list[Any]:
         return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_a_fast_path_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     properties, is_short = CASES[name]

@@ -86,6 +86,7 @@ async def test_a_read_only_group_takes_a_message_back_from_go(autojump_clock, as
         assert dead_letters(made.lab.brokers["a"]) == [b"bad"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_master_that_returned_as_a_slave_passes_a_send_back_on(autojump_clock, mode):
     async with group(mode) as made:

@@ -179,6 +179,7 @@ REFUSALS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("request_", "code", "word"), REFUSALS, ids=[f"{r[2]}-{i}" for i, r in enumerate(REFUSALS)])
 async def test_every_refusal_has_its_code_and_stores_nothing(
     autojump_clock: MockClock, request_: dict[str, Any], code: int, word: str

@@ -65,6 +65,7 @@ async def test_offsets_that_waited_for_the_log_do_not_outlive_their_topic(autoju
             assert slave.offsets.query("g", "T", 0) is None
 
 
+@pytest.mark.slow
 async def test_many_deletions_are_noted_by_turns(autojump_clock: MockClock) -> None:
     async with running(broker_role="SLAVE", broker_id=1, ha_master_address="10.9.9.9:10912") as lab:
         following, deleted = slave_role_of(lab.broker), {f"T{number}": 1 for number in range(10_000)}

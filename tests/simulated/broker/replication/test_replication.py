@@ -177,6 +177,7 @@ async def collect(answers: list[Command], asked: Any) -> None:
     answers.append(await asked)
 
 
+@pytest.mark.slow
 async def test_a_slave_whose_disk_hangs_hides_nothing_for_ever(autojump_clock: MockClock) -> None:
     async with pair(slave={"flush_disk_type": "SYNC_FLUSH"}) as two:
         client = await two.client()

@@ -53,6 +53,7 @@ async def alter(two: Pair, broker: str, offset: int) -> None:
     disk.flip(path, offset)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_master", [False, True])
 async def test_damage_inside_a_log_is_told_and_nothing_is_cut(was_master: bool, autojump_clock: MockClock) -> None:
     """Both logs end with the same record, but an earlier byte differs. That is damage, not a diverged tail."""

@@ -181,6 +181,7 @@ async def test_a_promotion_lowers_offsets_that_are_ahead_of_the_log(autojump_clo
         assert slave.offsets.query("g", "T", 0) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "role", "broker_id", "words"),
     [

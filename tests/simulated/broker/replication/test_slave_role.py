@@ -149,6 +149,7 @@ async def test_logs_are_compared_without_everybody_waiting_for_the_disk(autojump
         assert not disk.struck["cold-read"]
 
 
+@pytest.mark.slow
 async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autojump_clock: MockClock, monkeypatch) -> None:
     costly_items(monkeypatch)
     async with pair() as two:
@@ -201,6 +202,7 @@ async def test_a_master_that_leaves_waits_for_a_write_that_ends_during_the_hand_
         assert slave.store.max_phy == master.store.max_phy > 300_000
 
 
+@pytest.mark.slow
 async def test_a_false_master_that_asks_for_ever_shorter_tails_does_not_stop_the_slave(autojump_clock: MockClock) -> None:
     async with pair(slaves=0) as two:
         master, asked = two.lab.brokers["a"], itertools.count(1)

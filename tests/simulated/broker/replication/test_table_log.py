@@ -39,6 +39,7 @@ async def promote(two: Pair, way: str, **config: object) -> Broker:
     return two.lab.brokers["a1"]
 
 
+@pytest.mark.slow
 @WAYS
 async def test_a_slave_that_has_a_message_has_the_earlier_loss_of_a_right(autojump_clock, monkeypatch, way):
     async with pair(slave=SECURED, **SECURED) as two:
@@ -89,6 +90,7 @@ async def test_a_broker_that_never_had_a_slave_writes_no_changes(autojump_clock)
         assert lab.broker.store.max_phy == 0
 
 
+@pytest.mark.slow
 @WAYS
 async def test_an_old_record_does_not_undo_the_change_of_a_master_that_writes_none(autojump_clock, monkeypatch, way):
     async with pair() as two:

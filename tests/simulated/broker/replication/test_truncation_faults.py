@@ -32,6 +32,7 @@ async def diverged_slave(two: Pair) -> Broker:
     return broker
 
 
+@pytest.mark.slow
 async def test_a_full_disk_keeps_the_tail_and_delays_the_next_attempt(autojump_clock: MockClock) -> None:
     async with pair() as two:
         slave = await diverged_slave(two)
@@ -75,6 +76,7 @@ async def test_an_unreadable_tail_stops_the_broker_and_is_kept(autojump_clock: M
         assert "trmq store resync --master-too" in said["broker-a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [79, 88], ids=["header", "body"])
 async def test_a_damaged_record_of_the_new_master_is_no_divergence(autojump_clock: MockClock, at: int) -> None:
     async with pair() as two:

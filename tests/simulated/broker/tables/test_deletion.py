@@ -250,6 +250,7 @@ TOPIC = Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"}
 GROUP = Code.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g", "cleanOffset": "true"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("code", "fields"), [TOPIC, GROUP])
 async def test_a_deletion_is_on_the_slaves_disk_when_it_is_answered(code: Code, fields: dict[str, str], autojump_clock: MockClock) -> None:
     async with pair() as two:

@@ -37,6 +37,7 @@ async def test_a_slave_copies_it_and_loads_it_after_a_crash(autojump_clock):
         assert (await two.slave()).notes.notes == {"a": "1"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_log_carries_its_changes_under_elections(autojump_clock, monkeypatch, mode, seed):
     monkeypatch.setattr(SlaveRole, "copy_table", lambda *_: trio.lowlevel.checkpoint())

@@ -154,6 +154,7 @@ async def test_what_clients_committed_to_the_slave_is_handed_back(autojump_clock
         assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 2, "who is set back at the master is set back"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill"])
 async def test_a_slave_that_restarts_hands_back_its_commits_and_only_once(autojump_clock: MockClock, how: str) -> None:
     """A commit that stayed in the slave's file would undo a later move back."""

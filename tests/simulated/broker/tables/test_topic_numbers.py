@@ -26,6 +26,7 @@ async def numbers_of(lab: harness.BrokerRig, topic: str = "T") -> TopicNumbers:
     return decode_body((await (await lab.client()).ask(NUMBERS, {"topic": topic})).body, TopicNumbersPage).topics[topic]
 
 
+@pytest.mark.slow
 async def test_stored_bytes_outlast_a_restart_and_follow_retention(autojump_clock: MockClock) -> None:
     async with harness.running() as lab:
         client = await lab.client()

@@ -16,6 +16,7 @@ from trmq.log.check.check import check_store
 pytestmark = pytest.mark.parametrize("mode", MODES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "power"])
 async def test_a_new_master_knows_the_kind_the_batches_and_the_loans(autojump_clock: MockClock, mode: str, how: str, seed: int) -> None:
     async with group(mode, seed=seed, duplicate_window_keys=100) as made:
@@ -36,6 +37,7 @@ async def test_a_new_master_knows_the_kind_the_batches_and_the_loans(autojump_cl
         assert sorted(number for number, _ in seen(await pop(client))) == [5, *range(7, 13)]
 
 
+@pytest.mark.slow
 async def test_an_uncommitted_batch_is_not_shown_and_leaves_no_unit(autojump_clock: MockClock, mode: str, seed: int) -> None:
     async def never_succeeds() -> None:
         with pytest.raises((ConnectionLost, AssertionError)):

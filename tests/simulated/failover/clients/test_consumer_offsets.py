@@ -59,6 +59,7 @@ async def read_beyond_a_power_cut(made, restarts=False):
     return master
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "power cut of all under SYNC_FLUSH"])
 async def test_an_offset_is_not_doubted_if_no_committed_message_can_be_lost(autojump_clock, mode, fault):
     async with group(mode, flush_disk_type="ASYNC_FLUSH" if fault == "kill" else "SYNC_FLUSH") as made:
@@ -73,6 +74,7 @@ async def test_an_offset_is_not_doubted_if_no_committed_message_can_be_lost(auto
         assert [bodies(await pull(made, name, 6)) for name in made.lab.brokers] == [[b"new2"]] * len(made.lab.brokers)
 
 
+@pytest.mark.slow
 async def test_after_a_power_cut_no_broker_serves_the_old_offset_nor_does_the_next_master(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         master = await read_beyond_a_power_cut(made)
@@ -87,12 +89,14 @@ async def test_after_a_power_cut_no_broker_serves_the_old_offset_nor_does_the_ne
         assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
 
 
+@pytest.mark.slow
 async def test_a_clean_restart_before_the_election_keeps_the_doubt(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         answer = await pull(made, await read_beyond_a_power_cut(made, restarts=True), 7)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 2)
 
 
+@pytest.mark.slow
 async def test_a_slave_without_a_master_does_not_serve_the_old_offset(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         slave = made.others(await read_beyond_a_power_cut(made))[0]
@@ -101,6 +105,7 @@ async def test_a_slave_without_a_master_does_not_serve_the_old_offset(autojump_c
         assert (await pull(made, slave, 7)).code == ResponseCode.SYSTEM_BUSY
 
 
+@pytest.mark.slow
 async def test_a_master_that_has_committed_since_its_crash_is_sure_after_a_clean_restart(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         master = await read_beyond_a_power_cut(made)
@@ -110,6 +115,7 @@ async def test_a_master_that_has_committed_since_its_crash_is_sure_after_a_clean
         assert (await made.start(master)).replica.intact
 
 
+@pytest.mark.slow
 async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         master = await read_beyond_a_power_cut(made)
@@ -165,6 +171,7 @@ async def test_a_second_power_cut_keeps_the_first_parting_and_renews_it_on_the_s
         assert await is_sent_back(made, await made.master())
 
 
+@pytest.mark.slow
 async def test_an_offset_of_a_deleted_topic_is_not_trusted_after_a_failover(autojump_clock, mode):
     async with group(mode) as made:
         master = await made.master()

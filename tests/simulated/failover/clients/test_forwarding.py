@@ -38,6 +38,7 @@ async def transfer(made, old):
         await mq.admin.elections.transfer(made.lab.address(old), made.lab.address(made.others(old)[0]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["drain", "transfer"])
 @pytest.mark.parametrize("mode", MODES)
 async def test_each_send_at_the_former_master_is_stored_once_and_in_order(autojump_clock, mode, how, seed):
@@ -63,6 +64,7 @@ async def test_each_send_at_the_former_master_is_stored_once_and_in_order(autoju
         assert routed == {made.lab.address(old), made.lab.address(await made.master())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("back", [False, True])
 async def test_forwarding_follows_a_second_hand_over_and_ends_after_its_time(autojump_clock, mode, back):
@@ -81,6 +83,7 @@ async def test_forwarding_follows_a_second_hand_over_and_ends_after_its_time(aut
         assert (await client.send("T", b"late")).code == (OK if back else ResponseCode.SERVICE_NOT_AVAILABLE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("succeeds", [False, True])
 async def test_sends_that_wait_for_no_answer_keep_their_order(autojump_clock, succeeds, seed):
     async with group("vote", seed=seed) as made, trio.open_nursery() as nursery:
@@ -99,6 +102,7 @@ async def test_sends_that_wait_for_no_answer_keep_their_order(autojump_clock, su
         assert offsets == [[str(offset)] for offset in range(1, 451)]
 
 
+@pytest.mark.slow
 async def test_a_former_master_forwards_although_it_cannot_follow(autojump_clock, monkeypatch):
     async with group("vote") as made:
         client, find = await producer_at(made, old := await made.master()), ElectedJoining.find
@@ -107,6 +111,7 @@ async def test_a_former_master_forwards_although_it_cannot_follow(autojump_clock
         assert (await client.send("T", b"x")).code == OK
 
 
+@pytest.mark.slow
 async def test_a_producer_that_has_only_announced_itself_keeps_its_connection(autojump_clock):
     async with group("vote") as made:
         client = await made.client(old := await made.master())
@@ -115,6 +120,7 @@ async def test_a_producer_that_has_only_announced_itself_keeps_its_connection(au
         assert (await client.send("T", b"x")).code == OK
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_hand_over_answers_the_held_pull_of_a_producer_and_disconnects_other_clients(autojump_clock, mode):
     async with group(mode) as made, trio.open_nursery() as nursery:
@@ -136,6 +142,7 @@ async def test_a_hand_over_answers_the_held_pull_of_a_producer_and_disconnects_o
         assert ResponseCode.PULL_NOT_FOUND in codes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["the producer leaves", "the others die"])
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_stop_waits_only_while_that_helps_a_producer(autojump_clock, mode, end):

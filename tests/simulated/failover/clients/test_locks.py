@@ -38,6 +38,7 @@ async def fail_over(made: Group, old: str) -> str:
     return await made.master(but=old)
 
 
+@pytest.mark.slow
 @both_modes
 async def test_a_holder_goes_on_at_once_and_a_released_queue_is_free(autojump_clock, mode):
     async with group(mode) as made:
@@ -51,6 +52,7 @@ async def test_a_holder_goes_on_at_once_and_a_released_queue_is_free(autojump_cl
         assert await lock(made, new, "first", 0, 1, 2, 3) == [0]
 
 
+@pytest.mark.slow
 @both_modes
 async def test_locks_outlive_restarts_of_all_brokers_and_steps_of_their_clocks(autojump_clock, mode):
     async with group(mode) as made:
@@ -89,6 +91,7 @@ async def test_a_new_master_revives_no_expired_lock_and_an_idle_log_does_not_gro
         assert await lock(made, await fail_over(made, old), "second", 0) == [0]
 
 
+@pytest.mark.slow
 @both_modes
 async def test_a_master_that_is_cut_off_renews_nothing(autojump_clock, mode):
     async with group(mode, slave_timeout=200) as made:
@@ -107,6 +110,7 @@ async def test_a_master_whose_disk_is_too_full_for_sends_grants_locks(autojump_c
         assert await made.send(master, b"x") != [OK]
 
 
+@pytest.mark.slow
 async def test_locks_of_many_queues_fit_small_log_files(autojump_clock):
     async with group("vote", mapped_file_size_commit_log=1 << 15) as made:
         old, ids = await whole(made), list(range(3000))

@@ -19,6 +19,7 @@ def copy_store(made: Group, name: str) -> dict[str, str]:
     return {"dleger_self_id": f"n{name}", "dleger_peers": made.peers.replace(f"{old.ip}:", f"{new.ip}:")} if made.mode == "vote" else {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_an_election_that_depends_on_an_old_copy_waits_for_the_others(autojump_clock, mode, seed):
     async with group(mode, seed=seed, flush_disk_type="SYNC_FLUSH") as made:
@@ -57,6 +58,7 @@ async def test_a_fresh_copy_does_not_take_the_id_of_a_slave_that_still_acknowled
         await until(lambda: masters(made) == [slave], 15)
 
 
+@pytest.mark.slow
 async def test_a_slave_whose_id_has_gone_to_its_copy_does_not_acknowledge_for_it(autojump_clock, monkeypatch, seed):
     said = last_words(monkeypatch, ConfigError)
     async with group("controller", 2, seed) as made:

@@ -35,6 +35,7 @@ async def damage_the_only_other_copy(made: Group) -> tuple[str, str]:
     return old, slave
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_winner_that_finds_damage_is_not_elected_again_before_it_has_the_record(autojump_clock, mode, seed):
     async with group(mode, 3 if mode == "vote" else 2, seed) as made:
@@ -61,6 +62,7 @@ async def test_under_apaches_rule_the_group_stays_without_a_master_and_keeps_the
         assert f"remove {PATH}" in made[slave].failover.problem
 
 
+@pytest.mark.slow
 async def test_a_lost_tail_that_no_master_has_is_given_up(autojump_clock, seed):
     """The record was never committed, and the new master writes nothing."""
     async with group("controller", seed=seed) as made, trio.open_nursery() as nursery:

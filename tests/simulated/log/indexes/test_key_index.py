@@ -129,6 +129,7 @@ def test_colliding_keys_hide_nothing():
     assert 5000 in index.candidates("T", "BB", 0, 1 << 60)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=200) | st.text("09AZaz~ \0\x7f", min_size=50, max_size=200))
 def test_a_key_hash_is_that_of_java(key):
     code = 0
