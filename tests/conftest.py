@@ -12,6 +12,7 @@ import zlib
 from collections import Counter, defaultdict
 from collections.abc import Generator
 from itertools import chain
+from pathlib import Path
 
 import pytest
 import trio._core._run as trio_run  # private: the scheduler's generator, seeded so that a failure can be replayed
@@ -63,12 +64,8 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-SLOW = ("tests/interop/", "tests/process/servers/", "tests/process/rounds/", "tests/property/")
-"""Folders whose tests all get the marker `slow`."""
-
-
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    return workers.worker_count(fast_subset="not slow" in config.getoption("markexpr"))
+    return workers.worker_count(fast_subset=tiers.wanted(config) == "first" or "not slow" in config.getoption("markexpr"))
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> workers.Scheduler | None:
@@ -80,8 +77,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.fail("pytest-trio ignores a clock in `usefixtures`, so this test would wait in real time. Make the clock a parameter.")
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if collection_path.match("test_*.py") and tiers.wanted(config) == "first":
+        return tiers.has_only_heavy_tests(collection_path, config.rootpath) or None
+    return None
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.nodeid.startswith(SLOW):
+    if item.nodeid.startswith(tiers.SLOW_FOLDERS):
         item.add_marker("slow")
 
 

@@ -5,14 +5,17 @@ A test is heavy if it is marked `slow` or `long`. The exceptions are `FIRST`, an
 
 from __future__ import annotations
 
+import re
 import zlib
+from pathlib import Path
 
 import pytest
 
+SLOW_FOLDERS = ("tests/interop/", "tests/process/servers/", "tests/process/rounds/", "tests/property/")
+"""All their tests get the marker `slow`."""
 FIRST = (
     # the tree, and its pages
     "tree/test_static.py::test_clean",
-    "tree/test_tiers.py",
     "tree/test_traceability.py",
     "tree/test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
     # the store, the kernel and the brokers
@@ -21,16 +24,12 @@ FIRST = (
     "simulated/kernel/test_records.py",
     "simulated/broker/disk/test_disk_trouble.py",
     "simulated/broker/features/test_delay.py",
-    "simulated/broker/replication/test_replication.py",
     # clusters under faults
     "property/test_sync_master.py",
-    "property/test_elections.py",
-    "property/test_consumer_groups.py",
-    "property/test_kept_failures.py",
+    "property/test_two_properties.py",
     "chaos/test_kept_scenarios.py",
     "chaos/test_event_sim.py::test_seeds",
     "simulated/failover/test_clauses.py::test_random_faults_break_no_clause",
-    "simulated/controller/test_service.py",
     "models/test_l1_model_checker.py",
     # the command line, real processes and Java
     "process/cli/servers/test_serve.py::test_a_signal_ends_serve_cleanly",
@@ -52,6 +51,14 @@ def tier_of(item: pytest.Item) -> str:
         return "first"
     repeats_a_quick_test = slow == 1 and item.get_closest_marker("repeat")
     return "first" if repeats_a_quick_test and zlib.crc32(name.encode()) % REPEATS_ONE_IN == 0 else "heavy"
+
+
+def has_only_heavy_tests(file: Path, root: Path) -> bool:
+    """Decided without an import, so that the first tier neither compiles such a file nor loads its libraries."""
+    name = file.relative_to(root).as_posix()
+    if any(f"tests/{first}".startswith(name) for first in FIRST):
+        return False
+    return name.startswith(SLOW_FOLDERS) or bool(re.search(r"(?m)^pytestmark = .*mark\.slow", file.read_text(encoding="utf-8")))
 
 
 def wanted(config: pytest.Config) -> str:

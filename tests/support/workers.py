@@ -64,6 +64,6 @@ class Scheduler(LoadFileScheduling):
     """Like `--dist loadfile`, but `rank` chooses each worker's next file."""
 
     def _assign_work_unit(self, node: WorkerController) -> None:
-        waiting_worker = node in self.nodes[:WAITING_WORKERS]
+        waiting_worker = node in self.nodes[worker_count(fast_subset=True) :]
         self.workqueue.move_to_end(min(self.workqueue, key=lambda path: rank(path, waiting_worker)), last=False)
         super()._assign_work_unit(node)

@@ -37,3 +37,17 @@ def test_the_tables_name_only_what_exists() -> None:
         path, _, test = name.partition("::")
         assert (ROOT / "tests" / path).exists(), name
         assert not test or f"def {test}(" in (ROOT / "tests" / path).read_text(), name
+
+
+@pytest.mark.parametrize(
+    ("name", "left_out"),
+    [
+        ("interop/servers/test_kill9.py", True),
+        ("chaos/test_outages.py", True),
+        ("property/test_two_properties.py", False),
+        ("tree/test_static.py", False),
+        ("tree/test_tiers.py", False),
+    ],
+)
+def test_the_first_tier_leaves_out_only_files_in_which_it_has_no_test(name: str, left_out: bool) -> None:
+    assert tiers.has_only_heavy_tests(ROOT / "tests" / name, ROOT) == left_out
