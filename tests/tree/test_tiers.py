@@ -43,7 +43,7 @@ def test_the_tables_name_only_what_exists() -> None:
     ("name", "left_out"),
     [
         ("interop/servers/test_kill9.py", True),
-        ("chaos/test_outages.py", True),
+        ("chaos/features/test_clauses.py", True),
         ("property/test_two_properties.py", False),
         ("tree/test_static.py", False),
         ("tree/test_tiers.py", False),
