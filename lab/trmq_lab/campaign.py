@@ -243,12 +243,13 @@ def show(campaign: Campaign[Any, Any], seed: int) -> None:
     say(campaign.describe(plan))
     logger.setLevel(logging.INFO)
     logger.addHandler(log)
+    events = []
     try:
         events = [event for event in campaign.play(plan).history.events if not isinstance(event, RecordRead)]
-    finally:
+    finally:  # a run that raises an error still shows its log
         logger.removeHandler(log)
-    for at, line in sorted([*log.lines, *((getattr(event, "at", 0.0), repr(event)) for event in events)], key=lambda line: line[0]):
-        say(f"{at:9.4f} {line}")
+        for at, line in sorted([*log.lines, *((getattr(event, "at", 0.0), repr(event)) for event in events)], key=lambda line: line[0]):
+            say(f"{at:9.4f} {line}")
 
 
 # --- the `python -m` commands

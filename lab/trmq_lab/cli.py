@@ -20,6 +20,7 @@ from trmq_lab.election_sim.search import ElectionEvents
 from trmq_lab.elections.search import Elections
 from trmq_lab.features.search import FeatureStory, features
 from trmq_lab.judging import CRASH, Judged, Level, Play, breaks, judge, player
+from trmq_lab.mixed.play import Mixed
 from trmq_lab.outages.search import Outages
 from trmq_lab.scenario import Flush, Mode, Scenario, parse
 from trmq_lab.search import Scenarios
@@ -79,7 +80,7 @@ def sim(
     output
         text or json.
     campaign
-        The kind of run: scenarios, elections, outages, or a feature such as transactions.
+        The kind of run: scenarios, elections, outages, mixed, or a feature such as transactions.
     seeds
         Search so many seeds, from --seed or 0 on, and print the totals. Exit code 1 if a long search misses a coverage goal.
     jobs
@@ -117,7 +118,7 @@ def campaign_of(name: str, scenarios: Scenarios) -> Campaign[Any, Any]:
     """`scenarios` has the options of the command. Raises `ConfigError` if the campaign lacks one of them."""
     if name == "scenarios":
         return scenarios
-    known: dict[str, Campaign[Any, Any]] = {"elections": Elections(), "outages": Outages()}
+    known: dict[str, Campaign[Any, Any]] = {"elections": Elections(), "outages": Outages(), "mixed": Mixed()}
     known |= {feature: FeatureStory(feature) for feature in features()}
     if name not in known:
         raise ConfigError(f"there is no campaign {name}: use one of scenarios, {', '.join(known)}")

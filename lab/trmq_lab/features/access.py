@@ -22,7 +22,6 @@ from trmq.wire.headers import Header
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq.wire.signature import NONCE, Signer
-from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.taps.network_tap import PORT
 from trmq_specs.features import access
@@ -37,6 +36,8 @@ CONFIG = {
     "inner_client_authentication_credentials": f'{{"accessKey":"root","secretKey":"root{SECRET}"}}',
 }
 ACTIONS = {"writer": "Pub", "reader": "Sub"}
+UNSIGNED = ("grpc_pop", "grpc_transactions", "order", "proxy", "retries", "moving")
+"""The clients of these stories have no credentials, and a new broker group would lack the users."""
 ASK_S, HOLD_MS = 8.0, 5_000
 
 
@@ -69,7 +70,7 @@ class Story:
         return None
 
     async def pause(self, most_s: float = 0.3) -> None:
-        await trio.sleep(self.rng.uniform(0.02, most_s))
+        await self.run.pace(self.rng.uniform(0.02, most_s))
 
     async def confirm(self, code: int, user: str, body: UserInfo | AclInfo) -> None:
         fields = {"username": user, "subject": f"User:{user}"}
@@ -120,7 +121,7 @@ class Story:
         offset, flags = 0, PULL_SUBSCRIPTION | (PULL_SUSPEND if hold_ms else 0)
         while True:
             await self.pause()
-            answer = await self.ask(user, RequestCode.PULL_MESSAGE, PullMessage("g", TOPIC, 0, offset, 32, flags, 0, hold_ms, 0, "*"))
+            answer = await self.ask(user, RequestCode.PULL_MESSAGE, PullMessage("vault", TOPIC, 0, offset, 32, flags, 0, hold_ms, 0, "*"))
             if answer is not None:
                 for message in decode_records(answer.body):
                     self.run.note(Consumed(bytes(message.body).decode(), user))
@@ -166,4 +167,4 @@ async def story(run: Run) -> None:
     await told.inspect()
 
 
-FEATURE = Feature(story, page=access, config=CONFIG, without=(UNREADABLE,), credentials=ROOT)
+FEATURE = Feature(story, page=access, config=CONFIG, credentials=ROOT, excludes=UNSIGNED)

@@ -49,7 +49,7 @@ async def produce(run: Run, mq: trmq.Client, done: trio.Event) -> None:
                 acked = sent.status is trmq.SendStatus.SEND_OK
             for id, each in batch.items():
                 run.note(filters.CandidateSent(trio.current_time(), id, tuple(each.items()), acked))
-            await trio.sleep(rng.random() * 0.3)
+            await run.pace(rng.random() * 0.3)
     done.set()
 
 
@@ -64,10 +64,10 @@ async def consume(run: Run, mq: trmq.Client, group: str, condition: Condition) -
 
 async def pull_badly(run: Run) -> None:
     while run.striking:
-        await trio.sleep(1)
+        await run.pace(1)
         text = run.rng.choice(BAD)
         header = PullMessage("bad", TOPIC, 0, 0, 32, PULL_SUBSCRIPTION, 0, 0, sub_version=0, subscription=text, expression_type="SQL92")
-        if (answer := await run.ask(RequestCode.PULL_MESSAGE, header)) is not None:
+        if (answer := await run.ask(RequestCode.PULL_MESSAGE, header, group=run.rng.choice(list(run.bed.groups)))) is not None:
             run.note(filters.BadFilterAnswered(trio.current_time(), text, len(answer.body)))
 
 
@@ -82,8 +82,8 @@ async def story(run: Run) -> None:
     await trio.sleep(2)
     await run.strike()
     await produced.wait()
-    await trio.sleep(END_S)
+    await run.until_kept("P-FIL-2", [filters.FilteringEnded(trio.current_time())], END_S)
     run.note(filters.FilteringEnded(trio.current_time()))
 
 
-FEATURE = Feature(story, page=filters, config={"enable_property_filter": True})
+FEATURE = Feature(story, page=filters, config={"enable_property_filter": True}, movable=True)

@@ -25,8 +25,8 @@ class GrpcStory(Story):
                 return
             with suppress(TrmqError):
                 await client.send(TOPIC, b"%d" % id, message_group=str(key := run.rng.randrange(MESSAGE_GROUPS)))
-                run.note(pop.JobSent(trio.current_time(), id, key))
-            await trio.sleep(run.rng.random() * 0.8)
+                self.was_sent(id, key)
+            await run.pace(run.rng.random() * 0.8)
 
     async def consume(self, group: str) -> None:
         run, client = self.run, await self.run.connect_grpc(group)
@@ -44,4 +44,4 @@ class GrpcStory(Story):
                 run.nursery.start_soon(self.work, group, id, partial(client.change, group, message), partial(client.ack, group, message))
 
 
-FEATURE = Feature(partial(story, kind=GrpcStory), page=pop)
+FEATURE = Feature(partial(story, kind=GrpcStory), page=pop, excludes=("pop",), movable=True)

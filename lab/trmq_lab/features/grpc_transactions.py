@@ -38,7 +38,7 @@ class GrpcShop(Shop):
     async def _keep_sending(self, client: GrpcClient) -> None:
         while self._run.striking:
             self._run.nursery.start_soon(self._send, client, f"t{next(self._numbers)}")
-            await trio.sleep(self._run.rng.choice((0.01, 0.2, 0.8)))
+            await self._run.pace(self._run.rng.choice((0.01, 0.2, 0.8)))
 
     async def _send(self, client: GrpcClient, id: str) -> None:
         self.outcomes[id] = None
@@ -50,5 +50,5 @@ class GrpcShop(Shop):
         self.outcomes[id] = bool(self.outcomes[id])
 
 
-FEATURE = Feature(partial(story, kind=GrpcShop), transactions, CONFIG, unused=("P-TXN-4",))
+FEATURE = Feature(partial(story, kind=GrpcShop), transactions, CONFIG, unused=("P-TXN-4",), excludes=("transactions",), movable=True)
 """gRPC has no delay that begins with the commit."""

@@ -29,7 +29,7 @@ async def produce(run: Run, mq: trmq.Client, named: trmq.LiteConsumer) -> None:
             with suppress(trmq.TrmqError):
                 if (await producer.send(TOPIC, str(id), lite_topic=name)).status is trmq.SendStatus.SEND_OK:
                     run.note(lite.LineSent(trio.current_time(), name, id))
-            await trio.sleep(run.rng.random() * 0.4)
+            await run.pace(run.rng.random() * 0.4)
 
 
 async def subscribe(run: Run, consumer: trmq.LiteConsumer, name: str) -> None:
@@ -67,9 +67,10 @@ async def story(run: Run) -> None:
         run.nursery.start_soon(consume, run, wildcard)
         await trio.sleep(CALM_S)
         await run.strike()
-        await trio.sleep(END_S)
+        await trio.sleep(2 * INVISIBLE_S)  # a message whose ack is forgotten comes again
+        await run.until_kept("P-LITE-1", [lite.LinesEnded(trio.current_time(), group) for group in GROUPS], END_S - 2 * INVISIBLE_S)
         for group in GROUPS:
             run.note(lite.LinesEnded(trio.current_time(), group))
 
 
-FEATURE = Feature(story, page=lite)
+FEATURE = Feature(story, page=lite, movable=True)

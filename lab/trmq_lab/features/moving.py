@@ -1,72 +1,60 @@
-"""The group under faults is drained into a new one, which has no faults. The commands are interrupted, and some drains are undone."""
+"""A broker group is added, and one is drained and switched off. The commands are interrupted, and some drains are undone.
+
+The drain takes the first group, or the new one if another story needs the first.
+"""
 
 from __future__ import annotations
 
 from functools import partial
 from math import inf
 
-import attrs
 import trio
 
-from trmq.broker.service import Broker
-from trmq.config import BrokerConfig
 from trmq.moving import DrainOptions, Ordered, add_group, drain_groups, undo_drain
-from trmq_lab.cluster import SMALL
-from trmq_lab.elections.servers import GROUP
+from trmq.moving.session import ROUTES_S
 from trmq_lab.features.play import Feature, Run
-from trmq_lab.moving_shop import PLAIN, Shop
+from trmq_lab.features.stage import STUCK_S
+from trmq_lab.moving_shop import HOLDOUTS, Shop
+from trmq_lab.testbed.nodes import until
 from trmq_specs.features import moving
 
-NEW, NEW_IP = "z", "10.0.4.1"
-SLOW_S = 12.0
-"""The orderly consumer needs up to this long for a message, so that it still has a lag when the producers have their new routes."""
+NEW = "z"
+SHORT_ROUTES_S = 10.0
+"""Each wait of a command is a multiple of the time for which clients keep a route. So this time decides the cost of a run."""
+
+
+async def move(run: Run, shop: Shop) -> None:
+    def interrupt() -> float:
+        return run.rng.choice((run.rng.uniform(0, 0.3), run.rng.uniform(0, 2 * shop.routes_s), inf))
+
+    drained = run.servers.name if all(other.movable for other in run.others) else NEW
+    drain = partial(drain_groups, drained=[drained], options=DrainOptions(Ordered.pause, move_timers_after_s=shop.routes_s))
+    await shop.repeat(partial(add_group, name=NEW, ordered=run.rng.choice((Ordered.pause, Ordered.later))), interrupt)
+    await shop.repeat(partial(shop.note_added, NEW), lambda: inf)
+    if run.rng.random() < 0.3:
+        with trio.move_on_after(run.rng.uniform(0, 3 * shop.routes_s)):
+            await shop.repeat(drain, interrupt)
+        await shop.repeat(partial(undo_drain, names=[drained], ordered=Ordered.pause), interrupt)
+        run.sometimes["a drain was undone"] += 1
+    run.nursery.start_soon(shop.hold_up, drained, run.rng.choice(HOLDOUTS))
+    await shop.repeat(drain, interrupt)
+    run.bed.remove_group(drained)
+    await shop.repeat(partial(shop.retire, drained), lambda: inf)
+    run.stage.disturbing.remove(run.name)
+    run.stage.idle.add(run.name)
 
 
 async def story(run: Run) -> None:
-    host = run.servers.world.host(NEW, NEW_IP)
-    new = Broker(host, attrs.evolve(BrokerConfig(**SMALL), broker_name=NEW, auto_create_topic_enable=False))
-    old_is_gone = False
-
-    def homes() -> list[str]:
-        return [GROUP] * (not old_is_gone) + [NEW] * (PLAIN in new.topics)
-
-    def interrupt() -> float:
-        return run.rng.choice((run.rng.uniform(0, 0.3), run.rng.uniform(0, 60), inf))
-
-    async def strike_later() -> None:
-        await trio.sleep(run.rng.uniform(0, 150))
-        await run.strike()
-
-    async def start_the_late_group() -> None:
-        """Until then it holds the drain up."""
-        await trio.sleep(run.rng.choice((0, 300)))
-        shop.start_late_group()
-
-    shop = Shop(await run.connect(), run.nursery, run.rng, run.note, homes)
-    await shop.open((await shop.mq.admin.masters())[0].address)
-    shop.keyed_handling_s = run.rng.choice((0.0, SLOW_S, SLOW_S))
-    run.nursery.start_soon(host.run, lambda _: new.run())
-    await trio.sleep(20)
-    drain = partial(drain_groups, drained=[GROUP], options=DrainOptions(Ordered.pause))
-    async with trio.open_nursery() as faults:
-        faults.start_soon(strike_later)
-        await shop.repeat(partial(add_group, name=NEW, ordered=run.rng.choice((Ordered.pause, Ordered.later))), interrupt)
-        await shop.note_added(new.public_address)
-        if run.rng.random() < 0.3:
-            with trio.move_on_after(run.rng.uniform(0, 90)):
-                await shop.repeat(drain, interrupt)
-            await shop.repeat(partial(undo_drain, names=[GROUP], ordered=Ordered.pause), interrupt)
-            run.sometimes["a drain was undone"] += 1
-        run.nursery.start_soon(start_the_late_group)
-        await shop.repeat(drain, interrupt)
-        faults.cancel_scope.cancel()
-    run.faults.heal()
-    for _ in range(3):  # a broker that a fault has stopped starts again
-        for name in run.servers.brokers:
-            run.servers.crash(name)
-        await trio.sleep(1)
-    old_is_gone, shop.keyed_handling_s = True, 0.0
+    has_default_times = any(other.keeps_routes for other in run.others) or (run.plan.mode == "single" and run.rng.random() < 0.3)
+    shop = Shop(run, await run.connect(), await run.connect_operator(), ROUTES_S if has_default_times else SHORT_ROUTES_S)
+    await shop.open()
+    await until(lambda: run.stage.preparing == {run.name}, STUCK_S)  # only `add` may give the new group their topics
+    assert await run.bed.add_group(NEW).whole(run.plan.patience_s), "the new group did not start"
+    run.stage.disturbing.add(run.name)
+    run.nursery.start_soon(move, run, shop)
+    await trio.sleep(run.rng.uniform(0, 7 * shop.routes_s))
+    await run.strike()
     await shop.settle()
 
 
-FEATURE = Feature(story, page=moving, without=("jump",))
+FEATURE = Feature(story, page=moving)

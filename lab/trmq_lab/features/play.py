@@ -1,10 +1,11 @@
-"""One run: start the group and tell a feature's story."""
+"""One run: start the cluster and tell the stories of one feature or of several."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 import trio
@@ -14,67 +15,153 @@ from trmq.config import BrokerConfig
 from trmq.credentials import Credentials
 from trmq.grpc.proxy import Proxy
 from trmq.sim.determinism import run_seeded
+from trmq.sim.world import SimHost
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers import Header
 from trmq.wire.headers.admin import CreateTopic
-from trmq_lab.cluster import NAMES
-from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.faults import Faults
 from trmq_lab.elections.play import END_S, Played
-from trmq_lab.elections.servers import Servers
-from trmq_lab.features.manual import ManualServers, PairFaults
-from trmq_lab.features.plan import Plan
+from trmq_lab.features.stage import Stage
 from trmq_lab.grpc_client import GrpcClient
+from trmq_lab.testbed.cluster import running
+from trmq_lab.testbed.plan import MODES, Plan
+from trmq_lab.testbed.settings import NAMES
 from trmq_specs import pages
+from trmq_specs.clause import Verdict
 from trmq_specs.history import Event, History
+
+T = TypeVar("T")
+QUIET_PAUSE_S = 3.0
+INSIST_S = 45.0
+"""Within this time each broker has registered again, and each client has polled its routes."""
+
+
+def queue_number(broker_group: str, queue_id: int) -> int:
+    """A number for a queue among those of all broker groups. A group's name is a letter."""
+    return 100 * (ord(broker_group) - ord("a")) + queue_id
+
+
+@attrs.frozen
+class Feature:
+    """The clauses of `page` judge the story. `config` has further keys for the brokers. `without` has kinds of fault to leave out."""
+
+    story: Callable[[Run], Awaitable[None]]
+    page: ModuleType | None
+    config: Mapping[str, Any] = attrs.Factory(dict)
+    without: tuple[str, ...] = ()
+    credentials: Credentials | None = None
+    """The user of all stories' clients, and of the faults."""
+    unused: tuple[str, ...] = ()
+    """Clauses of the page about something that the story cannot do."""
+    also: tuple[str, ...] = ()
+    """Clauses of other pages."""
+    judged_by_group: bool = False
+    """The clauses judge the events of each broker group apart."""
+    modes: tuple[str, ...] = MODES
+    groups_min: int = 1
+    proxy: bool = False
+    """All stories' applications reach the cluster through the proxy."""
+    config_alone: Mapping[str, Any] = attrs.Factory(dict)
+    """Keys that would break the promises to other stories. They are set only if there are none."""
+    excludes: tuple[str, ...] = ()
+    """Stories with which it cannot share a cluster."""
+    movable: bool = False
+    """It needs no certain broker group, so any may be drained."""
+    keeps_routes: bool = False
+    """Its clients keep a route for 30 s, and rely on it."""
+
+    @property
+    def clauses(self) -> tuple[str, ...]:
+        own = () if self.page is None else pages.clauses(self.page)
+        return (*(clause.id for clause in own if clause.id not in self.unused), *self.also)
 
 
 class Run:
-    """What a story uses. The tasks in `nursery` end with the story. `striking` is set until `strike` has returned.
+    """What a story uses. The tasks in `nursery` end with the story. `groups` are the broker groups at its start, and `servers` the first.
 
-    The faults also send plain messages to the topic "T", so a story uses other topics.
+    The stories of `others` share the cluster, so each has its own topics, consumer groups and hosts. The faults send to the topic "T".
     """
 
-    def __init__(self, plan: Plan, servers: Servers, nursery: trio.Nursery) -> None:
-        self.plan, self.servers, self.nursery = plan, servers, nursery
-        self.clients = Clients(servers)
-        self.faults = (PairFaults if plan.mode == "sync-pair" else Faults)(servers, self.clients)
-        self.rng = servers.world.rng("story")
-        self.sometimes = servers.sometimes
-        self.striking, self._struck = True, trio.Event()
+    def __init__(self, stage: Stage, name: str, others: list[Feature], nursery: trio.Nursery) -> None:
+        self.stage, self.name, self.others, self.nursery = stage, name, others, nursery
+        self.bed, self.plan, self.faults = stage.bed, stage.bed.plan, stage.faults
+        self.groups, self.servers = list(self.bed.groups.values()), self.bed.first
+        self.clients = stage.clients[self.servers.name]
+        self.rng = self.bed.world.rng(name)
+        self.sometimes = self.bed.sometimes
 
     def note(self, event: Event) -> None:
-        self.servers.events.append(event)
+        self.stage.note(self.name, event)
+
+    # --- time
+
+    @property
+    def striking(self) -> bool:
+        """Set until `strike` returns."""
+        return not self.stage.healed.is_set()
 
     async def strike(self) -> None:
-        """Inject the plan's faults, heal them, and wait until the group is whole."""
-        self._struck.set()
-        await self.faults.run()
-        self.faults.heal()
-        assert await self.servers.whole(4 * self.plan.patience_s), "the group did not heal"
-        self.striking = False
+        """The faults begin when all stories have called this. It returns when they are healed, and the cluster is whole."""
+        self.stage.preparing.discard(self.name)
+        await self.stage.healed.wait()
 
-    async def ask(self, code: int, fields: Header | None, body: bytes = b"") -> Command | None:
-        """Ask the newest master over a bare connection. None if there is no master, or if no answer came within four seconds."""
+    async def pace(self, seconds: float) -> None:
+        """Wait between two sends. Far from the begin and the end of a fault it waits longer, which keeps a long outage cheap."""
+        await trio.sleep(seconds)
+        if self.stage.is_quiet():
+            with trio.move_on_after(QUIET_PAUSE_S):
+                await self.stage.stirred.wait()
+
+    async def until_kept(self, clause: str, ends: Sequence[Event], within: float) -> None:
+        """Wait until a liveness clause would hold if the story ended now with these events."""
+        with trio.move_on_after(within):
+            while Verdict().judge(History((*self.stage.history_of(self.name).events, *ends)), [clause]).violations:  # noqa: ASYNC110
+                await trio.sleep(2)
+
+    # --- requests
+
+    async def ask(self, code: int, fields: Header | None, body: bytes = b"", group: str | None = None) -> Command | None:
+        """Ask a group's newest master over a bare connection. None if there is no master, or if no answer came within four seconds."""
+        servers = self.servers if group is None else self.bed.groups[group]
         await trio.lowlevel.checkpoint()
-        masters = self.servers.masters()
+        masters = servers.masters()
         return await self.clients.ask(masters[0], code, fields, body) if masters else None
 
+    async def insist(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a call that may fail in the first seconds after the faults."""
+        deadline = trio.current_time() + INSIST_S
+        while trio.current_time() < deadline:
+            with suppress(trmq.TrmqError):
+                return await call()
+            await trio.sleep(1)
+        return await call()
+
     async def create_topic(self, topic: str, queues: int = 1) -> None:
-        """Call this before `strike`. Returns when the name server and the slaves know the topic."""
-        answer = await self.ask(RequestCode.UPDATE_AND_CREATE_TOPIC, CreateTopic(topic, "TBW102", queues, queues, 6, "SINGLE_TAG", False))
-        assert answer is not None
-        assert answer.code == ResponseCode.SUCCESS, answer.remark
+        """In each broker group. Call this before `strike`. Returns when the name server and the slaves know the topic."""
+        fields = CreateTopic(topic, "TBW102", queues, queues, 6, "SINGLE_TAG", False)
+        for servers in self.groups:
+            answer = await self.ask(RequestCode.UPDATE_AND_CREATE_TOPIC, fields, group=servers.name)
+            assert answer is not None
+            assert answer.code == ResponseCode.SUCCESS, answer.remark
         await trio.sleep(1.0)
 
-    async def connect(self, name: str = "client", **options: Any) -> trmq.Client:
-        """trmq's client on the host `name`, until the story ends. No fault stops that host."""
-        world = self.servers.world
-        host = world.host(name, f"10.0.9.{len(world.hosts) + 1}")
+    # --- clients
 
+    def host(self, name: str) -> SimHost:
+        """A machine for clients. No fault stops it."""
+        return self.bed.world.host(name, f"10.0.7.{len(self.bed.world.hosts) + 1}")
+
+    async def connect(self, name: str = "", **options: Any) -> trmq.Client:
+        """An application's client on the host `name`, until the story ends."""
+        return await self._connect(self.bed.entrance, self.host(name or self.name), options)
+
+    async def connect_operator(self) -> trmq.Client:
+        """A client that never goes through the proxy."""
+        return await self._connect(f"{NAMES}:9876", self.host(f"{self.name}-operator"), {})
+
+    async def _connect(self, entrance: str, host: SimHost, options: Mapping[str, Any]) -> trmq.Client:
         async def keep(*, task_status: trio.TaskStatus[trmq.Client]) -> None:
-            async with trmq.connect(f"{NAMES}:9876", host=host, **options) as client:
+            async with trmq.connect(entrance, host=host, credentials=self.stage.credentials, **options) as client:
                 task_status.started(client)
                 await trio.sleep_forever()
 
@@ -83,7 +170,7 @@ class Run:
 
     async def connect_grpc(self, name: str) -> GrpcClient:
         """A gRPC client with a proxy of its own. While faults strike, that proxy is killed now and then."""
-        world, ip = self.servers.world, f"10.0.8.{len(self.servers.world.hosts) + 1}"
+        world, ip = self.bed.world, f"10.0.8.{len(self.bed.world.hosts) + 1}"
         config = BrokerConfig(namesrv_addr=f"{NAMES}:9876", bind_address=ip, grpc_server_port=8081, min_invisible_time_mills_for_recv=1)
 
         world.host(f"{name}-proxy", ip)  # this takes the address
@@ -92,7 +179,7 @@ class Run:
             while True:
                 host = world.host(f"{name}-proxy", ip)
                 self.nursery.start_soon(host.run, lambda host: Proxy(host, config).run())
-                await self._struck.wait()
+                await self.stage.began.wait()
                 await trio.sleep(self.rng.uniform(1, 15))
                 if not self.striking:
                     return
@@ -102,44 +189,44 @@ class Run:
 
         self.nursery.start_soon(keep)
         await trio.sleep(0.1)
-        client = GrpcClient(world.host(name, f"10.0.9.{len(world.hosts) + 1}"), (ip, 8081), self.nursery, name)
+        client = GrpcClient(self.host(name), (ip, 8081), self.nursery, name)
         self.nursery.start_soon(client.keep_alive)
         return client
 
 
-@attrs.frozen
-class Feature:
-    """The clauses of `page` judge the story. `config` has further keys for the brokers. `without` has kinds of fault to leave out."""
+@asynccontextmanager
+async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
+    """A cluster on which these stories wait for their faults. The caller strikes, and then calls `Stage.end_faults`."""
+    config: dict[str, Any] = {}
+    for feature in features.values():
+        config |= feature.config
+        config |= feature.config_alone if len(features) == 1 else {}
+    credentials = next((feature.credentials for feature in features.values() if feature.credentials), None)
 
-    story: Callable[[Run], Awaitable[None]]
-    page: ModuleType
-    config: Mapping[str, Any] = attrs.Factory(dict)
-    without: tuple[str, ...] = ()
-    credentials: Credentials | None = None
-    """The user of `Run.ask` and of the faults."""
-    unused: tuple[str, ...] = ()
-    """Clauses of the page about something that the story cannot do."""
+    async def tell(name: str) -> None:
+        async with trio.open_nursery() as tasks:
+            await features[name].story(Run(stage, name, [features[other] for other in features if other != name], tasks))
+            tasks.cancel_scope.cancel()
+        stage.running.remove(name)
 
-    @property
-    def clauses(self) -> tuple[str, ...]:
-        return tuple(clause.id for clause in pages.clauses(self.page) if clause.id not in self.unused)
+    async with running(plan, **config) as bed:
+        assert await bed.whole(plan.patience_s), f"the cluster did not start: {bed.failures[:1]}"
+        stage = Stage(bed, features, credentials)
+        for clients in stage.clients.values():
+            await clients.create_topic()
+        for name in features:
+            bed.nursery.start_soon(tell, name)
+        await stage.begin_faults()
+        yield stage
 
 
 def play(feature: Feature, plan: Plan) -> Played:
+    """One story, under the random faults of the plan."""
+
     async def main() -> Played:
-        async with trio.open_nursery() as nursery:
-            servers = (ManualServers if plan.manual else Servers)(plan, nursery, **feature.config)
-            assert await servers.whole(plan.patience_s), f"the group did not start: {servers.failures[:1]}"
-            async with trio.open_nursery() as tasks:
-                run = Run(plan, servers, tasks)
-                run.clients.sign_with(feature.credentials)
-                await run.clients.create_topic()
-                await feature.story(run)
-                played = Played(History(tuple(servers.events), origin=str(plan)), list(servers.failures), +servers.sometimes)
-                tasks.cancel_scope.cancel()
-            for name in servers.nodes:
-                servers.world.hosts[name].crash()
-            nursery.cancel_scope.cancel()
-        return played
+        async with staged({"story": feature}, plan) as stage:
+            await stage.faults.run()
+            await stage.end_faults()
+        return Played(stage.bed.history(), stage.bed.failures, +stage.bed.sometimes)
 
     return run_seeded(main, plan.seed, END_S)

@@ -1,6 +1,6 @@
 """Pop consumption: two groups of simple consumers ack most messages, keep some for longer, and forget others.
 
-A pair first loses its master for a while, and a third group starts meanwhile."""
+If the story is alone, a pair first loses its master for a while, and a third group starts meanwhile."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 from trmq.wire.pop import OF_A_SLAVE, Handle
-from trmq_lab.features.play import Feature, Run
+from trmq_lab.features.play import Feature, Run, queue_number
 from trmq_lab.pop_worker import slave_has_served
 from trmq_specs.features import pop
 
@@ -32,18 +32,23 @@ class Story:
     def __init__(self, run: Run, mq: trmq.Client) -> None:
         self.run, self.mq, self.calm = run, mq, 1
         self.acks_last = not (run.plan.manual and "full" in run.plan.kinds)
+        self.sent: set[int] = set()
+        self.done: dict[str, set[int]] = {group: set() for group in (*RETRIES_MAX, LATE)}
 
     async def produce(self) -> None:
-        queues = (await self.mq.admin.route(TOPIC)).publish
         async with self.mq.producer() as producer:
             for id in count():
                 if not self.run.striking:
                     return
                 with suppress(trmq.TrmqError):
-                    sent = await producer.send(TOPIC, str(id), queue=self.run.rng.choice(queues))
+                    sent = await producer.send(TOPIC, str(id), sharding_key=str(self.run.rng.randrange(100)))
                     if sent.status is trmq.SendStatus.SEND_OK:
-                        self.run.note(pop.JobSent(trio.current_time(), id, sent.queue.queue_id))
-                await trio.sleep(self.run.rng.random() * 0.8)
+                        self.was_sent(id, queue_number(sent.queue.broker_name, sent.queue.queue_id))
+                await self.run.pace(self.run.rng.random() * 0.8)
+
+    def was_sent(self, id: int, queue: int) -> None:
+        self.sent.add(id)
+        self.run.note(pop.JobSent(trio.current_time(), id, queue))
 
     async def consume(self, group: str) -> None:
         """The members share one client. So its answers come in order, and no delivery is older than an ack that came before it."""
@@ -51,7 +56,7 @@ class Story:
         async with options as consumer, trio.open_nursery() as nursery:
             while True:
                 for message in await consumer.receive(1 if group == "orderly" else 4):
-                    place = int(message.body), message.queue.queue_id
+                    place = int(message.body), queue_number(message.queue.broker_name, message.queue.queue_id)
                     self.received(group, *place, message.reconsume_times, message.handle)
                     change = partial(consumer.change_invisible_time, message, timeout=1.0)
                     nursery.start_soon(self.work, group, int(message.body), change, partial(consumer.ack, message))
@@ -69,9 +74,10 @@ class Story:
             elif dice > 0.1:
                 await trio.sleep(INVISIBLE_S * 1.2 if dice > 0.95 else dice / 10)
                 run.note(pop.JobDone(trio.current_time(), group, id))
-                asked, brokers = trio.current_time(), list(run.servers.serving.values())
+                self.done[group].add(id)
+                asked, brokers = trio.current_time(), list(run.bed.serving.values())
                 await ack()
-                if self.acks_last and not slave_has_served((*brokers, *run.servers.serving.values()), asked):
+                if self.acks_last and not slave_has_served((*brokers, *run.bed.serving.values()), asked):
                     run.note(pop.JobAcked(trio.current_time(), group, id))
 
     async def lose_master(self) -> None:
@@ -92,11 +98,20 @@ class Story:
                     found.update(int(message.body) for message in messages)
         return frozenset(found)
 
+    async def finish(self, group: str) -> None:
+        """Returns when each message is done or dead."""
+        while True:
+            with suppress(trmq.TrmqError):
+                if self.sent <= self.done[group] | await self.dead_letters(group):
+                    return
+            await trio.sleep(LONGER_S)
+
 
 async def story(run: Run, kind: type[Story] = Story) -> None:
     for group, retries in RETRIES_MAX.items():
         body = encode_body(SubscriptionGroupConfig(group, retry_max_times=retries, consume_message_orderly=group == "orderly"))
-        await run.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, body)
+        for servers in run.groups:
+            await run.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, body, servers.name)
     await run.create_topic(TOPIC, queues=3)
     told = kind(run, await run.connect())
     run.nursery.start_soon(told.produce)
@@ -105,15 +120,19 @@ async def story(run: Run, kind: type[Story] = Story) -> None:
     await trio.sleep(CALM_S)
     told.calm = 0
     groups = dict(RETRIES_MAX)
-    if run.plan.mode == "sync-pair":
+    if run.plan.mode == "sync-pair" and not run.others:
         groups[LATE] = LATE_RETRIES_MAX
         await told.lose_master()
     await run.strike()
     await trio.sleep(CALM_S)
     told.calm = 2
-    await trio.sleep(END_S - CALM_S)
+    with trio.move_on_after(END_S - CALM_S):
+        for group in groups:
+            await told.finish(group)
+        await trio.sleep(LONGER_S + 1)  # a message whose ack is forgotten comes again
     for group, retries in groups.items():
-        run.note(pop.JobsEnded(trio.current_time(), group, group == "orderly", retries, await told.dead_letters(group)))
+        dead = await run.insist(partial(told.dead_letters, group))
+        run.note(pop.JobsEnded(trio.current_time(), group, group == "orderly", retries, dead))
 
 
-FEATURE = Feature(story, page=pop)
+FEATURE = Feature(story, page=pop, movable=True)

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import pkgutil
 from collections.abc import Sequence
+from functools import cache
 from importlib import import_module
+from itertools import count
 from pathlib import Path
 
 import attrs
 
 from trmq_lab.campaign import VIOLATED, Campaign, Tally, command, parser_of
-from trmq_lab.elections.plan import UNREADABLE
 from trmq_lab.elections.play import Played
 from trmq_lab.elections.search import judge
-from trmq_lab.features.plan import Plan, draw, with_kind
+from trmq_lab.features.plan import draw, with_kind
 from trmq_lab.features.play import Feature, play
+from trmq_lab.testbed.plan import UNREADABLE, Plan
 
 
+@cache
 def features() -> dict[str, Feature]:
     """The `FEATURE` of each module of this package that has one."""
     names = [module.name for module in pkgutil.iter_modules([str(Path(__file__).parent)]) if module.name != "__main__"]
@@ -33,7 +36,10 @@ class FeatureStory(Campaign[Plan, Played]):
     level = "features"
 
     def draw(self, seed: int) -> Plan:
-        plan = draw(seed, features()[self.name].without)
+        feature = features()[self.name]
+        plans = (draw(number, feature.without) for number in count(seed))
+        plan = next(plan for plan in plans if plan.mode in feature.modes)
+        plan = attrs.evolve(plan, seed=seed, groups=feature.groups_min, proxy=feature.proxy)
         return plan if self.fault is None else with_kind(plan, self.fault)
 
     def play(self, plan: Plan) -> Played:

@@ -1,4 +1,4 @@
-"""Static and batch topics: an operator moves queues between the struck group and a second one, and a producer sends inner batches.
+"""Static and batch topics: an operator moves queues between two broker groups, and a producer sends inner batches.
 
 Three groups consume both topics. One stays, one changes its consumer all the time, and one begins after the faults and has a tag filter.
 """
@@ -14,25 +14,22 @@ import trio
 from msgspec.structs import replace
 
 import trmq
-from trmq.broker.service import Broker
 from trmq.broker.tables import mappings
-from trmq.config import BrokerConfig
-from trmq.message import TAGS, UNIQ_KEY, encode_properties
+from trmq.message import TAGS, UNIQ_KEY, MessageQueue, encode_properties
 from trmq.wire.batch import encode_batch
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers import Header
 from trmq.wire.headers.admin import CreateTopic
-from trmq_lab.cluster import SMALL
 from trmq_lab.elections.clients import SEND
-from trmq_lab.elections.servers import GROUP
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.testbed.servers import GROUP
 from trmq_specs.features import special_topics
 from trmq_specs.features.special_topics import GroupReturned, PlaceRead, PlaceTold
 
-STATIC, BATCHES, OTHER = "Static", "Batches", "other"
-"""`OTHER` names the second group and its only broker, which no fault strikes."""
+STATIC, BATCHES, OTHER = "Static", "Batches", "b"
+"""`OTHER` names the second group."""
 QUEUES, MOVES, PART_SIZE, END_S = 2, 4, 10_000, 60.0
 KEYS: dict[str, Any] = {"max_message_size": 4000}
 """A mapping may have half of it."""
@@ -64,7 +61,7 @@ class Operator:
             while True:
                 await self._insist(group, RequestCode.UPDATE_AND_CREATE_STATIC_TOPIC, _topic(STATIC, QUEUES + MOVES), encode_body(mapping))
                 await trio.sleep(self._run.rng.random())
-                if group == OTHER or not self._run.plan.manual or all(self._saved(name) == mapping for name in self._run.servers.brokers):
+                if not self._run.plan.manual or all(self._saved(name) == mapping for name in self._run.bed.groups[group].brokers):
                     break  # a slave with an older mapping must not be promoted by hand
 
     def _saved(self, broker: str) -> QueueMapping | None:
@@ -76,7 +73,7 @@ class Operator:
     async def _insist(self, group: str, code: int, fields: Header, body: bytes = b"") -> None:
         run = self._run
         while True:
-            answer = await (run.ask(code, fields, body) if group == GROUP else run.clients.ask(OTHER, code, fields, body))
+            answer = await run.ask(code, fields, body, group)
             if answer is not None and answer.code == ResponseCode.SUCCESS:
                 return
             await trio.sleep(0.5)
@@ -87,20 +84,38 @@ def _topic(name: str, queues: int, attributes: str | None = None) -> CreateTopic
 
 
 async def remap(run: Run, operator: Operator) -> None:
+    await run.stage.began.wait()
     for _ in range(MOVES):
         await trio.sleep(run.rng.random() * 2)
         await operator.move(run.rng.choice((0, 0, 1)))
         run.sometimes["a queue moved between faults"] += run.striking
 
 
+async def send_one(run: Run, producer: trmq.Producer, id: int, tag: str, queue: MessageQueue | None = None) -> None:
+    topic = STATIC if queue is None else queue.topic
+    sent = await producer.send(topic, str(id), tag=tag, queue=queue)
+    if sent.status is trmq.SendStatus.SEND_OK:
+        run.note(PlaceTold(trio.current_time(), id, tag, (topic, sent.queue.queue_id, sent.offset)))
+
+
 async def send_singly(run: Run, mq: trmq.Client, ids: Iterator[int]) -> None:
     async with mq.producer() as producer:
         for id in ids:
             with suppress(trmq.TrmqError):
-                sent = await producer.send(STATIC, str(id), tag=(tag := run.rng.choice("xy")))
-                if sent.status is trmq.SendStatus.SEND_OK:
-                    run.note(PlaceTold(trio.current_time(), id, tag, (STATIC, sent.queue.queue_id, sent.offset)))
-            await trio.sleep(run.rng.random() * 0.4)
+                await send_one(run, producer, id, run.rng.choice("xy"))
+            await run.pace(run.rng.random() * 0.4)
+
+
+async def send_last(run: Run, mq: trmq.Client, ids: Iterator[int]) -> None:
+    """A group that has read these messages is at the end of each queue, and so behind those whose sends had no answer."""
+
+    async def to_each_queue() -> None:
+        for topic in STATIC, BATCHES:
+            for queue in (await mq.admin.route(topic)).publish:
+                await send_one(run, producer, next(ids), "x", queue)
+
+    async with mq.producer() as producer:
+        await run.insist(to_each_queue)
 
 
 async def send_inner_batches(run: Run, ids: Iterator[int]) -> None:
@@ -113,7 +128,7 @@ async def send_inner_batches(run: Run, ids: Iterator[int]) -> None:
         if answer is not None and answer.code == ResponseCode.SUCCESS:
             for offset, (id, tag) in enumerate(tags.items(), int(answer.ext["queueOffset"])):
                 run.note(PlaceTold(trio.current_time(), id, tag, (BATCHES, 0, offset)))
-        await trio.sleep(run.rng.random())
+        await run.pace(run.rng.random())
 
 
 def opened(mq: trmq.Client, group: str, tag: str | None = None) -> AbstractAsyncContextManager[trmq.Consumer]:
@@ -129,20 +144,21 @@ async def take(run: Run, consumer: trmq.Consumer, *, pause_s: float = 0.0) -> No
 
 
 async def consume(run: Run, mq: trmq.Client, group: str, calm: trio.Event) -> None:
-    """The slow consumers of "changing" leave in the middle of batches and of older parts."""
-    tag = "x" if group == "late" else None
-    while group == "changing" and not calm.is_set():
+    """The slow consumers of "restless" leave in the middle of batches and of older parts."""
+    tag = "x" if group == "latecomer" else None
+    while group == "restless" and not calm.is_set():
         with suppress(trmq.TrmqError):
             async with opened(mq, group) as consumer:
                 with trio.move_on_after(1 + run.rng.random() * 3):
                     await take(run, consumer, pause_s=0.2)
-        await trio.sleep(0.1)
-    if group == "late":
+        await run.pace(0.1)
+    if group == "latecomer":
         await calm.wait()
     async with opened(mq, group, tag) as consumer, trio.open_nursery() as nursery:
         nursery.start_soon(take, run, consumer)
         await calm.wait()
-        nursery.cancel_scope.deadline = trio.current_time() + END_S
+        await run.until_kept("P-SPT-1", [GroupReturned(trio.current_time(), group, tag)], END_S)
+        nursery.cancel_scope.cancel()
     run.note(GroupReturned(trio.current_time(), group, tag))
     async with opened(mq, group, tag) as consumer:
         with trio.move_on_after(3):
@@ -150,13 +166,11 @@ async def consume(run: Run, mq: trmq.Client, group: str, calm: trio.Event) -> No
 
 
 async def story(run: Run) -> None:
-    servers, operator, ids, calm = run.servers, Operator(run), count(), trio.Event()
-    other = servers.world.host(OTHER, servers.ips.setdefault(OTHER, "10.0.3.1"))
-    servers.nursery.start_soon(other.run, lambda host: Broker(host, BrokerConfig(**SMALL | KEYS, broker_name=OTHER)).run())
+    operator, ids, calm = Operator(run), count(), trio.Event()
     await operator.create()
     mq, sender = await run.connect(), await run.connect("sender")
     async with trio.open_nursery() as consumers:
-        for group in "staying", "changing", "late":
+        for group in "staying", "restless", "latecomer":
             consumers.start_soon(consume, run, mq, group, calm)
         async with trio.open_nursery() as sending:
             sending.start_soon(send_singly, run, sender, ids)
@@ -167,8 +181,8 @@ async def story(run: Run) -> None:
                 await run.strike()
             await trio.sleep(1)
             sending.cancel_scope.cancel()
+        await send_last(run, sender, ids)
         calm.set()
-    other.crash()
 
 
-FEATURE = Feature(story, page=special_topics, config=KEYS)
+FEATURE = Feature(story, page=special_topics, config=KEYS, groups_min=2)

@@ -5,6 +5,8 @@ Some recalled messages are sent again under their key, which the window for dupl
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import partial
 from itertools import count
 
 import trio
@@ -15,6 +17,8 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import RecallMessage, SendMessageV2
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.servers import Servers
 from trmq_specs.features import timer
 
 TOPIC = "Later"
@@ -27,15 +31,19 @@ SUBSCRIPTION, HOLD = 4, 2
 
 
 class Story:
-    def __init__(self, run: Run) -> None:
-        self.run = run
-        self.ids = count()
+    """The timers of one broker group."""
+
+    def __init__(self, run: Run, servers: Servers, ids: Iterator[int]) -> None:
+        self.run, self.servers, self.ids = run, servers, ids
+        self.ask = partial(run.ask, group=servers.name)
+        self.owed: set[str] = set()
+        self.seen: set[str] = set()
         self.terms: list[object] = []
         self.copies: list[tuple[str, int]] = []
 
     def term(self) -> int:
         """A number for the master's present round, -1 without a master."""
-        servers = self.run.servers
+        servers = self.servers
         if not (masters := servers.masters()):
             return -1
         if (mark := servers.serving[masters[0]].replication) not in self.terms:
@@ -46,10 +54,10 @@ class Story:
         run = self.run
         while run.striking:
             run.nursery.start_soon(self.send, run.rng.choice(DELAYS_S), run.rng.random() < 0.3)
-            await trio.sleep(run.rng.expovariate(4))
+            await run.pace(run.rng.expovariate(4))
             if run.rng.random() < 0.05:
-                for name in run.servers.masters():
-                    broker = run.servers.serving[name]
+                for name in self.servers.masters():
+                    broker = self.servers.serving[name]
                     broker.timers.roll(run.rng.randrange(broker.store.max_phy + 1))
 
     async def send(self, delay_s: float, recalled: bool, calm: bool = False, key: str = "") -> None:
@@ -59,16 +67,18 @@ class Story:
         key = key or id
         properties = encode_properties({"TIMER_DELAY_MS": str(int(delay_s * 1000)), "UNIQ_KEY": key}).decode()
         run.note(timer.TimerSent(id, trio.current_time() + delay_s, self.term(), calm))
-        answer = await run.ask(
+        answer = await self.ask(
             RequestCode.SEND_MESSAGE_V2, SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, number, 0, properties), key.encode()
         )
         if answer is None or answer.code != ResponseCode.SUCCESS:
             return
         run.note(timer.TimerAccepted(id, trio.current_time()))
-        if recalled:
+        if not recalled:
+            self.owed.add(id)
+        else:
             await trio.sleep(delay_s * run.rng.random() ** 2)
             run.note(timer.RecallSent(id))
-            answer = await run.ask(RequestCode.RECALL_MESSAGE, RecallMessage(TOPIC, answer.ext["recallHandle"]))
+            answer = await self.ask(RequestCode.RECALL_MESSAGE, RecallMessage(TOPIC, answer.ext["recallHandle"]))
             if answer is not None and answer.code == ResponseCode.SUCCESS:
                 run.note(timer.RecallAccepted(id))
                 await trio.sleep(LATER_S)
@@ -77,15 +87,15 @@ class Story:
                     await self.send(delay_s, recalled=False, key=id)
 
     async def pull(self, offset: int) -> list[tuple[str, int]] | None:
-        header = PullMessage("g", TOPIC, 0, offset, 32, SUBSCRIPTION | HOLD, 0, 2_000, 0, subscription="*", expression_type="TAG")
-        answer = await self.run.ask(RequestCode.PULL_MESSAGE, header)
+        header = PullMessage("later", TOPIC, 0, offset, 32, SUBSCRIPTION | HOLD, 0, 2_000, 0, subscription="*", expression_type="TAG")
+        answer = await self.ask(RequestCode.PULL_MESSAGE, header)
         if answer is None or answer.code not in (ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND):
             return None
         return [(f"t{message.born_ms}", message.store_ms) for message in decode_records(answer.body)]
 
     async def consume(self) -> None:
         """Each term is read from the start, because a manual failover may give offsets out again."""
-        term, seen = -1, set()
+        term, seen = -1, self.seen
         while True:
             if term != self.term():
                 term, self.copies = self.term(), []
@@ -101,16 +111,22 @@ class Story:
 
 
 async def story(run: Run) -> None:
-    told = Story(run)
+    ids = count()
+    groups = [Story(run, servers, ids) for servers in run.groups]
     await run.create_topic(TOPIC)
-    run.nursery.start_soon(told.produce)
-    run.nursery.start_soon(told.consume)
+    for told in groups:
+        run.nursery.start_soon(told.produce)
+        run.nursery.start_soon(told.consume)
     await run.strike()
-    await trio.sleep(max(DELAYS_S) + 6 + (HELD_UP_S if "jump" in run.plan.kinds else 0))
-    for delay_s in DELAYS_S[:3]:
-        await told.send(delay_s, recalled=False, calm=True)
+    await trio.sleep(max(DELAYS_S) + 1)
+    had_wrong_clock = run.faults.struck["jump"] or run.faults.struck["wrong-clock"]
+    await until(lambda: all(told.owed <= told.seen for told in groups), 5 + (HELD_UP_S if had_wrong_clock else 0))
+    for told in groups:
+        for delay_s in DELAYS_S[:3]:
+            await told.send(delay_s, recalled=False, calm=True)
     await trio.sleep(DELAYS_S[2] + 1)
-    run.note(timer.TimersSettled(tuple(told.copies), len(told.terms)))
+    for told in groups:
+        run.note(timer.TimersSettled(tuple(told.copies), len(told.terms)))
 
 
 FEATURE = Feature(story, page=timer, config={"duplicate_window_keys": 10_000})

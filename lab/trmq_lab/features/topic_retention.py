@@ -1,44 +1,53 @@
-"""Retention of one topic: the brokers' own time is 0, so only the rules of three topics keep a file.
+"""Retention of one topic. If the story is alone, the brokers' own time is 0, so only the topics' rules keep a file.
 
-An operator purges one topic, the second has a time of some seconds, and a slow group reads the third.
+An operator purges one topic, the second has a time of some seconds, and a slow group reads the third. Further topics get a short time
+during the faults.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import Any
 
 import trio
 from msgspec.structs import replace
 
+import trmq
 from trmq.common.record import decode_records
 from trmq.message import KEYS, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage, QueryMessage, UpdateConsumerOffset
-from trmq.wire.retention import PurgeTopic
+from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
 from trmq_lab.elections.clients import SEND
-from trmq_lab.elections.servers import until
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.servers import Servers
 from trmq_specs.elections import HEALS_S
 from trmq_specs.features import topic_retention
 from trmq_specs.features.topic_retention import LOOK_S, KeptRead, KeptSent, PurgeBegan, PurgeEnded, RuleSet, TopicListed
 
 PURGED, AGED, UNREAD = TOPICS = "Purged", "Aged", "Unread"
+SHORTENED = tuple(f"Shortened{number}" for number in range(5))
 READER, KEY, AGED_S = "reader", "k", 12
 CONFIG: dict[str, Any] = {"file_reserved_time": 0, "delete_when": ";".join(map(str, range(24))), "clean_resource_interval": 1000}
 
 
 class Keeper:
-    """The steps of an application and its operator. They ask only the newest master, because a deposed one knows no later purge."""
+    """The steps of an application in one broker group. They ask only the newest master, because a deposed one knows no later purge."""
 
-    def __init__(self, run: Run) -> None:
-        self._run, self._ids, self._changes = run, count(), count()
+    def __init__(self, run: Run, servers: Servers, ids: Iterator[int]) -> None:
+        self._run, self.servers, self._ids = run, servers, ids
         self._epoch = 0
-        self._purging = trio.Lock()
+
+    def share(self, topic: str) -> str:
+        """The events' name for the topic's queue in this group."""
+        return f"{topic}@{self.servers.name}"
 
     def _master(self) -> str | None:
-        servers = self._run.servers
+        servers = self.servers
         for name in servers.masters()[:1]:
             if (failover := servers.serving[name].failover) is not None:
                 if failover.serving.epoch < self._epoch:
@@ -47,43 +56,13 @@ class Keeper:
             return name
         return None
 
-    async def create(self) -> None:
-        await self._set(PURGED, "+reserve.time=100", 360_000)
-        await self._set(UNREAD, f"+reserve.until.read={READER}", 0)
-        await self._set_time()
-        await trio.sleep(1)
-
-    async def _set(self, topic: str, attributes: str, kept_s: float) -> None:
-        fields = CreateTopic(topic, "TBW102", 1, 1, 6, "SINGLE_TAG", False, attributes=attributes)
-        answer = await self._run.ask(RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
-        while answer is None or answer.code != ResponseCode.SUCCESS:
-            await trio.sleep(0.5)
-            answer = await self._run.ask(RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
-        self._run.note(RuleSet(trio.current_time(), topic, kept_s, until_read=topic == UNREAD))
-
-    async def _set_time(self) -> None:
-        """Each time is a little longer than the last, so the master takes a step."""
-        await self._set(AGED, f"+reserve.time={(AGED_S + 0.1 + next(self._changes) / 100) / 3600:.9f}", AGED_S)
-
     async def send(self, topic: str, size: int) -> None:
         id, began, master = next(self._ids), trio.current_time(), self._master()
         if master is not None:
             fields = replace(SEND, topic=topic, properties=encode_properties({KEYS: KEY}).decode())
             answer = await self._run.clients.ask(master, RequestCode.SEND_MESSAGE_V2, fields, (b"%d" % id).ljust(size))
             if answer is not None and answer.code == ResponseCode.SUCCESS:
-                self._run.note(KeptSent(began, trio.current_time(), id, topic, int(answer.ext["queueOffset"])))
-
-    async def purge(self, topic: str) -> None:
-        run = self._run
-        async with self._purging:
-            if (master := self._master()) is None:
-                return
-            broker = run.servers.serving[master]
-            run.note(PurgeBegan(trio.current_time(), topic))
-            answer = await run.clients.ask(master, RequestCode.TRMQ_PURGE_TOPIC, PurgeTopic(topic))
-            if answer is None:  # the request may still be on its way
-                await until(lambda: run.servers.serving.get(master) is not broker or broker.is_slave, HEALS_S)
-            run.note(PurgeEnded(trio.current_time(), topic, answer is not None and answer.code == ResponseCode.SUCCESS))
+                self._run.note(KeptSent(began, trio.current_time(), id, self.share(topic), int(answer.ext["queueOffset"])))
 
     async def _pull(self, node: str, topic: str, offset: int, most: int = 32) -> tuple[int, list[tuple[int, int]]] | None:
         """The queue's first offset, and the offset and id of each message."""
@@ -97,7 +76,7 @@ class Keeper:
         """The named group reads on from its offset, and commits."""
         if (master := self._master()) is None:
             return
-        offset = self._run.servers.serving[master].offsets.query(READER, UNREAD, 0) or 0
+        offset = self.servers.serving[master].offsets.query(READER, UNREAD, 0) or 0
         found = await self._pull(master, UNREAD, offset, most)
         if found is not None and found[0] > offset:
             found = await self._pull(master, UNREAD, found[0], most)
@@ -119,56 +98,115 @@ class Keeper:
         answer = await self._run.clients.ask(asked, RequestCode.QUERY_MESSAGE, QueryMessage(topic, KEY, 64, 0, 1 << 62))
         ids.update(int(one.body) for one in decode_records(b"" if answer is None else answer.body))
         if found is not None:
-            self._run.note(TopicListed(began, trio.current_time(), asked, topic, found[0], frozenset(ids), settled=node is not None))
+            is_settled = node is not None
+            self._run.note(TopicListed(began, trio.current_time(), asked, self.share(topic), found[0], frozenset(ids), is_settled))
+
+    async def look_everywhere(self, topics: Sequence[str]) -> None:
+        master = self._master()
+        for node in sorted(self.servers.brokers, key=lambda node: node != master):
+            for topic in topics:
+                await self.look(topic, node)
+
+    async def work(self) -> None:
+        rng = self._run.rng
+        while self._run.striking:
+            await self._run.pace(rng.random() * 0.2)
+            dice = rng.random()
+            if dice < 0.65:
+                await self.send(rng.choice(TOPICS), rng.choice((10, 1500)))
+            elif dice < 0.92:
+                await self.look(rng.choice(TOPICS))
+            else:
+                await self.read(rng.choice((1, 4)))
+
+
+class Operator:
+    """Uses the product's commands. What one has confirmed must hold in each broker group."""
+
+    def __init__(self, run: Run, mq: trmq.Client, keepers: Sequence[Keeper]) -> None:
+        self._run, self._admin, self._keepers = run, mq.admin, keepers
+        self._changes = count()
+        self._shortened: list[str] = []
+
+    async def create(self) -> None:
+        await self._set(PURGED, {RESERVE_TIME: "100"}, 360_000)
+        await self._set(UNREAD, {UNTIL_READ: READER}, 0)
+        await self._set_time(AGED)
+        for topic in SHORTENED:
+            await self._admin.create_topic(topic, queues=1)
+
+    async def _set(self, topic: str, attributes: dict[str, str], kept_s: float) -> None:
+        await self._admin.create_topic(topic, queues=1, attributes=attributes)
+        for keeper in self._keepers:
+            self._run.note(RuleSet(trio.current_time(), keeper.share(topic), kept_s, until_read=topic == UNREAD))
+
+    async def _set_time(self, topic: str) -> None:
+        """Each time is a little longer than the last, so the master takes a step."""
+        await self._set(topic, {RESERVE_TIME: f"{(AGED_S + 0.1 + next(self._changes) / 100) / 3600:.9f}"}, AGED_S)
+
+    async def purge(self) -> None:
+        run, is_confirmed = self._run, False
+        for keeper in self._keepers:
+            run.note(PurgeBegan(trio.current_time(), keeper.share(PURGED)))
+        try:
+            await self._admin.purge_topic(PURGED)
+            is_confirmed = True
+        except trmq.TrmqError as error:
+            if not getattr(error, "definite", True):  # the request may still be on its way
+                await until(lambda: not run.striking, 2 * HEALS_S)
+        for keeper in self._keepers:
+            run.note(PurgeEnded(trio.current_time(), keeper.share(PURGED), is_confirmed))
+
+    async def keep_purging(self) -> None:
+        while self._run.striking:
+            await self.purge()
+            await self._run.pace(self._run.rng.expovariate(1))
+
+    async def shorten(self) -> None:
+        await self._run.stage.began.wait()
+        for topic in SHORTENED:
+            await trio.sleep(self._run.rng.uniform(1, 4) if self._run.striking else 0)
+            with suppress(trmq.TrmqError):
+                await self._set_time(topic)
+                self._shortened.append(topic)
 
     async def settle(self) -> None:
-        """Let the messages of `AGED` expire, but for a new one, and list all topics at all brokers. The group must be whole."""
-        async with self._purging:
-            await trio.sleep(AGED_S + 2)
-            await self.send(AGED, 10)
-            await self._set_time()
-            await trio.sleep(LOOK_S)
-            master = self._master()
-            for node in sorted(self._run.servers.brokers, key=lambda node: node != master):
-                for topic in TOPICS:
-                    await self.look(topic, node)
-
-
-async def work(run: Run, keeper: Keeper) -> None:
-    rng = run.rng
-    while run.striking:
-        await trio.sleep(rng.random() * 0.2)
-        dice = rng.random()
-        if dice < 0.6:
-            await keeper.send(rng.choice(TOPICS), rng.choice((10, 1500)))
-        elif dice < 0.85:
-            await keeper.look(rng.choice(TOPICS))
-        elif dice < 0.93:
-            await keeper.purge(PURGED)
-        else:
-            await keeper.read(rng.choice((1, 4)))
+        """Let the messages of `AGED` expire, but for a new one, and list all topics at all brokers. The cluster must be whole."""
+        await trio.sleep(AGED_S + 2)
+        for keeper in self._keepers:
+            await keeper.send(AGED, 10)
+        await self._run.insist(partial(self._set_time, AGED))
+        await trio.sleep(LOOK_S)
+        for keeper in self._keepers:
+            await keeper.look_everywhere((*TOPICS, *self._shortened))
 
 
 async def story(run: Run) -> None:
-    keeper = Keeper(run)
-    await keeper.create()
-    for topic in (UNREAD, *TOPICS * 4):
-        await keeper.send(topic, 1500)
-    await keeper.purge(PURGED)
-    await keeper.settle()
-    await keeper.read(32)
+    ids = count()
+    keepers = [Keeper(run, servers, ids) for servers in run.groups]
+    operator = Operator(run, await run.connect_operator(), keepers)
+    await operator.create()
+    for keeper in keepers:
+        for topic in (UNREAD, *TOPICS * 4, *SHORTENED):
+            await keeper.send(topic, 1500 if topic in TOPICS else 10)
+    await operator.purge()
+    await operator.settle()
     start = max(broker.store.min_phy for broker in run.servers.serving.values())
     async with trio.open_nursery() as nursery:
-        for _ in range(2):
-            nursery.start_soon(work, run, keeper)
-        await trio.sleep(1)
+        for keeper in keepers:
+            await keeper.read(32)
+            nursery.start_soon(keeper.work)
+        nursery.start_soon(keepers[0].work)
+        nursery.start_soon(operator.keep_purging)
+        nursery.start_soon(operator.shorten)
         await run.strike()
     run.sometimes["a file went during the faults"] += any(broker.store.min_phy > start for broker in run.servers.serving.values())
-    await keeper.send(PURGED, 1500)
-    await keeper.read(1000)
-    for _ in range(6):
-        await keeper.send(UNREAD, 1500)
-    await keeper.settle()
+    for keeper in keepers:
+        await keeper.send(PURGED, 1500)
+        await keeper.read(1000)
+        for _ in range(6):
+            await keeper.send(UNREAD, 1500)
+    await operator.settle()
 
 
-FEATURE = Feature(story, page=topic_retention, config=CONFIG)
+FEATURE = Feature(story, page=topic_retention, config_alone=CONFIG)

@@ -8,8 +8,8 @@ from itertools import count
 import trio
 
 import trmq
-from trmq_lab.elections.servers import until
-from trmq_lab.features.play import Feature, Run
+from trmq_lab.features.play import Feature, Run, queue_number
+from trmq_lab.testbed.nodes import until
 from trmq_specs.features import transactions
 from trmq_specs.features.transactions import TransactionDelivered, TransactionsDrained, WorkDone
 
@@ -41,7 +41,7 @@ class Shop:
         async with client.producer(group="shop", checker=self.check, check_topics=[TOPIC]) as producer, trio.open_nursery() as nursery:
             while self._run.striking:
                 nursery.start_soon(self._transact, producer, f"t{next(self._numbers)}")
-                await trio.sleep(self._run.rng.choice((0.01, 0.2, 0.8)))
+                await self._run.pace(self._run.rng.choice((0.01, 0.2, 0.8)))
             await trio.sleep_forever()
 
     async def _transact(self, producer: trmq.Producer, id: str) -> None:
@@ -69,7 +69,8 @@ class Shop:
             async for message in consumer:
                 async with message:
                     self.delivered.add(id := message.body.decode())
-                    self._run.note(TransactionDelivered(id, message.born_ms, (message.queue.queue_id, message.offset), trio.current_time()))
+                    place = queue_number(message.queue.broker_name, message.queue.queue_id), message.offset
+                    self._run.note(TransactionDelivered(id, message.born_ms, place, trio.current_time()))
 
     def is_done(self) -> bool:
         return all(outcome is False or id in self.delivered for id, outcome in self.outcomes.items())
@@ -79,7 +80,7 @@ async def story(run: Run, kind: type[Shop] = Shop) -> None:
     shop = kind(run)
     await run.create_topic(TOPIC, 2)
     run.nursery.start_soon(shop.consume, await run.connect())
-    for name in "client", "second":
+    for name in "first-shop", "second-shop":
         await shop.start_producer(name)
     await trio.sleep(2)
     await run.strike()
@@ -88,4 +89,4 @@ async def story(run: Run, kind: type[Shop] = Shop) -> None:
     await trio.sleep(QUIET_S)  # a transaction that is open by mistake gets its check
 
 
-FEATURE = Feature(story, transactions, CONFIG)
+FEATURE = Feature(story, transactions, CONFIG, movable=True)

@@ -19,12 +19,13 @@ import attrs
 from trmq.errors import ConfigError
 from trmq_lab.atlas import FAULTS
 from trmq_lab.elections import promises
+from trmq_lab.mixed import table as mixed
 from trmq_lab.scenario import FLUSHES, MODES, PAIRS, Mode
 from trmq_specs.clause import REGISTRY
 from trmq_specs.loss import ASYNC_PAIR, MASTERS, PROMOTED, RETURNS, SINGLE, SYNC_PAIR, may_lose
 
 LEVELS = {"cores": "L2", "shell": "L3", "L4": "L4"}
-SEARCHES = LEVELS | {"elected-cores": "L2 elections", "elected-shell": "L3 elections"}
+SEARCHES = LEVELS | {"elected-cores": "L2 elections", "elected-shell": "L3 elections", "mixed": "L3 mixed"}
 DEPLOYED: Mapping[Mode, str] = {"single": SINGLE, "masters": MASTERS, "async-pair": ASYNC_PAIR, "sync-pair": SYNC_PAIR}
 FLUSH_TYPES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
 TABLE_B = {"close": "close", "kill": "kill", "os-crash": "os", "power": "power", "machine": "machine", "disk": "disk"}
@@ -114,7 +115,7 @@ def load(folder: Path) -> list[dict[str, Any]]:
 def cells_of(runs: Sequence[Mapping[str, Any]]) -> Cells:
     cells: Cells = {}
     for run in runs:
-        for key, value in run.get("cells", {}).items():
+        for key, value in run.get("cells", {}).items() if run["level"] != "mixed" else ():
             mode, flush, fault = key.split("|")
             place = (run["level"], mode, flush, fault)
             cells[place] = cells.get(place, Cell()) + Cell(value.get("runs", 0), value.get("hits", 0), value.get("lost", 0))
@@ -223,6 +224,10 @@ fault of the same run, such as a destroyed disk, allowed the loss. Any other los
 The faults:
 
 """
+MIXED_HEAD = """## Workloads and faults
+
+The examples of [the mixed search](verification.md#each-workload-meets-each-fault) in which a fault struck while a workload ran.
+"""
 ELECTED_HEAD = """
 ## Groups that elect their master
 
@@ -240,6 +245,9 @@ def page(runs: Sequence[Mapping[str, Any]]) -> str:
     unknown = {id for fault in FAULTS for mode in MODES for flush in FLUSHES for id in clauses(mode, flush, fault)} - set(REGISTRY)
     assert not unknown, f"the table names clauses that do not exist: {sorted(unknown)}"
     lines = [HEAD + "".join(f"* **{name}**: {says}.\n" for name, says in FAULTS.items()), "## The long runs\n", *whole_runs(runs)]
+    for run in runs:
+        if run["level"] == "mixed":
+            lines += [MIXED_HEAD, *mixed.table(run["cells"]), ""]
     lines.append("## Faults, deployments, flush modes\n")
     for mode in MODES:
         for flush in FLUSHES:
