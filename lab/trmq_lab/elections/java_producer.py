@@ -23,7 +23,7 @@ from trmq.wire.headers import Header
 from trmq.wire.headers.route import GetRouteInfo
 from trmq_lab.clients import TOPIC
 from trmq_lab.elections.clients import SEND, SUCCESS, Clients, id_of
-from trmq_lab.elections.servers import Servers
+from trmq_lab.testbed.servers import Servers
 from trmq_specs.proxy import SendEnded
 
 POLL_S, SEND_S, TRIES = 30.0, 3.0, 3

@@ -23,7 +23,8 @@ from trmq.wire.headers.pull import PULL_COMMIT_OFFSET, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.route import GetRouteInfo
 from trmq_lab.clients import TOPIC
 from trmq_lab.elections.clients import id_of
-from trmq_lab.elections.servers import GROUP, Servers, until
+from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.servers import GROUP, Servers
 from trmq_specs.healing import ConsumerMoved
 from trmq_specs.history import MessageHandled, QueueListed, TopicDrained
 
