@@ -28,7 +28,7 @@ from . import (
     slave_read,
 )
 from .clause import ELECTED, REGISTRY
-from .features import access, delay, filters, lite, moving, pop, rates, special_topics, timer, topic_retention, transactions
+from .features import access, applications, delay, filters, lite, moving, pop, rates, special_topics, timer, topic_retention, transactions
 from .store import dispatch, flush, key_index, log_format, recovery, retention
 
 STORE_PAGES = (log_format, flush, recovery, dispatch, key_index, retention)
@@ -52,7 +52,19 @@ CLUSTER_PAGES = (
     bad_input,
 )
 """The pages about brokers, name servers and clients together."""
-FEATURE_PAGES: tuple[ModuleType, ...] = (access, transactions, pop, filters, timer, special_topics, lite, topic_retention, moving, rates)
+FEATURE_PAGES: tuple[ModuleType, ...] = (
+    access,
+    transactions,
+    pop,
+    filters,
+    timer,
+    special_topics,
+    lite,
+    topic_retention,
+    moving,
+    rates,
+    applications,
+)
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, proxy, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})

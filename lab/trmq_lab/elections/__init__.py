@@ -3,8 +3,8 @@
 A seed decides the deployment (`plan`) and the faults (`faults`). Brokers, a name server and a controller run the shipped code on simulated
 hosts (`servers`). Clients send to every broker and read from every broker, whatever its role (`clients`). Faults follow each other
 quickly, and many wait for an election, a truncation or a recovery. At the end all faults are healed (`play`).
-Some runs have consumers that behave as Java's do (`push_consumer`). With `--proxy`, the applications reach the group through the
-proxy, and one more of them sends as Java does (`java_producer`).
+Some runs have consumers that behave as Java's do (`official`). With `--proxy`, the applications reach the group through the
+proxy, and one more of them sends as Java does.
 
 The clauses of `trmq_specs.elections` judge every run. `--seeds 1 --first N --show` prints the events and the servers' log of one run.
 Exit code 1: a clause was violated, or a server failed. Exit code 3: a long search missed one of its coverage goals.

@@ -12,9 +12,8 @@ import trio
 
 from trmq.sim.determinism import run_seeded
 from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.java_producer import POLL_S, JavaProducer
 from trmq_lab.elections.locks import Members
-from trmq_lab.elections.push_consumer import PushConsumer
+from trmq_lab.elections.official import POLL_S, LoneConsumer, keep_sending
 from trmq_lab.elections.tables import Operator
 from trmq_lab.testbed import cluster
 from trmq_lab.testbed.faults import Faults
@@ -32,16 +31,16 @@ class Run:
     servers: Servers
     clients: Clients
     faults: Faults
-    consumers: list[PushConsumer] = attrs.Factory(list)
+    consumers: list[LoneConsumer] = attrs.Factory(list)
 
     def start_consumer(self, *, poll_s: float, handle_s: float) -> str:
         """Returns the name of its host."""
-        self.consumers.append(consumer := PushConsumer(self.servers, f"push{len(self.consumers)}", poll_s=poll_s, handle_s=handle_s))
+        self.consumers.append(consumer := LoneConsumer(self.servers, f"push{len(self.consumers)}", poll_s=poll_s, handle_s=handle_s))
         consumer.start()
         return consumer.name
 
     def start_producer(self, *, pause_s: float, poll_s: float = POLL_S) -> None:
-        self.servers.nursery.start_soon(JavaProducer(self.servers, self.clients, pause_s=pause_s, poll_s=poll_s).keep_sending)
+        self.servers.nursery.start_soon(keep_sending, self.servers, self.clients, pause_s, poll_s)
 
 
 @attrs.frozen

@@ -60,4 +60,4 @@ async def story(run: Run) -> None:
     run.note(WorkEnded(group.name, 0, frozenset(), trio.current_time()))
 
 
-FEATURE = Feature(story, applications, unused=("P-APP-2",))
+FEATURE = Feature(story, applications, unused=("P-APP-2",), movable=True, keeps_routes=True)

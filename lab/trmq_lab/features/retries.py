@@ -54,4 +54,4 @@ async def story(run: Run) -> None:
             nursery.start_soon(finish, run, client, group, producers.accepted, deadline)
 
 
-FEATURE = Feature(story, applications, unused=("P-APP-3", "P-APP-4", "P-APP-5"))
+FEATURE = Feature(story, applications, unused=("P-APP-3", "P-APP-4", "P-APP-5"), movable=True, keeps_routes=True)

@@ -39,7 +39,8 @@ class FeatureStory(Campaign[Plan, Played]):
         feature = features()[self.name]
         plans = (draw(number, feature.without) for number in count(seed))
         plan = next(plan for plan in plans if plan.mode in feature.modes)
-        plan = attrs.evolve(plan, seed=seed, groups=feature.groups_min, proxy=feature.proxy)
+        groups = 2 if seed % 16 >= 12 and not feature.judged_by_group else feature.groups_min
+        plan = attrs.evolve(plan, seed=seed, groups=groups, proxy=feature.proxy)
         return plan if self.fault is None else with_kind(plan, self.fault)
 
     def play(self, plan: Plan) -> Played:
