@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.machine import SEEDS, among
-from property.test_sync_master import QUORUMS, SyncMaster
+from property.sync_master import QUORUMS, SyncMaster
 from trmq.errors import TrmqError
 from trmq_lab.cluster import running
 from trmq_lab.manual_group import ManualGroup

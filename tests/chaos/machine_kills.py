@@ -16,10 +16,10 @@ import pytest
 
 from chaos import every
 from chaos.features import every as feature_bugs
+from property.consumer_groups import POP, ConsumerGroups
+from property.electing_group import ElectingGroup
 from property.machine import SimulatedMachine, Violation, search
-from property.test_consumer_groups import POP, ConsumerGroups
-from property.test_elections import ElectingGroup
-from property.test_sync_master import SyncMaster
+from property.sync_master import SyncMaster
 from support.seeded import Bug, load_bugs
 from trmq_lab.cluster import root
 from trmq_specs.clause import REGISTRY

@@ -7,10 +7,10 @@ import logging
 import pytest
 
 from chaos.machine_kills import BUGS, EXAMPLES, SEED, broken_by
+from property.consumer_groups import ConsumerGroups
+from property.electing_group import ElectingGroup
 from property.machine import search
-from property.test_consumer_groups import ConsumerGroups
-from property.test_elections import ElectingGroup
-from property.test_sync_master import SyncMaster
+from property.sync_master import SyncMaster
 
 CAUGHT = (
     # SyncMaster

@@ -40,6 +40,12 @@ class Violation(AssertionError):
         super().__init__("\n".join(f"{id}: {REGISTRY[id].says}\n    broken by {str(witnesses[id])[:600]}" for id in self.clauses))
 
 
+def held(verdict: Verdict) -> Verdict:
+    if verdict.violations:
+        raise Violation(verdict)
+    return verdict
+
+
 class SimulatedMachine(RuleBasedStateMachine):
     """Rules are plain functions, and the world stands still while one runs. Time passes only inside `run`."""
 
@@ -79,7 +85,10 @@ class SimulatedMachine(RuleBasedStateMachine):
 
     @invariant()
     def check_clauses(self) -> None:
-        self._judge([id for clauses in self.ALWAYS.values() for id in clauses])
+        held(Verdict().judge(self.history(), [id for clauses in self.ALWAYS.values() for id in clauses]))
+
+    def final_verdict(self) -> Verdict:
+        return Verdict().judge(self.history(), self.CLAUSES)
 
     def teardown(self) -> None:
         if self._trio is None:
@@ -88,15 +97,9 @@ class SimulatedMachine(RuleBasedStateMachine):
             example_was_cut_short = sys.exception() is not None  # Hypothesis also calls this after a failure, or when it drops an example
             if self._heal and not example_was_cut_short:
                 self.run(self.recover)
-                self._witnesses.update(self._judge(self.CLAUSES).witnesses)
+                self._witnesses.update(held(self.final_verdict()).witnesses)
         finally:
             self._trio.close()
-
-    def _judge(self, clauses: Iterable[str]) -> Verdict:
-        verdict = Verdict().judge(self.history(), clauses)
-        if verdict.violations:
-            raise Violation(verdict)
-        return verdict
 
 
 def search(

@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from property.test_consumer_groups import ConsumerGroups
-from property.test_elections import ElectingGroup
-from property.test_sync_master import SyncMaster
+from property.consumer_groups import ConsumerGroups
+from property.electing_group import ElectingGroup
+from property.sync_master import SyncMaster
 
 
 def test_a_master_may_lower_its_quorum_to_the_minimum():

@@ -1,183 +1,24 @@
-"""A SYNC_MASTER and its slaves: what SEND_OK promises, whatever fails.
+"""Read this first: what SEND_OK of a SYNC_MASTER promises, and how a state machine checks that.
 
-Hypothesis plays the producer, the faults and the operator. The name server, the brokers and the clients are the shipped code, on simulated
-hosts. "a0" is the first master, and "a1" and "a2" are its slaves.
-
-The two tables of `SyncMaster` are the promises. Each names clauses of `specs/`; `trmq spec show P-ACK-8` prints one. The base class checks
-`ALWAYS` after each step. Its teardown calls `recover`, and then checks `IN_THE_END`.
+`sync_master.py` has the machine: two tables of promises, and the steps of a producer, of the faults and of an operator. The steps drive the
+shipped name server, brokers and clients on simulated hosts. The first test chooses them by hand. In the second, Hypothesis chooses.
 """
 
 from __future__ import annotations
 
-from functools import partial
-from itertools import permutations
-
-import trio
-from hypothesis import strategies as st
-from hypothesis.stateful import Bundle, consumes, initialize, precondition, rule
-
-from property.machine import SEEDS, SimulatedMachine, among
-from trmq_lab.cluster import running
-from trmq_lab.manual_group import ManualGroup
-from trmq_lab.verbs.lasting import LastingFaults
+from property.sync_master import SyncMaster
 from trmq_specs import CLUSTER
 from trmq_specs.clause import checks
 
-QUORUMS = {
-    "a pair": {"groups": {"a": 1}},
-    "a pair, never alone": {"groups": {"a": 1}, "min_in_sync_replicas": 2, "ha_max_gap_not_in_sync": 1500},
-    "two of three": {"groups": {"a": 2}},
-    "all three": {"groups": {"a": 2}, "in_sync_replicas": "all"},
-    "three, else two": {"groups": {"a": 2}, "in_sync_replicas": "3", "enable_auto_in_sync_replicas": True, "min_in_sync_replicas": 2},
-}
-"""The copies that SEND_OK needs. "never alone" refuses sends without a slave in sync. "else two" asks for less while one slave is away."""
-WINDOW = {"duplicate_window_keys": 1000, "duplicate_window_ms": 3_600_000}
-"""A broker with a window remembers the keys of its latest messages, and answers a retry with the place of the first copy."""
-PARTITIONS = st.sampled_from(["cut", "one-way", "reset", "slow"])
-"""A cut holds bytes back until it is mended. A reset also breaks the connections."""
-HINDRANCES = st.sampled_from(["pause", "slow-disk", "write-fails", "sync-fails"])
-"""SIGSTOP; each fsync takes 4 s; the disk has no room; the next fsync fails, which stops the broker."""
 
-
-class SyncMaster(SimulatedMachine):
-    ALWAYS = {
-        "No ack before the slave's write": ("P-ACK-1", "P-ACK-8"),
-        "A master without enough slaves says so": ("P-ACK-5", "P-ACK-6", "P-ACK-9"),
-        "No consumer reads ahead of the slaves": ("P-ACK-11",),
-        "A slave's log is a copy of its master's": ("P-HA-1", "P-HA-2", "P-HA-3"),
-        "With the broker's window, a retry is stored once": ("P-ONCE-1", "P-ONCE-2"),
-    }
-    IN_THE_END = {
-        "No acknowledged message is lost while one promised copy is left": ("P-LOSS-1",),
-        "Only a retry makes a duplicate": ("P-DUP-1",),
-        "Each send is answered in time": ("P-ACK-4",),
-        "The slaves catch up, and sends succeed again": ("P-HA-5", "P-ACK-12"),
-        "The consumer gets every message": ("P-HIS-8",),
-    }
-    CLAUSES = CLUSTER  # the teardown also checks every other clause about clusters
-    WINDOWS = (False, True)  # test_two_properties.py allows only one of them
-
-    faults = Bundle("faults")
-
-    @initialize(
-        seed=SEEDS,
-        quorum=st.sampled_from(list(QUORUMS)),
-        flush=st.sampled_from(["ASYNC_FLUSH", "SYNC_FLUSH"]),
-        window=among(lambda self: self.WINDOWS),
-        consumer=st.booleans(),
-    )
-    def start(self, seed, quorum, flush, window, consumer):
-        self.cluster = self.boot(seed, running(seed, sync=True, flush=flush, **QUORUMS[quorum], **(WINDOW if window else {})))
-        self.group, self.lasting = ManualGroup(self.cluster), LastingFaults(self.cluster)
-        self.has_lost_a_disk = False
-        self.run(self.cluster.create_topic)
-        self.run(self.cluster.clients.producer)
-        if consumer:
-            self.run(self.cluster.nursery.start, self.cluster.clients.consume, "consumer")
-
-    # --- the application
-
-    @rule(count=st.integers(1, 4))
-    def send(self, count):
-        self.begin_sends(count)
-        self.run(trio.sleep, 0.01)
-
-    @precondition(lambda self: self.group.master in self.group.running)
-    @rule(count=st.integers(1, 2), master_dies=st.booleans())
-    def lose_an_ack(self, count, master_dies):
-        """The master stores a message and answers, but the connection breaks. The producer cannot know, and sends the message again."""
-        silence = self.lasting.partition(self.group.master, "producer", "one-way")
-        self.send(count)
-        if master_dies and self.group.master in self.group.running:
-            self.cluster.kill(self.group.master)
-        self.cluster.world.net.reset(self.group.master, "producer")
-        self.lasting.mend(silence)
-        self.run(trio.sleep, 0.01)
-
-    @rule(seconds=st.sampled_from([0.05, 1, 4, 25]))
-    def let_time_pass(self, seconds):
-        self.run(trio.sleep, seconds)
-
-    # --- faults
-
-    @precondition(lambda self: self.group.running)
-    @rule(node=among(lambda self: self.group.running), during_a_send=st.booleans())
-    def crash(self, node, during_a_send):
-        """kill -9: the page cache survives."""
-        self.choose_moment(during_a_send)
-        self.cluster.kill(node)
-
-    @precondition(lambda self: self.group.running)
-    @rule(node=among(lambda self: self.group.running), during_a_send=st.booleans())
-    def cut_the_power(self, node, during_a_send):
-        """Any part of the unflushed writes may be gone, and the peers notice nothing."""
-        self.choose_moment(during_a_send)
-        self.cluster.power(node)
-
-    @precondition(lambda self: not self.has_lost_a_disk)
-    @rule(node=among(lambda self: self.group.nodes), during_a_send=st.booleans())
-    def lose_a_disk(self, node, during_a_send):
-        self.has_lost_a_disk = True
-        self.choose_moment(during_a_send)
-        self.cluster.disk(node)
-
-    @rule(target=faults, link=among(lambda self: permutations([*self.group.nodes, "producer"], 2)), how=PARTITIONS)
-    def partition(self, link, how):
-        return self.lasting.partition(*link, how)
-
-    @precondition(lambda self: self.group.active)
-    @rule(target=faults, node=among(lambda self: self.group.active), how=HINDRANCES)
-    def hinder(self, node, how):
-        return self.lasting.hinder(node, how)
-
-    @rule(fault=consumes(faults))
-    def mend(self, fault):
-        self.lasting.mend(fault)
-
-    # --- the operator
-
-    @precondition(lambda self: self.group.active)
-    @rule(node=among(lambda self: self.group.active))
-    def stop(self, node):
-        self.run(self.cluster.close, node)
-
-    @precondition(lambda self: self.group.stopped)
-    @rule(node=among(lambda self: self.group.stopped))
-    def restart(self, node):
-        self.run(self.group.start, node)
-
-    @precondition(lambda self: self.group.master in self.group.stopped and not self.group.has_another_history(self.group.longest_slave()))
-    @rule()
-    def promote(self):
-        self.run(self.group.promote, self.group.longest_slave())
-
-    async def recover(self):
-        self.lasting.mend_all()
-        await trio.sleep(8)  # pending sends end, and a broker whose flush has failed stops
-        await self.group.start_all()
-        await trio.sleep(12)  # a former master truncates its log
-        await self.group.promote_a_slave_that_is_ahead()
-        if not self.group.needs_repair():
-            await self.cluster.clients.send_until_ok()
-        await self.cluster.settle(16)
-        await self.cluster.finish()
-
-    # --- helpers
-
-    def begin_sends(self, count):
-        for size in self.cluster.random.choices([1, 900], k=count):
-            self.cluster.nursery.start_soon(partial(self.cluster.send, "x" * size, timeout=6))
-
-    def choose_moment(self, during_a_send):
-        """Begin two sends, and stop time while they are on their way. From the producer to the slave and back takes about 0.5 ms."""
-        if during_a_send:
-            self.begin_sends(2)
-            self.run(trio.sleep, self.cluster.random.random() * 0.0008)
-            self.cluster.look(self.group.running)  # the fault may destroy records that a slave goes on serving
-
-    def history(self):
-        self.cluster.look(self.group.running)
-        return self.cluster.history()
+def test_acknowledged_messages_outlive_the_masters_disk():
+    state = SyncMaster()
+    state.start(seed=0, quorum="a pair", flush="ASYNC_FLUSH", window=False, consumer=True)
+    state.send(count=2)
+    state.lose_a_disk(node="a0", during_a_send=True)
+    state.check_clauses()  # the table ALWAYS: no ack came before the slave's write
+    state.promote()
+    state.teardown()  # heals the cluster, and checks the table IN_THE_END: the consumer has got each acknowledged message
 
 
 @checks(*CLUSTER)

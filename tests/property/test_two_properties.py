@@ -6,31 +6,38 @@ pytest prints the shortest runs that it found. Each is Python, and ends with the
 from __future__ import annotations
 
 import pytest
-from hypothesis.stateful import invariant
+from hypothesis.stateful import initialize, invariant
 
 from chaos.bugs.mutants import ack_before_report
 from property.machine import Violation, printed_steps, search
-from property.test_sync_master import SyncMaster
+from property.sync_master import SyncMaster
 from trmq_specs.clause import Verdict, checks
 
 PATIENCE = 300
 """Examples. A search ends at its first failure, mostly within ten."""
-STEPS = 10
-"""Of an example in a search that is meant to fail. Hypothesis plays hundreds of variants to shrink it, so its length decides the time."""
+STEPS = 6
+"""Of an example in a search that is meant to fail. Hypothesis plays many variants to shrink it, so its length decides the time."""
 
 
-class StoredOnce(SyncMaster):
+class Pair(SyncMaster):
+    """The same steps in the smallest deployment. Shrinking the seed and the deployment would take most of the time, and end here."""
+
+    @initialize()
+    def start(self):
+        super().start(seed=0, quorum="a pair", flush="ASYNC_FLUSH", window=False, consumer=False)
+
+
+class StoredOnce(Pair):
     """Adds a claim that RocketMQ does not make."""
-
-    WINDOWS = (False,)
 
     @invariant()
     def each_message_is_stored_once(self):
         assert not Verdict().judge(self.history(), ["P-DUP-R6"]).witnesses, "a message is stored twice"
 
 
-class StoredOnceWithWindow(StoredOnce):
+class StoredOnceWithWindow(SyncMaster):
     WINDOWS = (True,)
+    each_message_is_stored_once = StoredOnce.each_message_is_stored_once
 
 
 def without_checks(program):
@@ -43,7 +50,7 @@ def indented(program):
 
 
 def paste(program):
-    exec("\n".join(program), {"SyncMaster": SyncMaster, "StoredOnce": StoredOnce})
+    exec("\n".join(program), {"Pair": Pair, "StoredOnce": StoredOnce})
 
 
 @checks("P-ACK-8")
@@ -52,7 +59,7 @@ def test_no_ack_before_the_slaves_write(seed, report):
     with pytest.MonkeyPatch.context() as patch:
         ack_before_report(patch)
         with pytest.raises(Violation) as found:
-            search(SyncMaster, seed, PATIENCE, steps=STEPS, heal=False)
+            search(Pair, seed, PATIENCE, steps=STEPS, heal=False)
     assert "P-ACK-8" in found.value.clauses
     program = printed_steps(found.value)
     assert len(without_checks(program)) <= 5, program
@@ -80,5 +87,5 @@ def test_duplicates_are_possible_after_a_lost_ack(seed, report):
 def test_with_the_brokers_window_each_message_is_stored_once(seed, examples, report):
     witnesses = search(StoredOnceWithWindow, seed, examples)
     assert witnesses["P-ONCE-1"], "no retry reached a broker"
-    assert not witnesses["P-DUP-R6"], "a message was stored twice during a teardown"
+    assert not witnesses["P-DUP-R6"], "a message was stored twice"
     report(f"With the broker's window, none of {examples} examples stores a message twice.")

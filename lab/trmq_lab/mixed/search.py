@@ -56,13 +56,15 @@ def results(campaign: Mixed, seeds: Iterator[int], jobs: int, seconds: float) ->
     """Each example has its own process, so none can spoil the next. Those that have begun in time are played to their end."""
     deadline, context = time.monotonic() + seconds, multiprocessing.get_context("fork")
     playing: dict[Connection, tuple[int, BaseProcess]] = {}
-    while playing or time.monotonic() < deadline:
-        while len(playing) < jobs and time.monotonic() < deadline:
-            seed, (receiver, sender) = next(seeds), context.Pipe(duplex=False)
+    while True:
+        for seed in islice(seeds, jobs - len(playing) if time.monotonic() < deadline else 0):
+            receiver, sender = context.Pipe(duplex=False)
             playing[receiver] = seed, context.Process(target=_play, args=(campaign, seed, sender), daemon=True)
             playing[receiver][1].start()
             sender.close()
-        wait(list(playing), timeout=1)
+        if not playing:
+            return
+        wait(list(playing))
         for receiver in [one for one in playing if one.poll()]:
             seed, process = playing.pop(receiver)
             with receiver:

@@ -1,0 +1,170 @@
+"""A group that elects its master, by a vote or through a controller: a failover loses nothing that was acknowledged.
+
+A bare client sends to any broker that takes itself for the master, also a deposed one. A reader follows each broker's queue. The brokers
+are "b0" to "b2", and the controller is "c0". `trmq spec show elections` says which faults a group survives.
+"""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+import trio
+from hypothesis import strategies as st
+from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
+
+from property.machine import SEEDS, SimulatedMachine, among
+from trmq_lab.elections import play, search
+from trmq_lab.elections.faults import REBOOT_S
+from trmq_lab.elections.locks import Members
+from trmq_lab.elections.plan import Plan
+from trmq_lab.elections.tables import Operator
+from trmq_specs.elections import HEALS_S
+from trmq_specs.history import History
+
+DURATIONS = st.sampled_from([0.3, 2.5, 6.0])
+SOLE_FAULTS_MAX = 2
+"""A fault that must be the only one waits for a whole failover, which costs as much as ten other steps."""
+
+
+class ElectingGroup(SimulatedMachine):
+    ALWAYS = {
+        "An epoch has one master": ("P-EL-1", "P-EL-2"),
+        "A deposed master acknowledges nothing": ("P-EL-9",),
+        "No ack before every possible next master has the message": ("P-EL-6", "P-EL-7"),
+        "A new master comes from the SyncStateSet": ("P-EL-8",),
+        "Logs with the same epoch are equal": ("P-EL-3",),
+    }
+    IN_THE_END = {
+        "What was acknowledged or read survives the failovers": ("P-EL-4", "P-EL-5"),
+        "Topics, offsets and locks survive them too": ("P-EL-12", "P-LCK-4"),
+        "With the broker's window, a retry is stored once, also at the next master": ("P-ONCE-1",),
+        "The group heals without an operator": ("P-EL-10",),
+        "Consumers get every message": ("P-EL-11", "P-HEAL-1", "P-HEAL-2"),
+    }
+    CLAUSES = search.CLAUSES  # all clauses about elections judge the whole run too
+
+    unanswered = Bundle("unanswered")
+
+    @initialize(
+        seed=SEEDS,
+        mode=st.sampled_from(["vote", "controller"]),
+        brokers=st.sampled_from([3, 2]),
+        sync_flush=st.booleans(),
+        window=st.booleans(),
+        applications=st.booleans(),
+    )
+    def start(self, seed, mode, brokers, sync_flush, window, applications):
+        plan = Plan(seed, brokers, controllers=int(mode == "controller"), sync_flush=sync_flush, window=window, applications=applications)
+        self.group = self.boot(seed, play.running(plan))
+        self.servers, self.clients, self.faults = self.group.servers, self.group.clients, self.group.faults
+        assert self.run(self.servers.whole, HEALS_S), "the group elects no first master"
+        self.run(self.clients.create_topic)
+        self.sole_faults = 0
+        self.in_background = self.servers.nursery.start_soon
+        for node in self.servers.brokers:
+            self.in_background(self.clients.keep_reading, node)
+        if applications:  # trmq's own producer and consumer, which find the master through the name server
+            self.run(self.servers.nursery.start, self.clients.run_applications)
+
+    # --- the application
+
+    @precondition(lambda self: self.servers.serving)
+    @rule(node=among(lambda self: self.servers.masters() or self.servers.serving), size=st.sampled_from([0, 1500]))
+    def send(self, node, size):
+        self.in_background(self.clients.send, node, self.clients.new_body(size))
+        self.run(trio.sleep, 0.02)
+
+    @precondition(lambda self: self.servers.masters())
+    @rule(target=unanswered)
+    def lose_an_ack(self):
+        """The master stores a message and answers, but the connection breaks."""
+        master, body = self.servers.masters()[0], self.clients.new_body()
+        self.servers.world.net.drop_after(master, "client", 1)
+        return multiple() if self.run(self.clients.send, master, body) else body
+
+    @precondition(lambda self: self.servers.masters())
+    @rule(body=consumes(unanswered))
+    def send_again(self, body):
+        self.run(self.clients.send, self.servers.masters()[0], body)
+
+    @precondition(lambda self: not self.group.consumers)
+    @rule()
+    def join(self):
+        """A consumer like Java's, two rivals for each lock of an orderly group, and an operator who changes topics and offsets."""
+        self.group.start_consumer(poll_s=3.0, handle_s=0.5)
+        self.in_background(Members(self.servers, self.clients).keep_competing)
+        self.in_background(Operator(self.servers, self.clients).keep_changing)
+
+    @rule(seconds=st.sampled_from([0.1, 1, 3]))
+    def let_time_pass(self, seconds):
+        self.run(trio.sleep, seconds)
+
+    # --- faults: each strikes during a send, and ends by itself. Of two on one link or node, the shorter ends both.
+
+    @precondition(lambda self: self.running_nodes())
+    @rule(node=among(lambda self: self.running_nodes()), down_s=DURATIONS)
+    def crash(self, node, down_s):
+        self.await_a_send()
+        self.servers.crash(node, "kill", down_s)
+
+    @precondition(lambda self: self.running_nodes() and self.sole_faults < SOLE_FAULTS_MAX)
+    @rule(node=among(lambda self: self.running_nodes()))
+    def cut_the_power(self, node):
+        """Under ASYNC_FLUSH a broker's power cut must be the only fault. So the step waits until the group is whole, before and after."""
+        if node in self.servers.brokers and not self.servers.plan.sync_flush:
+            self.strike_alone(node, "power")
+        else:
+            self.await_a_send()
+            self.servers.crash(node, "power", REBOOT_S)
+
+    @precondition(lambda self: self.sole_faults < SOLE_FAULTS_MAX)
+    @rule(node=among(lambda self: self.servers.brokers))
+    def lose_a_disk(self, node):
+        """The broker returns empty. Under a controller this must be the only fault too, so the step waits in the same way."""
+        self.strike_alone(node, "disk")
+
+    @precondition(lambda self: self.running_nodes())
+    @rule(node=among(lambda self: self.running_nodes()), seconds=DURATIONS)
+    def pause(self, node, seconds):
+        self.await_a_send()
+        self.faults.pause(node, seconds)
+
+    @rule(node=among(lambda self: self.servers.masters() or self.servers.brokers), seconds=DURATIONS)
+    def isolate(self, node, seconds):
+        """The client still reaches it."""
+        self.await_a_send()
+        self.faults.cut(node, seconds=seconds)
+
+    @rule(link=among(lambda self: permutations(self.servers.nodes, 2)), seconds=DURATIONS, one_way=st.booleans())
+    def partition(self, link, seconds, one_way):
+        self.await_a_send()
+        self.faults.cut(*link, seconds=seconds, one_way=one_way)
+
+    @precondition(lambda self: self.servers.serving)
+    @rule(node=among(lambda self: self.servers.serving))
+    def promote(self, node):
+        """An operator asks for this broker as the master: `trmq ha transfer`."""
+        self.await_a_send()
+        self.in_background(self.faults.transfer, node)
+
+    async def recover(self):
+        await play.finish(self.group)
+
+    # --- helpers
+
+    def await_a_send(self):
+        self.clients.send_soon()
+        self.run(trio.sleep, self.servers.world.rng(f"moment {trio.current_time()}").random() * 0.004)
+
+    def strike_alone(self, node, how):
+        self.sole_faults += 1
+        down_s = REBOOT_S if how == "power" and self.servers.plan.mode == "vote" else 1.0  # only this case has a minimum
+        assert self.run(self.faults.strike_alone, node, how, down_s), "P-EL-10: the group did not become whole"
+
+    def running_nodes(self):
+        return [node for node in self.servers.nodes if self.servers.world.is_up(node)]
+
+    def history(self):
+        assert not self.servers.failures, "a server has ended with an error"
+        self.servers.look()
+        return History(tuple(self.servers.events))

@@ -1,0 +1,67 @@
+"""Hypothesis searches clusters with several workloads and faults. The command `python -m trmq_lab.mixed` does that for much longer."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import product
+
+import pytest
+
+from property.machine import search
+from property.mixed_cluster import MixedCluster
+from trmq.log.base import timer_code
+from trmq_lab.campaign import VIOLATED
+from trmq_lab.mixed import search as command
+from trmq_lab.mixed.example import STEPS_MAX, Choices, Example, Setup, Step, draw
+from trmq_lab.mixed.play import Mixed
+from trmq_lab.mixed.table import empty_cells
+
+EXAMPLES, LONG_EXAMPLES = 8, 500
+CHEAP = Choices(workloads=["timer"], faults=["reset"], modes=["single"], groups=[1])
+
+
+@pytest.fixture
+def early_timers(monkeypatch):
+    monkeypatch.setattr(timer_code, "SLOT_MS_MAX", 1)
+
+
+def test_the_workloads_keep_their_promises_together(seed, profile):
+    assert search(MixedCluster, seed, LONG_EXAMPLES if profile == "long" else EXAMPLES, steps=STEPS_MAX)
+
+
+def test_each_possible_cell_of_the_table_is_drawn():
+    missing, choices = empty_cells({}), Choices()
+    for seed in range(3000):
+        setup = draw(seed, choices).setup
+        missing -= set(product(setup.workloads, setup.faults))
+        if not missing:
+            break
+    assert not missing
+
+
+def test_only_a_fault_that_struck_counts_in_the_table():
+    setup = Setup(0, "single", 1, ("timer",), ("kill", "stop", "pause"))
+    stop_of_a_dead_broker = (Step("kill"), Step("stop"))
+    tally = Mixed(only=Example(setup, stop_of_a_dead_broker)).search([0])
+    assert tally.cells == {"timer|kill": Counter(runs=1)}
+
+
+def test_the_search_goes_on_after_a_failure(early_timers):
+    found = dict(command.results(Mixed(CHEAP), iter([1, 2]), jobs=1, seconds=float("inf")))
+    assert {seed: tally.violations[0]["clause"] for seed, tally in found.items()} == {1: "P-TMR-1", 2: "P-TMR-1"}
+
+
+def test_a_failure_shrinks_to_steps_that_can_be_pasted(early_timers, capsys):
+    assert command.replay(Mixed(CHEAP), 1, shrinks=True) == VIOLATED
+    program = [line for line in capsys.readouterr().out.splitlines() if line.startswith("state")]
+    assert len(program) < STEPS_MAX
+    with pytest.raises(AssertionError) as found:
+        exec("\n".join(program), {"MixedCluster": MixedCluster, "Setup": Setup, "Step": Step})
+    assert found.value.clauses == ["P-TMR-1"]
+
+
+@pytest.mark.parametrize("arguments", ["--jobs 0", "--minutes -1", "--shrink", "--faults fire", "--record --modes vote"])
+def test_the_command_refuses_wrong_options(arguments):
+    with pytest.raises(SystemExit) as ended:
+        command.main(arguments.split())
+    assert ended.value.code == 2
