@@ -69,7 +69,7 @@ def referee(instance: Instance, topic: str, name: str) -> str | None:
     route = instance.known_route(topic)
     if route is None or not route.publish:
         return None
-    broker = shard(route.publish, java_hash(name), lite=True).broker_name
+    broker = shard(instance.table.lite_queues(route), java_hash(name), lite=True).broker_name
     address = route.address(broker)
     return None if address is None or instance.health.is_lost(address) else broker
 
