@@ -7,6 +7,7 @@ answer together, or one after the application has stopped waiting. Such messages
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
 from collections import deque
@@ -46,6 +47,8 @@ class _Source:
     broker: str
     has_more: bool = False
     busy: bool = False
+    turn: int = 0
+    """The number of its last pop among those of all sources."""
     problem: str = ""
     lasting: bool = False
     """`problem` is a refusal that only an operator can end."""
@@ -70,6 +73,7 @@ class PopBuffer:
         """Each with the time at which it goes back."""
         self._wanted: list[int] = []
         """How many messages each waiting task wants."""
+        self._turns = itertools.count(1)
         self._error: TrmqError | None = None
         self._changed, self._filled = Broadcast(), Signal()
 
@@ -121,9 +125,10 @@ class PopBuffer:
         sources = list(self._sources.values())
         chosen = [source for source in sources if not source.has_more and not source.busy]
         if (full := [source for source in sources if source.has_more]) and not any(source.busy for source in full):
-            chosen.append(self._instance.host.random.choice(full))
+            chosen.append(min(full, key=lambda source: source.turn))
         for source in chosen:
             source.busy = True
+            source.turn = next(self._turns)
             self._instance.nursery.start_soon(self._pop, source, poll_ms)  # it may outlive the consumer: a poll cannot be ended
         return chosen
 
