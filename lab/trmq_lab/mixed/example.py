@@ -90,11 +90,12 @@ def _can_share(one: str, other: str) -> bool:
 def draw_setup(rng: Random, choices: Choices) -> Setup:
     mode, workloads = rng.choice(choices.modes), list[str]()
     fitting = [name for name in choices.workloads if mode in features()[name].modes]
-    for _ in range(rng.choice((1, 2, 3, 3, 4))):
+    for _ in range(rng.choice((1, 2, 2, 3, 3))):
         if fitting:
             workloads.append(rng.choice(fitting))
             fitting = [name for name in fitting if _can_share(name, workloads[-1])]
-    groups = max([rng.choice(choices.groups), *(features()[name].groups_min for name in workloads)])
+    groups = min(rng.choice(choices.groups), 3 if mode == "single" else 2)  # each broker costs time
+    groups = max([groups, *(features()[name].groups_min for name in workloads)])
     setup = Setup(rng.randrange(2**32), mode, groups, tuple(sorted(workloads)), (), sync_flush=rng.choice((False, True)))
     changes_of_master = [fault for fault in CHANGES_OF_MASTER if fault in choices.faults]
     for faults in [changes_of_master] * rng.choice((0, 1, 1, 1)) + [list(choices.faults)] * rng.choice((1, 2, 3, 4)):

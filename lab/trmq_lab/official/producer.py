@@ -12,6 +12,7 @@ from trmq.message import AUTO_CREATE_TOPIC, MAX_RECONSUME_TIMES, RECONSUME_TIME,
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import SendMessageV2
+from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq_lab.official.link import Link
 
 SEND_S = 3.0
@@ -75,7 +76,7 @@ def _header(queue: MessageQueue, properties: Mapping[str, str]) -> SendMessageV2
     """The two counts of a copy for a retry topic move from its properties into the header."""
     counts = {name: int(properties[name]) for name in (RECONSUME_TIME, MAX_RECONSUME_TIMES) if name in properties}
     return SendMessageV2(
-        producer_group="p",
+        producer_group=INNER_PRODUCER_GROUP if counts else "p",
         topic=queue.topic,
         default_topic=AUTO_CREATE_TOPIC,
         default_topic_queue_nums=1,
