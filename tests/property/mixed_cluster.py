@@ -41,6 +41,6 @@ class MixedCluster(SimulatedMachine):
         return self.mix.verdict()
 
 
-def narrowed(**choices):
+def narrowed(workloads, faults, modes, groups):
     """The machine with only some workloads, faults, modes or numbers of groups."""
-    return type("MixedCluster", (MixedCluster,), {"CHOICES": Choices(**choices)})
+    return type("MixedCluster", (MixedCluster,), {"CHOICES": Choices(workloads, faults, modes, groups)})

@@ -54,23 +54,30 @@ class Producers:
         self.ended = trio.Event()
         self._run, self._topic, self._keyed = run, topic, keyed
         host = run.host(f"{topic}-producers")
-        self._official = {name: Producer(Link(host, run.nursery, habits, run.bed.entrance)) for name, habits in PRESETS.items()}
+        self._links = {name: Link(host, run.nursery, habits, run.bed.entrance) for name, habits in PRESETS.items()}
+        self._official = {name: Producer(link) for name, link in self._links.items()}
 
     async def keep_sending(self, client: trmq.Client) -> None:
         run, numbers = self._run, count()
         keys = run.rng.sample(range(6), len(CLIENTS))
         async with client.producer(group=self._topic) as own:
             while run.striking:
-                number = next(numbers)
-                turn = number % len(CLIENTS)
-                selector = ByKey(keys[turn]) if self._keyed else None
-                if await self._send(own, CLIENTS[turn], number, selector):
-                    self.accepted.add(number)
-                    run.note(WorkAccepted(number, trio.current_time()))
-                    if selector is not None:
-                        run.note(KeyPlaced(number, selector.key, selector.queue, selector.among, trio.current_time()))
+                await self._take_turn(own, next(numbers), keys)
                 await run.pace(run.rng.choice((0.05, 0.5, 1.0)))
+            for link in self._links.values():  # the next poll, without the wait for it
+                await link.poll(self._topic)
+            for _ in CLIENTS:
+                await self._take_turn(own, next(numbers), keys)
             self.ended.set()
+
+    async def _take_turn(self, own: trmq.Producer, number: int, keys: Sequence[int]) -> None:
+        turn = number % len(CLIENTS)
+        selector = ByKey(keys[turn]) if self._keyed else None
+        if await self._send(own, CLIENTS[turn], number, selector):
+            self.accepted.add(number)
+            self._run.note(WorkAccepted(number, trio.current_time()))
+            if selector is not None:
+                self._run.note(KeyPlaced(number, selector.key, selector.queue, selector.among, trio.current_time()))
 
     async def _send(self, own: trmq.Producer, client: str, number: int, selector: Selector | None) -> bool:
         """Returns whether the answer was SEND_OK."""

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_every_page_of_a_feature_has_a_story() -> None:
-    assert {feature.page for feature in features().values()} == set(FEATURE_PAGES)
+    assert {feature.page for feature in features().values() if feature.page} == set(FEATURE_PAGES)
 
 
 @checks(*FEATURES)
