@@ -327,7 +327,7 @@ def test_a_disk_is_lost_while_its_log_is_torn():
 
 
 def test_a_dead_connection_to_the_other_master_costs_a_try():
-    """The other master had restarted after a power cut. P-Q-3 took it for healthy, but the send's try there met a dead connection."""
+    """The other master had restarted after a power cut. The send met a dead connection there, and then waited at the silent master."""
     state = ConsumerGroups()
     state.start(deployment="two masters", seed=188592, queues=3, orderly=True)
     state.crash(how="power cut", node="b0")

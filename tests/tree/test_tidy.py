@@ -159,7 +159,7 @@ MACHINE_ALLOWED = {
     "console/logins.py": {"secrets"},
     "cli": {"os", "subprocess", "shutil", "tempfile"},
 }
-LAB_TIMERS = {"campaign.py", "reports/speed.py"}
+LAB_TIMERS = {"campaign.py", "mixed/search.py", "reports/records.py", "reports/speed.py"}
 """Modules of the laboratory that may import `time` to measure themselves. All of its modules may import `random`, for seeded generators."""
 FUNCTION_LINES_MAX = 75
 Rule = Callable[[list[Source]], Iterator[str]]

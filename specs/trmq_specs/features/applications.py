@@ -4,6 +4,8 @@ Apache's clients keep a route for 30 s, and some of them misread a refusal (ref:
 messages again, and gets the messages of a key in order. These clauses need only what producers and handlers see. They are judged with
 trmq's client and with the habits of Java 5, Java 4 and Go 2.1.2, while members join, leave and crash.
 
+Sources: ref:client#3, #6. Pops have their own retries and their own order (ref:features#3).
+
 **Not promised**:
 
 - Anything for a message that was not answered SEND_OK, or that a fault has removed from every log.
@@ -80,6 +82,23 @@ class WorkEnded(FeatureEvent):
     at: float
 
 
+class Backlog:
+    """Model: each queue has its acknowledged messages, and each consumer group works them off."""
+
+    def __init__(self) -> None:
+        self._accepted: defaultdict[Queue, set[int]] = defaultdict(set)
+        self._handled: defaultdict[str, set[int]] = defaultdict(set)
+
+    def step(self, one: object) -> None:
+        if isinstance(one, KeyPlaced):
+            self._accepted[one.queue].add(one.number)
+        elif isinstance(one, HandlerEnded) and one.outcome == "success":
+            self._handled[one.began.consumer_group].add(one.began.number)
+
+    def unfinished(self, consumer_group: str, queue: Queue) -> set[int]:
+        return self._accepted[queue] - self._handled[consumer_group]
+
+
 def outcomes(history: History, outcome: str) -> Counter[tuple[str, int]]:
     """How often the handlers had this outcome, by consumer group and message."""
     return Counter((one.began.consumer_group, one.began.number) for one in history.all(HandlerEnded) if one.outcome == outcome)
@@ -145,15 +164,11 @@ def a_key_keeps_its_queue(history: History) -> Witnesses:
     visible="client",
 )
 def in_the_order_of_the_sends(history: History) -> Witnesses:
-    accepted: defaultdict[Queue, set[int]] = defaultdict(set)
-    handled: defaultdict[str, set[int]] = defaultdict(set)
+    backlog = Backlog()
     for one in history.of(KeyPlaced, HandlerBegan, HandlerEnded):
-        if isinstance(one, KeyPlaced):
-            accepted[one.queue].add(one.number)
-        elif isinstance(one, HandlerEnded) and one.outcome == "success":
-            handled[one.began.consumer_group].add(one.began.number)
-        elif isinstance(one, HandlerBegan) and one.orderly:
-            oldest_open = min(accepted[one.queue] - handled[one.consumer_group], default=one.number)
+        backlog.step(one)
+        if isinstance(one, HandlerBegan) and one.orderly:
+            oldest_open = min(backlog.unfinished(one.consumer_group, one.queue), default=one.number)
             yield (one, oldest_open), one.number <= oldest_open
 
 

@@ -35,7 +35,7 @@ def a_recalled_key_stays_in_the_window(patch: Patch) -> None:
     patch.setattr(KeyWindow, "remove", lambda self, hashed: None)
 
 
-@bug("P-TMR-4")
+@bug("P-TMR-4", seeds=range(4, 96, 4))
 def recall_is_not_rolled(patch: Patch) -> None:
     original = worker.Worker._put_again
 
