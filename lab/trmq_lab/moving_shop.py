@@ -49,6 +49,7 @@ class Lines:
     def __init__(self) -> None:
         self.said: list[str] = []
         self.last_status = ""
+        self.shows_progress = False
 
     def say(self, text: str) -> None:
         self.said.append(text)
@@ -58,6 +59,7 @@ class Lines:
         if text != self.last_status:
             logger.info("%s", text)
         self.last_status = text
+        self.shows_progress = done is not None
 
 
 class Shop:
@@ -86,7 +88,7 @@ class Shop:
             self._nursery.start_soon(task)
         await trio.sleep(6)
 
-    async def hold_up(self, drained: str, holdout: str) -> None:
+    async def hold_up(self, holdout: str) -> None:
         """Release the other holdouts now, and this one when the drain waits for nothing else. Its status then stays the same."""
         for other in HOLDOUTS:
             if other != holdout:
@@ -95,8 +97,7 @@ class Shop:
         while stalled_s < STALLED_S:
             status = self._lines.last_status
             await trio.sleep(1)
-            is_routed = any(queue.broker_name == drained for queue in self._queues[PLAIN][1])
-            stalled_s = stalled_s + 1 if status == self._lines.last_status and not is_routed else 0
+            stalled_s = stalled_s + 1 if status == self._lines.last_status and self._lines.shows_progress else 0
         self._released[holdout].set()
 
     # --- the operator

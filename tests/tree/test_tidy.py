@@ -159,8 +159,13 @@ MACHINE_ALLOWED = {
     "console/logins.py": {"secrets"},
     "cli": {"os", "subprocess", "shutil", "tempfile"},
 }
-LAB_TIMERS = {"campaign.py", "mixed/search.py", "reports/records.py", "reports/speed.py"}
-"""Modules of the laboratory that may import `time` to measure themselves. All of its modules may import `random`, for seeded generators."""
+LAB_ALLOWED = {
+    "campaign.py": {"time"},
+    "reports/speed.py": {"time"},
+    "mixed/search.py": {"time", "resource"},
+    "reports/records.py": {"subprocess"},
+}
+"""These modules of the laboratory measure or record its searches. All of its modules may import `random`, for seeded generators."""
 FUNCTION_LINES_MAX = 75
 Rule = Callable[[list[Source]], Iterator[str]]
 
@@ -215,7 +220,7 @@ def only_the_real_host_touches_the_machine(sources: list[Source]) -> Iterator[st
     for source in under(sources, "src"):
         yield from imports_of(source, MACHINE - MACHINE_ALLOWED.get(source.name, MACHINE_ALLOWED.get(source.room, set())))
     for source in under(sources, "lab"):
-        yield from imports_of(source, MACHINE - ({"random", "time"} if source.name in LAB_TIMERS else {"random"}))
+        yield from imports_of(source, MACHINE - {"random", *LAB_ALLOWED.get(source.name, ())})
 
 
 def the_event_simulator_uses_public_names_and_no_trio(sources: list[Source]) -> Iterator[str]:
@@ -312,4 +317,4 @@ def test_the_tables_match_the_files(sources: list[Source]) -> None:
     assert set(ARROWS) == rooms, "ARROWS needs exactly one line for each room"
     assert not SHELL_ROOMS.union(*ARROWS.values()) - rooms
     assert not (SHELL_MODULES | set(MACHINE_ALLOWED)) - rooms - names
-    assert not LAB_TIMERS - {source.name for source in under(sources, "lab")}
+    assert not LAB_ALLOWED.keys() - {source.name for source in under(sources, "lab")}

@@ -36,7 +36,7 @@ async def move(run: Run, shop: Shop) -> None:
             await shop.repeat(drain, interrupt)
         await shop.repeat(partial(undo_drain, names=[drained], ordered=Ordered.pause), interrupt)
         run.sometimes["a drain was undone"] += 1
-    run.nursery.start_soon(shop.hold_up, drained, run.rng.choice(HOLDOUTS))
+    run.nursery.start_soon(shop.hold_up, HOLDOUTS[run.plan.seed % len(HOLDOUTS)])
     await shop.repeat(drain, interrupt)
     run.bed.remove_group(drained)
     await shop.repeat(partial(shop.retire, drained), lambda: inf)

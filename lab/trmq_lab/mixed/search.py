@@ -6,9 +6,8 @@ import argparse
 import gc
 import logging
 import multiprocessing
-import os
+import random
 import resource
-import secrets
 import time
 from collections.abc import Iterator, Sequence
 from itertools import count, islice, product
@@ -128,8 +127,8 @@ def replay(campaign: Mixed, seed: int, *, shrinks: bool) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog=COMMAND, description="Let each workload meet each fault, with fresh seeds.")
     parser.add_argument("--minutes", type=float, default=10, help="begin examples for this long (default: 10)")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one for each core)")
-    parser.add_argument("--first", type=int, default=secrets.randbelow(10**9), help="the first seed (default: a fresh one)")
+    parser.add_argument("--jobs", type=int, default=multiprocessing.cpu_count(), help="processes (default: one for each core)")
+    parser.add_argument("--first", type=int, default=random.randrange(10**9), help="the first seed (default: a fresh one)")
     for name in NARROWING:
         known = list(dict.fromkeys(getattr(Choices(), name)))
         parser.add_argument(f"--{name}", nargs="+", choices=known, metavar="NAME", help=f"only some of: {', '.join(known)}")

@@ -36,7 +36,7 @@ def users_are_not_written(patch: Patch) -> None:
     patch.setattr(users.UserTable, "__init__", init)
 
 
-@bug("P-ACC-3", seeds=range(2, 48, 4))
+@bug("P-ACC-3", seeds=range(67, 160, 4))
 def users_are_not_replicated(patch: Patch) -> None:
     """The log's changes are ignored, and a copy adds only new users."""
     patch.setattr(users.UserEntry, "apply", lambda entry, table: None)

@@ -23,7 +23,7 @@ def drain_ignores_the_lag(patch: Patch) -> None:
     patch.setattr(remains, "lags_of", nothing)
 
 
-@bug("P-MOV-2", seeds=FIRST)
+@bug("P-MOV-2", seeds=range(8, 96, 12))
 def drain_ignores_open_transactions(patch: Patch) -> None:
     original = remains.decode_body
 

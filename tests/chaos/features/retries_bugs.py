@@ -7,10 +7,10 @@ from trmq.broker.handlers.produce import sendback
 from trmq.broker.server import refusals
 from trmq.wire import misread
 
-VOTE = range(2, 48, 4)
+FAILOVERS = (5, 69, 33, 2, 6)
 
 
-@bug("P-APP-1", seeds=VOTE)
+@bug("P-APP-1", seeds=FAILOVERS)
 def a_former_master_refuses_gos_send_back(patch: Patch) -> None:
     """It answers with an error, and does not pass the request on."""
     for module in refusals, misread:
