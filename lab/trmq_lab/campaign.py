@@ -25,7 +25,7 @@ import trio
 
 from trmq.sim.determinism import RUNS_ON
 from trmq_lab import coverage_goals
-from trmq_lab.cluster import root
+from trmq_lab.testbed.nodes import root
 from trmq_specs.clause import Verdict
 from trmq_specs.history import RecordRead
 

@@ -21,7 +21,7 @@ from property.electing_group import ElectingGroup
 from property.machine import SimulatedMachine, Violation, search
 from property.sync_master import SyncMaster
 from support.seeded import Bug, load_bugs
-from trmq_lab.cluster import root
+from trmq_lab.testbed.nodes import root
 from trmq_specs.clause import REGISTRY
 
 SEED, EXAMPLES = 0, 10

@@ -14,10 +14,9 @@ from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondi
 
 from property.machine import SEEDS, SimulatedMachine, among
 from trmq_lab.elections import play, search
-from trmq_lab.elections.faults import REBOOT_S
 from trmq_lab.elections.locks import Members
-from trmq_lab.elections.plan import Plan
 from trmq_lab.elections.tables import Operator
+from trmq_lab.testbed.plan import REBOOT_S, Plan
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import History
 

@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from property.machine import search
-from property.mixed_cluster import MixedCluster
+from property.mixed_cluster import MixedCluster, narrowed
 from trmq.log.base import timer_code
 from trmq_lab.campaign import VIOLATED
 from trmq_lab.mixed import search as command
@@ -16,7 +16,9 @@ from trmq_lab.mixed.example import STEPS_MAX, Choices, Example, Setup, Step, dra
 from trmq_lab.mixed.play import Mixed
 from trmq_lab.mixed.table import empty_cells
 
-EXAMPLES, LONG_EXAMPLES = 8, 500
+EXAMPLES, LONG_EXAMPLES = 6, 500
+LENGTHY = ("moving", "rates", "away")
+"""These add minutes of simulated time to an example, so only the long profile mixes them with others."""
 CHEAP = Choices(workloads=["timer"], faults=["reset"], modes=["single"], groups=[1])
 
 
@@ -26,7 +28,10 @@ def early_timers(monkeypatch):
 
 
 def test_the_workloads_keep_their_promises_together(seed, profile):
-    assert search(MixedCluster, seed, LONG_EXAMPLES if profile == "long" else EXAMPLES, steps=STEPS_MAX)
+    every = Choices()
+    workloads, faults = ([name for name in names if name not in LENGTHY] for names in (every.workloads, every.faults))
+    machine, examples = (MixedCluster, LONG_EXAMPLES) if profile == "long" else (narrowed(workloads, faults, every.modes, [1, 2]), EXAMPLES)
+    assert search(machine, seed, examples, steps=STEPS_MAX)
 
 
 def test_each_possible_cell_of_the_table_is_drawn():
