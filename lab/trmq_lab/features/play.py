@@ -149,7 +149,7 @@ class Run:
 
     def host(self, name: str) -> SimHost:
         """A machine for clients. No fault stops it."""
-        return self.bed.world.host(name, f"10.0.7.{len(self.bed.world.hosts) + 1}")
+        return self.bed.world.host(name, f"10.0.6.{len(self.bed.world.hosts) + 1}")
 
     async def connect(self, name: str = "", **options: Any) -> trmq.Client:
         """An application's client on the host `name`, until the story ends."""
@@ -209,15 +209,16 @@ async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[S
             tasks.cancel_scope.cancel()
         stage.running.remove(name)
 
-    async with running(plan, **config) as bed:
+    async with running(plan, **config) as bed, trio.open_nursery() as stories:
         assert await bed.whole(plan.patience_s), f"the cluster did not start: {bed.failures[:1]}"
         stage = Stage(bed, features, credentials)
         for clients in stage.clients.values():
             await clients.create_topic()
         for name in features:
-            bed.nursery.start_soon(tell, name)
+            stories.start_soon(tell, name)
         await stage.begin_faults()
         yield stage
+        stories.cancel_scope.cancel()
 
 
 def play(feature: Feature, plan: Plan) -> Played:

@@ -351,7 +351,8 @@ class Sender:
             if selector is not None:
                 queue = selector(route.publish, message)
             elif message.sharding_key is not None:
-                queue = shard(route.publish, java_hash(message.sharding_key), lite=message.lite)
+                queues = self.instance.table.lite_queues(route) if message.lite else route.publish
+                queue = shard(queues, java_hash(message.sharding_key), lite=message.lite)
             else:
                 normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
                 if normal and self.chooser.faults is None:
