@@ -14,7 +14,7 @@ from trmq_lab.campaign import VIOLATED
 from trmq_lab.mixed import search as command
 from trmq_lab.mixed.example import STEPS_MAX, Choices, Example, Setup, Step, draw
 from trmq_lab.mixed.play import Mixed
-from trmq_lab.mixed.table import empty_cells
+from trmq_lab.reports.mixed_cells import empty_cells
 
 EXAMPLES, LONG_EXAMPLES = 6, 500
 LENGTHY = ("moving", "rates", "away")

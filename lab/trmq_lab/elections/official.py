@@ -55,7 +55,12 @@ class LoneConsumer:
         self._consumer = PushConsumer(self._link, settings, observer, self._rng)
 
     def start(self) -> None:
-        self._servers.nursery.start_soon(self._consumer.run)
+        self._servers.nursery.start_soon(self._servers.world.hosts[self.name].run, lambda host: self._run())
+
+    async def _run(self) -> None:
+        """All its tasks end with its host."""
+        async with trio.open_nursery() as self._link.nursery:
+            await self._consumer.run()
 
     async def drained(self, within: float) -> None:
         """Call this after the queues were listed."""

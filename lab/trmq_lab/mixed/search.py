@@ -20,8 +20,8 @@ import attrs
 from trmq_lab.campaign import VIOLATED, Tally, say, show
 from trmq_lab.mixed.example import Choices, Example
 from trmq_lab.mixed.play import Mixed
-from trmq_lab.mixed.table import empty_cells, table
 from trmq_lab.reports import records
+from trmq_lab.reports.mixed_cells import empty_cells, table
 
 COMMAND = "python -m trmq_lab.mixed"
 CPU_S_MAX = 600

@@ -19,7 +19,7 @@ import attrs
 from trmq.errors import ConfigError
 from trmq_lab.atlas import FAULTS
 from trmq_lab.elections import promises
-from trmq_lab.mixed import table as mixed
+from trmq_lab.reports import mixed_cells
 from trmq_lab.scenario import FLUSHES, MODES, PAIRS, Mode
 from trmq_specs.clause import REGISTRY
 from trmq_specs.loss import ASYNC_PAIR, MASTERS, PROMOTED, RETURNS, SINGLE, SYNC_PAIR, may_lose
@@ -247,7 +247,7 @@ def page(runs: Sequence[Mapping[str, Any]]) -> str:
     lines = [HEAD + "".join(f"* **{name}**: {says}.\n" for name, says in FAULTS.items()), "## The long runs\n", *whole_runs(runs)]
     for run in runs:
         if run["level"] == "mixed":
-            lines += [MIXED_HEAD, *mixed.table(run["cells"]), ""]
+            lines += [MIXED_HEAD, *mixed_cells.table(run["cells"]), ""]
     lines.append("## Faults, deployments, flush modes\n")
     for mode in MODES:
         for flush in FLUSHES:
