@@ -12,9 +12,9 @@ import trio
 
 from trmq.moving import DrainOptions, Ordered, add_group, drain_groups, undo_drain
 from trmq.moving.session import ROUTES_S
+from trmq_lab.features.moving_shop import HOLDOUTS, Shop
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.features.stage import STUCK_S
-from trmq_lab.moving_shop import HOLDOUTS, Shop
 from trmq_lab.testbed.nodes import until
 from trmq_specs.features import moving
 
