@@ -30,10 +30,9 @@ from trmq_lab.old_log import make_old_log
 from trmq_lab.probe import Probe
 from trmq_lab.tapped_nodes import TappedNodes
 from trmq_lab.testbed.nodes import S, root
-from trmq_lab.testbed.settings import NAMES, SEGMENT, SMALL
+from trmq_lab.testbed.settings import NAMES, SMALL
 from trmq_specs.history import FinalRead, History, NameServerStarted, NodeStopped, ReplicasIdle, ServerExited, TopicDrained
 
-__all__ = ["NAMES", "SEGMENT", "SMALL", "root"]
 CONSUMERS_KNOW_S = 60.0
 """A client refreshes its routes every 30 s and rebalances every 20 s."""
 Flush = Literal["SYNC_FLUSH", "ASYNC_FLUSH"]

@@ -1,7 +1,7 @@
 """Random faults in a broker group that elects its master: `python -m trmq_lab.elections --seeds 200`.
 
-A seed decides the deployment (`plan`) and the faults (`faults`). Brokers, a name server and a controller run the shipped code on simulated
-hosts (`servers`). Clients send to every broker and read from every broker, whatever its role (`clients`). Faults follow each other
+A seed decides the deployment and the faults (`plan`). Brokers, a name server and a controller run the shipped code on simulated
+hosts (`testbed`). Clients send to every broker and read from every broker, whatever its role (`clients`). Faults follow each other
 quickly, and many wait for an election, a truncation or a recovery. At the end all faults are healed (`play`).
 Some runs have consumers that behave as Java's do (`official`). With `--proxy`, the applications reach the group through the
 proxy, and one more of them sends as Java does.

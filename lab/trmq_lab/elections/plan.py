@@ -6,9 +6,7 @@ import random
 
 import attrs
 
-from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, UNREADABLE, Plan
-
-__all__ = ["KINDS", "NEARLY_FULL", "UNREADABLE", "Plan"]
+from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, Plan
 
 
 def draw(seed: int) -> Plan:
