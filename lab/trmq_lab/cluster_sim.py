@@ -24,11 +24,12 @@ from trmq.sim.world import World
 from trmq_lab.atlas import KIND
 from trmq_lab.cluster import Cluster, Interrupted, running
 from trmq_lab.coverage_goals import goals_reached, in_flight
+from trmq_lab.hindrances import Hindrances
 from trmq_lab.run import ScenarioRun, Strikes
-from trmq_lab.scenario import HINDERS, LINKS, Mode, Scenario, Step
+from trmq_lab.scenario import Mode, Scenario, Step
 from trmq_lab.verbs.injector import Injector
 from trmq_lab.verbs.switching import can_switch, switch
-from trmq_specs.history import Event, FaultBegan, FaultsHealed, StepApplied
+from trmq_specs.history import Event, FaultsHealed, StepApplied
 
 GROUPS: Mapping[Mode, Mapping[str, int]] = MappingProxyType(
     {"single": {"a": 0}, "masters": {"a": 0, "b": 0}, "async-pair": {"a": 1}, "sync-pair": {"a": 1}}
@@ -46,6 +47,7 @@ class Player:
         self.hits: Counter[str] = Counter()
         self.sometimes: Counter[str] = Counter()
         self.injector = Injector(lab, self.sometimes)
+        self.hindrances = Hindrances(self.nodes, self.injector.place)
         self.replaced: set[str] = set()
         self.listen()
 
@@ -76,9 +78,8 @@ class Player:
                 self.injector.busy.add(node)
                 self.lab.nursery.start_soon(self._in_background, node, getattr(self, step.verb))
             return
-        if step.verb in HINDERS:
-            for place in step.args[: 2 if step.verb in LINKS else 1] or self.nodes:
-                self.lab.note(FaultBegan(self.injector.place(place), step.verb, trio.current_time()))
+        for event in self.hindrances.events(step, trio.current_time()):
+            self.lab.note(event)
         struck = getattr(self if step.verb in ("send", "switch") else self.injector, step.verb.replace("-", "_"))(*step.args)
         if not isinstance(struck, bool | None):
             struck = await struck

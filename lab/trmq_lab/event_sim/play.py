@@ -25,9 +25,10 @@ from trmq_lab.event_sim.node import BrokerGroup, BrokerNode
 from trmq_lab.event_sim.role import Role
 from trmq_lab.event_sim.slave import SlaveRole
 from trmq_lab.event_sim.world import MS, EventWorld, Machine, S
+from trmq_lab.hindrances import Hindrances
 from trmq_lab.run import ScenarioRun
-from trmq_lab.scenario import CLIENT, HINDERS, LINKS, Scenario, Step
-from trmq_specs.history import FaultBegan, FaultsHealed, History, LogCorrupted, NodePaused, NodeResumed, StepApplied
+from trmq_lab.scenario import CLIENT, Scenario, Step
+from trmq_specs.history import FaultsHealed, History, LogCorrupted, NodePaused, NodeResumed, StepApplied
 
 HOW = {"kill": "kill", "os-crash": "os", "power": "power", "machine": "machine", "disk": "disk"}
 
@@ -53,6 +54,7 @@ class Player:
             if name[1:] == "0":
                 group.master = node
         self.client = Client(world, self.groups)
+        self.hindrances = Hindrances(self.nodes)
         world.hits.on = self.struck
 
     def run(self) -> ScenarioRun:
@@ -78,9 +80,8 @@ class Player:
 
     def do(self, step: Step) -> None:
         self.world.note(StepApplied(" ".join((step.verb, *step.args)), self.world.seconds))
-        if step.verb in HINDERS:
-            for place in step.args[: 2 if step.verb in LINKS else 1] or self.nodes:
-                self.world.note(FaultBegan(place, step.verb, self.world.seconds))
+        for event in self.hindrances.events(step, self.world.seconds):
+            self.world.note(event)
         struck = getattr(self, "do_" + step.verb.replace("-", "_"))(*step.args)
         if struck:
             self.world.hits[KIND[step.verb]] += 1
