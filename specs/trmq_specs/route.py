@@ -204,7 +204,7 @@ def emptied_masters(history: History) -> list[tuple[float, str]]:
 @clause(
     "P-RT-5",
     "A broker registers with every name server, and again within 10 s with one that lost its tables. The time begins when no pause or "
-    "lasting fault is left. This covers the topics of P-RT-4.",
+    "lasting fault is left, except in other broker groups. This covers the topics of P-RT-4.",
     source=ALL,
     kind="eventually",
     mutants=("registers_at_one_only", "registers_once"),
@@ -242,14 +242,14 @@ def every_name_server_is_told(history: History) -> Witnesses:
                 having.update(((event.topic, group), masters[group]) for group in event.brokers if group in masters)
                 led = {group for group, address in masters.items() if having.get((event.topic, group)) == address} - emptied
                 for (group, id, address), at in since.items():
-                    if group in led and event.at - max(at, up[server], faults.calm_since) >= AGAIN_S:
+                    if group in led and event.at - max(at, up[server], faults.calm_around(group)) >= AGAIN_S:
                         yield (event, group, id), event.brokers.get(group, {}).get(id) == address
 
 
 @clause(
     "P-RT-6",
     "Sends succeed while one of several name servers is up, also for a producer that starts during that time. This requires a master, a "
-    "send without a fixed queue, and no pause or lasting fault.",
+    "send without a fixed queue, and no pause or fault of a link or disk.",
     source=SOME_DOWN,
     kind="eventually",
     mutants=("one_name_server_is_asked",),
@@ -272,14 +272,16 @@ def one_name_server_is_enough(history: History) -> Witnesses:
             masters.discard(event.node)
         elif isinstance(event, BrokerStarted) and event.broker_id == 0:
             masters.add(event.node)
-        elif isinstance(event, SendFinished) and faults.calm_since <= event.at and down and known - down and masters and not event.chosen:
-            yield event, event.status not in ("FAILED", "UNKNOWN")
+        elif isinstance(event, SendFinished) and down and known - down and masters and not event.chosen:
+            unhindered = faults.unhindered_since() <= event.at
+            if unhindered:
+                yield event, event.status not in ("FAILED", "UNKNOWN")
 
 
 @clause(
     "P-RT-7",
     "Of two masters of one group, the later one stays. The other stops accepting messages within 10 s, once no pause or lasting fault is "
-    "left.",
+    "left, except in other broker groups.",
     source="org.apache.rocketmq.remoting.protocol.DataVersion#stateVersion; ref:design#D7",
     kind="eventually",
     mutants=("replaced_masters_go_on", "a_new_master_looks_like_the_old"),
@@ -297,16 +299,16 @@ def the_older_master_gives_way(history: History) -> Witnesses:
                 masters.pop(node, None)
                 if isinstance(event, BrokerStarted) and event.broker_id == 0:
                     masters[node] = event
-            case SendAnswered(node=node, status=status) if node in masters and faults.calm_since <= event.at:
+            case SendAnswered(node=node, status=status) if node in masters:
                 later = [one.at for one in masters.values() if one.group == masters[node].group and one.at > masters[node].at]
-                if later:
-                    yield event, status not in {"OK", *LATE} or event.at - max(faults.calm_since, *later) <= GIVES_WAY_S
+                if later and (calm := faults.calm_around(masters[node].group)) <= event.at:
+                    yield event, status not in {"OK", *LATE} or event.at - max(calm, *later) <= GIVES_WAY_S
 
 
 @clause(
     "P-RT-8",
     "A master that started while its group had no other master is in the routes after 200 s, whichever broker was the master before. The "
-    "time begins again after a pause, a lasting fault or a name server's start. This covers a topic that was listed 65 s before the "
+    "time begins again after a fault as in P-RT-5, or a name server's start. This covers a topic that was listed 65 s before the "
     "master's start, unless P-RT-4 excludes it.",
     source=f"{MANAGER}#registerBroker; ref:design#D7",
     kind="eventually",
@@ -341,7 +343,7 @@ def a_lone_master_is_found(history: History) -> Witnesses:
                 for group in event.brokers:
                     known.setdefault((topic, group), event.at)
                 emptied = may_lack_the_topic(history, event)
-                calm = max(names_started, faults.calm_since)
                 for group, at in alone.items():
+                    calm = max(names_started, faults.calm_around(group))
                     if event.at - max(at, calm) >= BACK_S and known.get((topic, group), at) + COPIED_S < at and group not in emptied:
                         yield (event, group), 0 in event.brokers.get(group, {})

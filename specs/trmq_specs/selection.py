@@ -117,9 +117,10 @@ def bad_ones_wait(history: History) -> Witnesses:
 
 @clause(
     "P-Q-3",
-    "If one master is stopped or killed and another group's master runs, a send without a fixed queue succeeds, unless it meets a pause, "
-    "a lasting fault or a silent master. A master is silent after its machine fails, or if it stops within 35 s of its return from that: "
-    "until it starts, and for at most 160 s. A producer that stays with its group may get an unknown outcome.",
+    "If one master is stopped or killed and another group's master runs, a send without a fixed queue succeeds, unless meanwhile any "
+    "node is paused or has a fault of a link or disk, or any master is silent. A master is silent after its machine fails, or if it stops "
+    "within 35 s of its return from that: until it starts, and for at most 160 s. "
+    "A producer that stays with its group may get an unknown outcome.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),
@@ -146,7 +147,7 @@ def sends_get_through(history: History) -> Witnesses:
         elif isinstance(event, NodeStopped) and event.node in masters:
             silences.stopped(event)
             down.add(masters.pop(event.node))
-        elif isinstance(event, SendFinished) and not event.chosen:
-            undisturbed = event.began > max(without, faults.calm_since, *silences.until.values())
-            if down and masters and undisturbed:
+        elif isinstance(event, SendFinished) and not event.chosen and down and masters:
+            undisturbed = event.began > max(without, faults.unhindered_since(), *silences.until.values())
+            if undisturbed:
                 yield event, event.status not in ("FAILED", "UNKNOWN") or (event.status == "UNKNOWN" and event.id in stays)

@@ -17,6 +17,8 @@ CRASHES = REBOOTS | {"kill", "machine"}
 DOWN = CRASHES | {"close"}
 CORRECTED_S = 35.0
 """A master compares its group's clock with the wall clocks every 30 s."""
+DOUBT_S = 125.0
+"""After a reboot, wall clocks decide once how long the outage was. A single broker takes 120 s for that, and a whole group less."""
 
 
 @dataclass
@@ -100,6 +102,20 @@ class Faults:
         """The brokers of this node's group. Another kind of node is alone."""
         return next((nodes for nodes in self._groups.values() if node in nodes), {node})
 
+    def around(self, group: Container[str]) -> Iterator[Span]:
+        """The faults that can concern these brokers: all but those of other broker groups."""
+        others = {broker for brokers in self._groups.values() for broker in brokers if broker not in group}
+        return (span for span in self.spans if span.node not in others)
+
+    def calm_around(self, group: str) -> float:
+        """Like `calm_since`, for work that needs no other broker group."""
+        spans = self.around(self._groups[group]) if group in self._groups else self.spans
+        return max((span.ended for span in spans if span.hinders), default=0.0)
+
+    def unhindered_since(self) -> float:
+        """Like `calm_since`, for work that needs no wall clock."""
+        return max((span.ended for span in self.spans if span.hinders and span.why != "jump"), default=0.0)
+
     def during(self, nodes: Container[str], since: float, until: float, *, after_s: float = 0.0) -> Iterator[Span]:
         """The faults of these nodes that touch the period, oldest first. Each counts for `after_s` beyond its end."""
         return (span for span in self.spans if span.node in nodes and span.began <= until and since <= span.ended + after_s)
@@ -123,9 +139,19 @@ class Faults:
         """
         for group in self._groups.values() if node is None else [self.group_of(node)]:
             reboots = [span.began for span in self.during(group, since, until) if span.why in REBOOTS and span.began >= since]
-            if reboots and (self._most_are_wrong(group, since - CORRECTED_S, since) or self._most_are_wrong(group, reboots[0], until)):
+            if reboots and self._most_are_wrong(group, since - CORRECTED_S, since):
+                return True
+            if any(self._most_are_wrong(group, reboot, min(until, self._end_of_doubt(group, reboot))) for reboot in reboots):
                 return True
         return False
+
+    def _end_of_doubt(self, group: set[str], reboot: float) -> float:
+        """When the group has first run for `DOUBT_S` without a fault since this reboot."""
+        calm = reboot
+        for span in self.around(group):
+            if span.began <= calm + DOUBT_S:
+                calm = max(calm, span.ended)
+        return calm + DOUBT_S
 
     def _most_are_wrong(self, group: set[str], since: float, until: float) -> bool:
         wrong_clocks = sum(self.had(broker, {"jump"}, since, until) for broker in group)
