@@ -13,18 +13,24 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import time
 from collections import defaultdict
 from collections.abc import Sequence
+from heapq import merge
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlaced, WorkAccepted, WorkEnded
+
 from process.rig.probes import call
+from trmq_specs.history import History
 
 from . import jvm
 
 CLIENTS = ("java-5", "java-4", "go")
 QUEUES = {"ordered": 1, "plain": 4}
+DEFAULT_RETRIES = 16
 
 
 class Send(NamedTuple):
@@ -103,11 +109,23 @@ class Application:
         """Acknowledged by then, and not received."""
         return [send.key for way in self.ways for send in self.acked(way) if send.ended <= until and send.key not in self.received]
 
-    def out_of_order(self) -> list[str]:
-        """The acknowledged messages of the ordered topic that first came after a later one."""
-        acked = {send.key for send in self.acked("sync")}
-        numbers = [int(key.partition("-")[2]) for key in self.received if key in acked]
-        return [f"sync-{later}" for earlier, later in pairwise(numbers) if later < earlier]
+    def history(self, way: str) -> History:
+        """The acknowledged sends of one way, and its first deliveries. Only the ordered topic's queue is known, because it has one."""
+        orderly = way == "sync"
+        queue = "broker-a", 0 if orderly else -1
+        sends: list[WorkAccepted | KeyPlaced] = []
+        for send in self.acked(way):
+            number = int(send.key.partition("-")[2])
+            sends.append(WorkAccepted(number, send.ended / 1000))
+            if orderly:
+                sends.append(KeyPlaced(number, 0, queue, frozenset([queue]), send.ended / 1000))
+        deliveries: list[HandlerBegan | HandlerEnded] = []
+        for key, ms in self.received.items():
+            if key.startswith(f"{way}-"):
+                began = HandlerBegan(self.name, self.name, orderly, int(key.partition("-")[2]), queue, ms / 1000)
+                deliveries += began, HandlerEnded(began, "success", began.at)
+        end = WorkEnded(self.name, DEFAULT_RETRIES, frozenset(), time.time())
+        return History((*merge(sends, deliveries, key=lambda event: event.at), end), origin=f"the {way} sends of {self.name}")
 
     def end_sends(self) -> None:
         assert self._process.stdin is not None

@@ -6,7 +6,7 @@ kill, pause, stop   SIGKILL, SIGSTOP and SIGTERM
 transfer            `trmq ha transfer`
 cut                 the master loses everybody
 
-The run fails if an acknowledged message is missed, out of order or stored twice. A failed run keeps its stores and logs.
+The run fails if an acknowledged message is missed (P-APP-1), out of order (P-APP-4) or stored twice. It then keeps its stores and logs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import sys
 import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import cycle, islice
 from pathlib import Path
 from statistics import median
@@ -29,8 +29,8 @@ from process.rig.probes import call
 from process.rig.processes import ServerProcess
 from process.rig.rounds import Load, Rounds, Strike
 from process.rig.stage import Stage
-from support.waiting import now_ms, wait_until
-from trmq_specs.history import Event, FinalRead, SendFinished
+from support.waiting import NotInTime, now_ms, wait_until
+from trmq_specs.history import History
 
 from . import election_log, jvm, network
 from .applications import CLIENTS, Application, Send, create_topics, program
@@ -60,8 +60,6 @@ def proxy_of(group: Cluster, *options: str, name: str = "proxy") -> Iterator[tup
 
 class Failovers(Load):
     """`pauses` has the ms without an acknowledgement and `failed` the failed sends, by fault, application and way."""
-
-    rules = ("H1",)
 
     def __init__(self, group: Cluster, applications: Sequence[Application]) -> None:
         self.group, self.applications = group, applications
@@ -116,20 +114,17 @@ class Failovers(Load):
         pauses = ", ".join(f"{one.name} {self.pauses[fault, one.name, 'sync'][-1]} ms" for one in self.applications)
         print(f"{fault}: {pauses}{''.join(words)}", flush=True)
 
-    def events(self) -> Iterator[Event]:
-        """An application knows no positions. What it has received is its final read."""
+    def histories(self) -> Iterator[tuple[History, list[str]]]:
         for one in self.applications:
             for way in one.ways:
-                for send in one.acked(way):
-                    yield SendFinished(f"{one.name}/{send.key}", "OK", at=send.ended / 1000, group="broker-a", queue=(one.name, -1))
-        yield FinalRead(tuple(f"{one.name}/{key}" for one in self.applications for key in one.received))
+                yield one.history(way), ["P-APP-1", "P-APP-4"] if way == "sync" else ["P-APP-1"]
 
     def check(self) -> None:
         for one in self.applications:
             one.end_sends()
         for one in self.applications:
-            wait_until(lambda one=one: not one.read().missing(), f"{one.name} has every acknowledged message", 120)
-            assert one.out_of_order() == []
+            with suppress(NotInTime):  # P-APP-1 names the missing messages
+                wait_until(lambda one=one: not one.read().missing(), f"{one.name} has every acknowledged message", 120)
         copies = election_log.copies_of(self.group.wait_for_master())
         assert len(copies) >= sum(len(one.acked(way)) for one in self.applications for way in one.ways)
         assert {key: records for key, records in copies.items() if len(records) > 1} == {}, "the window must recognise every retry"

@@ -17,6 +17,7 @@ from process.rig.faults import FAULTS
 from process.rig.nodes import Broker
 from process.rig.stage import Stage
 from trmq_specs.checker import Report, check
+from trmq_specs.clause import Verdict
 from trmq_specs.history import Event, FinalRead, History, QueueRead, SendAttempted, TopicDrained
 
 
@@ -47,6 +48,19 @@ class Load:
     def events(self) -> Iterable[Event]:
         """What the clients saw, by the stage's clock. It is called after `check`."""
         return ()
+
+    def histories(self) -> Iterable[tuple[History, Collection[str]]]:
+        """What applications saw of each topic, and the clauses that judge it. The stage's faults are left out, so they excuse nothing."""
+        return ()
+
+    def verdict(self) -> Verdict:
+        verdict = Verdict()
+        for history, clauses in self.histories():
+            before = verdict.witnesses.copy()
+            verdict.judge(history, clauses)
+            idle = [clause for clause in clauses if verdict.witnesses[clause] == before[clause]]
+            verdict.violations += [(clause, "it had nothing to judge", history.origin) for clause in idle]
+        return verdict
 
 
 class Rounds:
@@ -82,6 +96,8 @@ class Rounds:
             report = self.judge(load)
             assert not report.violations, report.violations[:5]
             assert all(report.witnesses[rule] for rule in load.rules), f"a rule had nothing to judge: {report.witnesses}"
+            verdict = load.verdict()
+            assert not verdict.violations, (verdict.broken(), verdict.violations[:5])
         for broker in self.stage.cluster.brokers:
             assert "Traceback" not in broker.output(), broker.output()[-4000:]
 
