@@ -15,6 +15,8 @@ clock         the wrong clock moves to another running broker, and then the mast
 One broker's clock is always eight hours ahead or behind. No timer may come early. Three brokers elect their master, and no round takes an
 operator's step. A manual group is a synchronous pair: `kill`, `wipe` and `clock` promote the slave, and `NEED_ELECTIONS` are left out.
 
+The clauses that `healing_history` names judge the run at its end.
+
 Retention may delete unread messages, so the producers pause before it until the consumers have caught up. Each tenth round replaces a
 consumer. Brokers have the settings of `SETTINGS` and the rig's `SMALL`, and a tmpfs each. A failed run keeps its stores and logs.
 """
@@ -32,7 +34,6 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from math import inf
 from pathlib import Path
 
 import trmq.sync
@@ -41,13 +42,14 @@ from process.rig.nodes import Broker
 from process.rig.probes import call, log_ends
 from process.rig.rounds import Load, Rounds, Strike
 from process.rig.stage import Stage, own_clock
-from support.waiting import now_ms, wait_until
+from support.waiting import NotInTime, now_ms, wait_until
 from trmq.config import updates
 from trmq.wire.codes import RequestCode
+from trmq_specs.history import History
 
 from . import jvm, network
 from .elections import POLL_MS
-from .healing_judge import JAVA_GROUPS, Judge
+from .healing_history import JAVA_GROUPS, Recorder
 from .healing_load import Clients
 from .unnoticed import proxy_of
 
@@ -82,11 +84,9 @@ def own_disk(broker: Broker) -> Iterator[None]:
 
 
 class Healing(Load):
-    """Its clients know only keys, and neither ids nor positions. So `Judge` judges them, and no rule of the history checker."""
-
     def __init__(self, stage: Stage, clients: Clients) -> None:
         self.stage, self.group, self.dice = stage, stage.cluster, stage.rng
-        self.clients, self.judge = clients, clients.judge
+        self.clients, self.recorder = clients, clients.recorder
 
     def plan(self, faults: list[str]) -> Iterator[tuple[str, Broker]]:
         for number, fault in enumerate(faults, 1):
@@ -101,7 +101,7 @@ class Healing(Load):
     def before(self, strike: Strike) -> None:
         if strike.fault == "rolling":
             self._until_more("sent async", "sent timer", "sent delayed")  # no send from the last fault is under way
-        self._failures_before = len(self.judge.failures)
+        self._failures_before = len(self.recorder.failures)
 
     def during(self, strike: Strike, state: str) -> None:
         match state:
@@ -120,16 +120,20 @@ class Healing(Load):
     def after(self, strike: Strike) -> None:
         if strike.fault == "rolling":
             self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction")
-            self.judge.violations += [f"in a rolling restart: {failure}" for failure in self.judge.failures[self._failures_before :]]
+            failures = self.recorder.failures[self._failures_before :]
+            assert not failures, f"in a rolling restart: {failures}"
         self.until_healed()
         if not strike.number % 10:
-            self.until_consumed(0)  # first, because the restart could free a queue that is stuck
+            self.until_consumed()  # first, because the restart could free a queue that is stuck
             self.clients.tell("restart")
-        assert self.judge.violations == [], self.judge.violations
 
     def check(self) -> None:
         self.clients.tell("pause")
-        self.until_consumed(inf)
+        with suppress(NotInTime):  # P-APP-1 names the missing messages
+            wait_until(lambda: not self.recorder.owed, "the consumers have everything", HEAL_S)
+
+    def histories(self) -> Iterator[tuple[History, tuple[str, ...]]]:
+        return self.recorder.histories(time.time())
 
     def _write_ballast_and_rest(self) -> None:
         self._until_more("sent plain")
@@ -137,7 +141,7 @@ class Healing(Load):
         with trmq.sync.connect(self.group.name_server) as mq, mq.producer() as producer:
             for _ in range(12):
                 producer.send("ballast", self.dice.randbytes(FILE_BYTES // 4), timeout=30)
-        self.until_consumed(0)
+        self.until_consumed()
 
     def until_healed(self) -> None:
         """All brokers have caught up, and all clients but Go's make progress."""
@@ -149,16 +153,16 @@ class Healing(Load):
         self._until_more("sent plain", "sent ordered", "sent trmq", "sent transaction", *(f"handled by {group}" for group in JAVA_GROUPS))
 
     def _until_more(self, *names: str) -> None:
-        counts = self.judge.counts
+        counts = self.recorder.counts
         for name, before in [(name, counts[name]) for name in names]:
             wait_until(lambda name=name, before=before: counts[name] > before + 5, f"more are {name}", HEAL_S)  # type: ignore[misc]
 
-    def until_consumed(self, timers_within_ms: float) -> None:
-        """The consumers have all that is acknowledged now."""
-        owed = set(self.judge.missing(now_ms() + timers_within_ms))
-        with suppress(AssertionError):
-            wait_until(lambda: not owed & self.judge.owed, "the consumers have everything", HEAL_S)
-        assert not (missing := sorted(owed & self.judge.owed)), f"{len(missing)} were missed: {missing[:20]}"
+    def until_consumed(self) -> None:
+        """The consumers have all that is acknowledged and due now."""
+        owed = set(self.recorder.missing(now_ms()))
+        with suppress(NotInTime):
+            wait_until(lambda: not owed & self.recorder.owed, "the consumers have everything", HEAL_S)
+        assert not (missing := sorted(owed & self.recorder.owed)), f"{len(missing)} were missed: {missing[:20]}"
 
     def _last(self) -> None:
         """A long fault lasts until the rest of the group takes sends. A short one ends during the election."""
@@ -171,13 +175,13 @@ class ManualHealing(Healing):
     def before(self, strike: Strike) -> None:
         super().before(strike)
         if strike.fault == "kill-all" or (strike.fault == "servers" and not strike.victim.settings["brokerId"]):
-            self.judge.locks_lost_ms = now_ms()
+            self.recorder.locks_lost(time.time())
 
     def _last(self) -> None:
         """An operator replaces a dead master. No send gets SEND_OK until both brokers are back."""
         master, slave = sorted(self.group.brokers, key=lambda broker: broker.settings["brokerId"])
         if not master.running:
-            self.judge.locks_lost_ms = now_ms()
+            self.recorder.locks_lost(time.time())
             promote = "ha", "promote", f"{slave.ip}:{slave.port}", "-n", self.group.name_server
             subprocess.run([sys.executable, "-m", "trmq", *promote], check=True, stdin=subprocess.DEVNULL)
             master.settings, slave.settings = slave.settings, master.settings
@@ -199,7 +203,7 @@ def create_topics(group: Cluster, master: Broker) -> None:
     assert call(master.port, RequestCode.SET_MESSAGE_REQUEST_MODE, body=mode, ip=master.ip)[0] == 0
 
 
-def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -> Judge:
+def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -> Recorder:
     folder = Path(tempfile.mkdtemp(prefix=f"healing-{mode}-"))
     print(f"{mode}: --seed {seed}; stores and logs are in {folder}", flush=True)
     kind, drain_ms = ManualHealing if mode == "manual" else Healing, poll_ms + min(5000, 2 * poll_ms)
@@ -225,10 +229,9 @@ def run(mode: str, faults: list[str], seed: int, poll_ms: int, *, proxy: bool) -
         rounds = Rounds(stage, load)
         rounds.play(load.plan(faults))
         rounds.check()
-    assert load.judge.violations == [], load.judge.violations
     assert [broker.folder.name for broker in group.brokers if "Traceback" in broker.output()] == []
     shutil.rmtree(folder)
-    return load.judge
+    return load.recorder
 
 
 def main() -> None:

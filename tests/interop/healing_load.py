@@ -1,4 +1,4 @@
-"""The clients of `interop.healing`: `java/Healing.java`, `go/retrying`, and trmq's producer. Their events go to a `Judge` and a file."""
+"""The clients of `interop.healing`: `java/Healing.java`, `go/retrying`, and trmq's producer. Their lines go to a `Recorder` and a file."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ import trmq
 from support.waiting import now_ms, wait_until
 
 from . import jvm
-from .healing_judge import Judge
+from .healing_history import Recorder
 
 
 class Clients:
     def __init__(self, name_server: str, folder: Path, poll_ms: int) -> None:
-        self.judge, self._lock, self._sends = Judge(), threading.Lock(), True
+        self.recorder, self._lock, self._sends = Recorder(), threading.Lock(), True
         self._events = (folder / "events").open("w", buffering=1)
         period_ms = min(20_000, 2 * poll_ms)  # 20 s is Java's default
         options = [f"-Drocketmq.client.rebalance.{name}Interval={period_ms}" for name in ("wait", "lock")]
@@ -36,7 +36,7 @@ class Clients:
     def _note(self, ms: int, event: str, key: str, detail: str) -> None:
         with self._lock:
             print(ms, event, key, detail, file=self._events)
-            self.judge.event(ms, event, key, detail)
+            self.recorder.note(ms, event, key, detail)
 
     def _read(self, client: subprocess.Popen[str]) -> None:
         assert client.stdout is not None
@@ -64,9 +64,9 @@ class Clients:
 
     def tell(self, command: str) -> None:
         """`pause` and `resume` are for the producers. `restart` replaces the oldest consumer."""
-        self._sends, before = command != "pause", self.judge.counts[f"done {command}"]
+        self._sends, before = command != "pause", self.recorder.counts[f"done {command}"]
         print(command, file=self._java.stdin, flush=True)
-        wait_until(lambda: self.judge.counts[f"done {command}"] > before, f"Java has done the {command}", 120)
+        wait_until(lambda: self.recorder.counts[f"done {command}"] > before, f"Java has done the {command}", 120)
 
     def close(self) -> None:
         for client in self._java, self._go:

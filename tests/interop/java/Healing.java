@@ -9,13 +9,12 @@ import org.apache.rocketmq.client.producer.*;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.*;
 
-/** The load of `interop.healing`. Each line of output is an event for `healing_judge`. Each line of input is a command. */
+/** The load of `interop.healing`. Each line of output is an event for `healing_history`. Each line of input is a command. */
 class Healing implements Subject {
     static final int KEYS = 8;
     static final ReentrantReadWriteLock sending = new ReentrantReadWriteLock(true);
     static final Map<String, LocalTransactionState> outcomes = new ConcurrentHashMap<>();
-    static final Set<Integer> busyQueues = ConcurrentHashMap.newKeySet();
-    static int pollMs;
+    static int pollMs, membersMade;
 
     interface Send { SendResult send(Message message, int number) throws Exception; }
 
@@ -93,7 +92,9 @@ class Healing implements Subject {
                 message.putUserProperty("origin", "healing");
                 sending.readLock().lock();
                 try {
-                    say("sent", message.getKeys(), send.send(message, number).getSendStatus());
+                    SendResult result = send.send(message, number);
+                    say("sent", message.getKeys(), result.getSendStatus());
+                    if (ordered) say("placed", message.getKeys(), result.getMessageQueue().getQueueId());
                     number++;
                 } catch (Exception error) {
                     say("failed", message.getKeys(), (error + " " + error.getCause()).replace('\n', ' '));
@@ -113,12 +114,12 @@ class Healing implements Subject {
         consumer.setClientRebalance(!group.equals("pop"));
         consumer.setPopInvisibleTime(10_000);
         consumer.subscribe(group.equals("orderly") ? "orders" : "work", "*");
+        String member = group + " member-" + membersMade++;
         if (group.equals("orderly")) consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
             MessageExt message = messages.get(0);
-            if (!busyQueues.add(message.getQueueId())) say("shared", message.getKeys());
+            say("began", message.getKeys(), member + " " + message.getQueueId());
             sleep(message.getQueueOffset() % 41 == 40 ? 2000 : 20);
-            say("handled", message.getKeys(), group);
-            busyQueues.remove(message.getQueueId());
+            say("handled", message.getKeys(), member);
             return ConsumeOrderlyStatus.SUCCESS;
         });
         else consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {

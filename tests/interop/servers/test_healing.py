@@ -1,4 +1,4 @@
-"""`interop.healing`: its judge, and a few of its rounds."""
+"""`interop.healing`: its histories, and a few of its rounds."""
 
 from __future__ import annotations
 
@@ -11,45 +11,60 @@ from pathlib import Path
 import pytest
 
 from interop import network
-from interop.healing_judge import LEASE_MS, Judge
+from interop.healing_history import Recorder
+from trmq_specs.clause import Verdict
+
+SHARED = "began ordered-0 orderly one 0", "began ordered-0 orderly two 0"
 
 
-def judged(*lines: str) -> Judge:
-    judge = Judge()
+def recorded(*lines: str) -> Recorder:
+    recorder = Recorder()
     for line in lines:
-        judge.event(0, *line.split())
-    return judge
+        recorder.note(0, *line.split(maxsplit=2))
+    return recorder
+
+
+def broken(recorder: Recorder) -> list[str]:
+    verdict = Verdict()
+    for history, clauses in recorder.histories(0):
+        verdict.judge(history, clauses)
+    return verdict.broken()
 
 
 def test_each_group_owes_an_acknowledged_message_until_it_has_handled_it() -> None:
-    judge = judged(
+    recorder = recorded(
         "handled plain-0 push", "tried plain-0 go", "sent plain-0 SEND_OK", "sent transaction-0 SEND_OK", "failed plain-1 timeout"
     )
-    assert judge.missing(0) == [("go", "plain-0"), ("pop", "plain-0")]
-    assert len(judged("committed transaction-1 -", "sent ordered-0 SEND_OK").missing(0)) == 4
+    assert recorder.missing(0) == [("go", "plain-0"), ("pop", "plain-0")]
+    assert len(recorded("committed transaction-1 -", "sent ordered-0 SEND_OK").missing(0)) == 4
 
 
 @pytest.mark.parametrize(
-    "lines",
+    ("clause", "lines"),
     [
-        ("handled ordered-0 orderly", "handled ordered-16 orderly"),
-        ("rolled_back transaction-0 -", "handled transaction-0 pop"),
-        ("due timer-0 5000", "handled timer-0 push"),
-        ("due timer-0 5000", "tried timer-0 go"),
-        ("handled ordered-0 orderly", "shared ordered-0 -"),
+        ("P-APP-1", ("handled plain-0 push", "handled plain-0 pop", "tried plain-0 go", "handled async-0 go", "sent plain-0 SEND_OK")),
+        ("P-APP-1", ("sent transaction-0 SEND_OK", "committed transaction-0 -")),
+        ("P-APP-1", ("sent ordered-0 SEND_OK", SHARED[0], "handled ordered-0 orderly one", "sent ordered-1 FLUSH_SLAVE_TIMEOUT")),
+        ("P-APP-3", ("placed ordered-0 0", "placed ordered-8 1")),
+        ("P-APP-4", ("placed ordered-0 0", "began ordered-8 orderly one 0")),
+        ("P-APP-5", (SHARED[0], "handled ordered-0 orderly one", *SHARED)),
+        ("P-TXN-1", ("rolled_back transaction-0 -", "handled transaction-0 pop")),
+        ("P-TMR-1", ("due timer-0 1001", "handled timer-0 push")),
+        ("P-TMR-1", ("due timer-0 1001", "tried timer-0 go")),
     ],
 )
-def test_the_judge_finds_each_kind_of_violation(lines: tuple[str, str]) -> None:
-    assert (len(judged(lines[0]).violations), len(judged(*lines).violations)) == (0, 1)
+def test_the_last_line_breaks_its_clause(clause: str, lines: tuple[str, ...]) -> None:
+    assert broken(recorded(*lines[:-1])) == []
+    assert broken(recorded(*lines)) == [clause]
 
 
-def test_a_manual_masters_death_excuses_a_shared_queue_for_one_lease() -> None:
-    judge = Judge()
-    judge.locks_lost_ms = 0
-    judge.event(LEASE_MS, "shared", "ordered-0", "-")
-    assert not judge.violations
-    judge.event(LEASE_MS + 1, "shared", "ordered-0", "-")
-    assert len(judge.violations) == 1
+@pytest.mark.parametrize(("began_ms", "clauses"), [(28_000, []), (28_001, ["P-APP-5"])])
+def test_a_manual_masters_death_excuses_a_shared_queue_for_one_lease(began_ms: int, clauses: list[str]) -> None:
+    recorder = Recorder()
+    recorder.locks_lost(0)
+    recorder.note(began_ms, *SHARED[0].split(maxsplit=2))
+    recorder.note(began_ms + 2000, *SHARED[1].split(maxsplit=2))
+    assert broken(recorder) == clauses
 
 
 def play(tmp_path: Path, *options: str) -> None:
