@@ -1,15 +1,31 @@
-"""The judge of `soak.py`: plain code that reads the client's journal and the samples of the processes."""
+"""The judge of `soak.py`. It reads the client's journal and the samples of the processes.
+
+It keeps one record for each message. At the end it makes short histories of them for the simulator's clauses, because one history of
+hours would take gigabytes. They have no faults, so nothing is excused.
+"""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import chain
+from math import inf
 from typing import Any
 
+from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlaced, WorkAccepted, WorkEnded
+
+from trmq_specs.clause import Verdict
+from trmq_specs.features.timer import RecallAccepted, TimerConsumed, TimerSent, TimersSettled
+from trmq_specs.features.transactions import TransactionDelivered, WorkDone
+from trmq_specs.history import Event, History
+
 GROWTH_MAX = 0.10
-ROUNDING_S = 0.002
-"""Clients and brokers cut times to whole milliseconds."""
+HISTORY_MESSAGES = 500
+RULES = {"P-APP-1": "lost", "P-APP-4": "out of order", "P-TMR-1": "early", "P-TMR-4": "recalled", "P-TXN-1": "rolled back"}
+"""Clause -> the name of its violation in the report."""
+QUEUE = "broker-a", -1
+"""The journal names no queues. A lane counts as one."""
 Sample = dict[str, dict[str, float]]
 """Process -> figure -> value."""
 
@@ -27,7 +43,32 @@ class Sent:
     acked: bool = False
     arrived: int = 0
     """The position of its first delivery among all deliveries."""
+    arrived_at: float = inf
     done: bool = False
+
+
+def events_of(number: int, sent: Sent) -> Iterator[Event]:
+    """The life of one message. Only the times of its deliveries are known."""
+    id = f"{sent.kind} {number}"
+    if sent.acked and not sent.banned:
+        yield WorkAccepted(number, 0.0)
+    if sent.due or sent.banned == "recalled":
+        yield TimerSent(id, sent.due, term=0, calm=False)
+        if sent.banned == "recalled":
+            yield RecallAccepted(id)
+        if sent.arrived:
+            yield TimerConsumed(id, sent.arrived_at, term=0)
+    if sent.kind.endswith("commit") or sent.banned == "rolled back":
+        yield WorkDone(id, not sent.banned, 0.0, 0.0)
+        if sent.arrived:
+            yield TransactionDelivered(id, -1, (-1, -1), sent.arrived_at)
+    if sent.done:
+        yield from handling(number, sent, orderly=False)
+
+
+def handling(number: int, sent: Sent, *, orderly: bool) -> tuple[Event, Event]:
+    began = HandlerBegan(sent.group, sent.group, orderly, number, QUEUE, sent.arrived_at)
+    return began, HandlerEnded(began, "success", sent.arrived_at)
 
 
 class Judge:
@@ -55,8 +96,7 @@ class Judge:
         if (sent := self.messages.get(number)) is None:
             self.wrong("never sent", f"{group} got message {number}")
             return
-        if at < sent.due - ROUNDING_S:
-            self.wrong("early", f"{sent.kind} {number} came {sent.due - at:.3f} s before its time")
+        sent.arrived_at = min(sent.arrived_at, at)
         sent.arrived = sent.arrived or self.counts["delivered"]
         if done and group == sent.group:
             self.counts["duplicates"] += sent.done
@@ -81,21 +121,45 @@ class Judge:
     def violations(self, kinds: Iterable[str]) -> Iterator[tuple[str, str]]:
         """(rule, text), after the consumers have had time for the rest. Most sends of each of `kinds` must have worked."""
         yield from self._seen
-        for number in self.missing():
-            yield "lost", f"{number}: {self.messages[number]}"
-        latest: dict[str, int] = {}
+        verdict = Verdict()
+        for history in chain(self._histories_of_groups(), self._histories_of_lanes()):
+            verdict.judge(history, RULES)
+        for clause, witness, origin in verdict.violations:
+            yield RULES[clause], f"{clause} in {origin}: {witness}"
         for number, sent in self.messages.items():
-            if sent.banned and sent.arrived:
+            if sent.banned and sent.arrived and sent.banned not in RULES.values():
                 yield sent.banned, f"{sent.kind} {number} was delivered"
-            if sent.lane and sent.acked and sent.arrived:
-                if sent.arrived < latest.get(sent.lane, 0):
-                    yield "out of order", f"{sent.kind} {number} overtook an earlier message of {sent.lane}"
-                latest[sent.lane] = sent.arrived
         counted = self.by_kind()
         for kind in kinds:
             counts = counted.get(kind, Counter())
             if 2 * counts["acknowledged"] <= counts["sent"]:
                 yield "not working", f"{kind}: {counts['acknowledged']} of {counts['sent']} were acknowledged"
+
+    def _histories_of_groups(self) -> Iterator[History]:
+        groups: defaultdict[str, list[int]] = defaultdict(list)
+        for number, sent in self.messages.items():
+            groups[sent.group].append(number)
+        for group, numbers in groups.items():
+            ends = WorkEnded(group, 0, frozenset(), inf), TimersSettled((), 1)  # dead letters are owed to the group "dead"
+            for first in range(0, len(numbers), HISTORY_MESSAGES):
+                part = numbers[first : first + HISTORY_MESSAGES]
+                events = [event for number in part for event in events_of(number, self.messages[number])]
+                yield History((*events, *ends), origin=f"group {group}")
+
+    def _histories_of_lanes(self) -> Iterator[History]:
+        """The first deliveries of acknowledged messages. Each history shares a message with the next, so no overtaking is hidden."""
+        lanes: defaultdict[str, list[int]] = defaultdict(list)
+        for number, sent in self.messages.items():
+            if sent.lane and sent.acked and sent.arrived:
+                lanes[sent.lane].append(number)
+        among = frozenset([QUEUE])
+        for lane, numbers in lanes.items():
+            for first in range(0, len(numbers), HISTORY_MESSAGES):
+                part = numbers[first : first + HISTORY_MESSAGES + 1]
+                events: list[Event] = [KeyPlaced(number, 0, QUEUE, among, 0.0) for number in part]
+                for number in sorted(part, key=lambda number: self.messages[number].arrived):
+                    events += handling(number, self.messages[number], orderly=True)
+                yield History(tuple(events), origin=f"lane {lane}")
 
 
 def growth(warm: list[Sample], later: list[Sample]) -> Iterator[tuple[str, str]]:

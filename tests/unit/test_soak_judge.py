@@ -20,6 +20,8 @@ def got(number: int, group: str = "g", done: bool = True) -> tuple[Any, ...]:
 
 
 UNANSWERED = sent(9, lane="a")[0]
+EDGE = SOAK["HISTORY_MESSAGES"]
+LONG_LANE = [event for number in range(EDGE + 1) for event in sent(number, lane="a")]
 
 
 @pytest.mark.parametrize(
@@ -34,6 +36,7 @@ UNANSWERED = sent(9, lane="a")[0]
         ("recalled", [*sent(1), got(1), ("ban", 1, "recalled")]),
         ("early", [*sent(1, due=100.01), got(1)]),
         ("out of order", [*sent(1, lane="a"), *sent(2, lane="a"), got(2), got(1)]),
+        ("out of order", [*LONG_LANE, *map(got, range(EDGE - 1)), got(EDGE), got(EDGE - 1)]),
         ("never sent", [*sent(1), got(1), got(2)]),
         ("wrong reply", [*sent(1), got(1), ("wrong", "wrong reply", "")]),
         ("not working", [UNANSWERED]),
