@@ -1,11 +1,14 @@
 // The official Go client against a running name server. It prints what it saw as one JSON line; test_older_clients.py judges it.
+// With the name server as its only argument, it follows the script of test_habits.py instead.
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -193,8 +196,44 @@ func pull() {
 	}
 }
 
+// A key is the place of a queue. A message without one goes to the first.
+type byPlace struct{}
+
+func (byPlace) Select(m *primitive.Message, queues []*primitive.MessageQueue, _ string) *primitive.MessageQueue {
+	place, _ := strconv.Atoi(m.GetShardingKey())
+	return queues[place]
+}
+
+// A consumer with default settings fails each message. Each line of the input is a send: topic, body, and perhaps a key.
+func followScript() {
+	c, err := rocketmq.NewPushConsumer(consumer.WithNameServer(nameServers), consumer.WithGroupName("failing"), consumer.WithInstance("failing"))
+	check(err)
+	check(c.Subscribe("Failing", consumer.MessageSelector{}, func(context.Context, ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+		return consumer.ConsumeRetryLater, nil
+	}))
+	check(c.Start())
+	p, err := rocketmq.NewProducer(producerOptions("script", producer.WithQueueSelector(byPlace{}))...)
+	check(err)
+	check(p.Start())
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
+		words := strings.Fields(lines.Text())
+		m := message(words[0], words[1])
+		if len(words) > 2 {
+			m.WithShardingKey(words[2])
+		}
+		if _, err := p.SendSync(ctx, m); err != nil {
+			fmt.Println(words, err)
+		}
+	}
+}
+
 func main() {
 	nameServers = []string{os.Args[1]}
+	if len(os.Args) == 2 {
+		followScript()
+		return
+	}
 	createTopic(os.Args[2])
 	if len(os.Args) == 3 {
 		sendOrdinary()
