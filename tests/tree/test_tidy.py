@@ -241,6 +241,13 @@ def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> It
             yield from imports_of(target, {"trio", "trmq.runtime.signals", "trmq.runtime.watermark", "trmq.runtime.nursery"})
 
 
+def nothing_imports_a_test_file(sources: list[Source]) -> Iterator[str]:
+    for source in under(sources, "tests", "benchmarks"):
+        for name in source.imports:
+            if any(part.startswith("test_") for part in name.split(".")):
+                yield f"{source.path} imports {name}: move what they share into a plain module"
+
+
 def functions_are_short(sources: list[Source]) -> Iterator[str]:
     for source in under(sources, "src", "specs", "lab"):
         for node in source.nodes:
@@ -286,6 +293,10 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "uses a._f": {SIM: "from trmq.log import a\na._f()"},
     },
     the_event_simulator_drives_modules_without_trio: {"a.py imports trio": {SIM: "import trmq.log.a", A: "import trio", B: "import trio"}},
+    nothing_imports_a_test_file: {
+        "imports p.test_b.helper": {"tests/p/test_a.py": "from p.test_b import helper"},
+        "imports p.test_b": {"tests/p/rig.py": "from . import test_b"},
+    },
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},
     the_architecture_page_names_every_room: {"`attic`": {"src/trmq/attic/a.py": ""}},
     the_store_page_names_every_file_of_our_own: {"trmq/attic": {A: "PATH = 'trmq/attic'"}},
