@@ -13,9 +13,8 @@ from itertools import chain
 from math import inf
 from typing import Any
 
-from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlaced, WorkAccepted, WorkEnded
-
 from trmq_specs.clause import Verdict
+from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlaced, WorkAccepted, WorkEnded
 from trmq_specs.features.timer import RecallAccepted, TimerConsumed, TimerSent, TimersSettled
 from trmq_specs.features.transactions import TransactionDelivered, WorkDone
 from trmq_specs.history import Event, History

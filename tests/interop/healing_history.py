@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterator
 
 from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlaced, LocksForgotten, WorkAccepted, WorkEnded
-
 from trmq_specs.features.timer import CLOCK_S, TimerConsumed, TimerSent
 from trmq_specs.features.transactions import TransactionDelivered, WorkDone
 from trmq_specs.history import Event, History
