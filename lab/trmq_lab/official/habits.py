@@ -1,4 +1,4 @@
-"""What the official clients do with their default settings, where it matters to a broker (ref:refusals)."""
+"""What the official clients do with their default settings, where it matters to a broker: see docs/reference/refusals.md."""
 
 from __future__ import annotations
 
@@ -62,7 +62,8 @@ GO = Habits(
     beats_on_connect=False,
     queue_order="route",
     retried_codes=frozenset({1, 14, 16, 17}),
-    keyed_send_tries=3,
+    send_tries=4,
+    keyed_send_tries=4,
     refused_send_back="drop",
     refused_offset_query="wait",
 )
