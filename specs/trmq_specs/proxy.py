@@ -34,7 +34,7 @@ ELECTION_S = 2.4
 """The proxy lets connections wait for 2.5 s."""
 STAND_IN_S = 3.2
 """One poll, and that wait."""
-NO_FAILOVER = ("close", "disk-full", "unreadable", "jump", "reset")
+NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
 """A history shows a stop with a hand-over as a transfer."""
 
 

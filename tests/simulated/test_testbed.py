@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from trmq.sim.determinism import run_seeded
+from trmq_lab.elections.checkup import check_up, logs_agree, takes_a_send
 from trmq_lab.elections.clients import Clients
 from trmq_lab.testbed.cluster import running
 from trmq_lab.testbed.faults import Faults
@@ -74,6 +75,7 @@ def test_each_possible_fault_strikes_and_heals(mode):
         assert began == ended
         assert clients.acknowledged <= {id for id, _ in next(history.all(QueueListed)).records}
         assert set(faults.struck) == {name for name, kind in FAULTS.items() if mode in kind.modes} - {NEARLY_FULL}
+        await check_up(bed.first, clients)
 
     in_a_cluster(plan_of(mode, 1, sync_flush=True, host_names=True), story)
 
@@ -99,6 +101,24 @@ def test_a_stalled_broker_answers_as_soon_as_it_is_healed(kind):
         assert await until(lambda: newcomer.acknowledged, 0.5)
 
     in_a_cluster(plan_of("single", 1, sync_flush=True), story)
+
+
+def test_the_check_up_notices_a_whole_group_that_refuses_sends():
+    async def story(bed, clients, faults):
+        bed.writes_fail("b0")
+        assert await bed.whole(HEALS_S)
+        assert not await takes_a_send(bed.first, clients)
+
+    in_a_cluster(plan_of("single", 1), story)
+
+
+def test_the_check_up_notices_logs_that_differ():
+    async def story(bed, clients, faults):
+        assert await takes_a_send(bed.first, clients)
+        bed.disk_of("b1").flip(f"commitlog/{0:020d}", 40)
+        assert not logs_agree(bed.first)
+
+    in_a_cluster(plan_of("sync-pair", 1, sync_flush=True), story)
 
 
 def test_the_observer_lets_the_clauses_of_replication_judge_a_run():

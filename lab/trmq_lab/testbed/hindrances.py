@@ -14,7 +14,7 @@ from trmq.sim.sockets import SimStream
 from trmq_lab import bad_input
 from trmq_lab.taps.network_tap import HA_PORT, NAMES_PORT, PORT, ROGUE_HOST
 from trmq_lab.testbed.in_force import Fault
-from trmq_lab.testbed.plan import LASTS_S, UNREADABLE
+from trmq_lab.testbed.plan import LASTS_S
 from trmq_lab.testbed.scripted import Strike
 from trmq_lab.testbed.settings import CONTROLLER_PORT, PROXY_PORT, VOTE_PORT
 from trmq_specs.elections import HEALS_S
@@ -255,7 +255,7 @@ async def unreadable(strike: Strike) -> bool:
                 spoiled.extend(path for path in bed.disk_of(node).paths() if path.startswith("commitlog/"))
             for path in spoiled:
                 bed.disk_of(node).spoil(path, 0, 1 << 40)
-            strike.faults.in_force.lasts(strike.seconds, Fault(UNREADABLE, (node,), lambda: bed.disk_of(node).heal()))
+            strike.faults.in_force.lasts(strike.seconds, Fault("read-fails", (node,), lambda: bed.disk_of(node).heal()))
 
     if rng.random() < 0.5 and (masters := servers.masters()):
         servers.before_master = spoil

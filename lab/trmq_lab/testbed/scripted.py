@@ -42,6 +42,8 @@ class ScriptedFaults:
         self.in_force = InForce(bed)
         self.struck: Counter[str] = Counter()
         self.wiped: set[str] = set()
+        self.waited_in_vain = False
+        """The last wait for a whole cluster failed. A further fault, such as a restart, could hide the cause."""
 
     def heal(self) -> None:
         """End every fault."""
@@ -55,7 +57,11 @@ class ScriptedFaults:
 
     async def make_whole(self) -> bool:
         self.heal()
-        return await self.bed.whole(HEALS_S)
+        return await self.wait_until_whole(HEALS_S)
+
+    async def wait_until_whole(self, within: float) -> bool:
+        self.waited_in_vain = not await self.bed.whole(within)
+        return not self.waited_in_vain
 
     def pause(self, node: str, seconds: float = inf) -> None:
         host = self.bed.world.hosts[node]
@@ -93,7 +99,7 @@ class ScriptedFaults:
         self.clients.send_soon()
         await trio.sleep(self.rng.random() * 4 * self.bed.plan.network_s)
         self.bed.crash(node, how, down_s, self.rng.choice(("none", None)))
-        return await self.bed.whole(down_s + HEALS_S)
+        return await self.wait_until_whole(down_s + HEALS_S)
 
 
 @attrs.frozen

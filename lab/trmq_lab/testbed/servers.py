@@ -215,15 +215,15 @@ class Servers:
         epochs = {node: one.failover.serving.epoch if one.failover else 0 for node, one in self.serving.items() if not one.is_slave}
         return sorted(epochs, key=lambda node: -epochs[node])
 
-    def _log(self, node: str) -> DiskLog:
+    def log(self, node: str) -> DiskLog:
         return DiskLog(self.bed.disk_of(node), SEGMENT)
 
     def log_end(self, node: str) -> int:
-        return self._log(node).end
+        return self.log(node).end
 
     def kept(self, node: str, offset: int, size: int) -> bytes:
         """Bytes of a broker's log; under SYNC_FLUSH, the durable ones."""
-        return self._log(node).read(offset, size, durable=self.plan.sync_flush)
+        return self.log(node).read(offset, size, durable=self.plan.sync_flush)
 
     def look(self) -> None:
         """Record the log and the epochs of each serving broker. A manual group has no epochs."""
@@ -234,7 +234,7 @@ class Servers:
         self.events += log_spans(self.serving)
         for node, broker in self.serving.items():
             assert broker.failover is not None
-            log, epochs = self._log(node), tuple((number, start) for number, start in broker.failover.epochs.entries)
+            log, epochs = self.log(node), tuple((number, start) for number, start in broker.failover.epochs.entries)
             self.events.append(EpochsSeen(node, epochs, log.read(0, min(log.end, broker.store.max_phy)), trio.current_time()))
 
     def history(self) -> History:

@@ -92,7 +92,11 @@ class Supervisor(Nodes):
     def _is_explained(self, host: SimHost, error: BaseException) -> bool:
         if isinstance(error, DiskFailed):
             return isinstance(error, ReadFailed) or host in self.failing_disks
-        return host.name not in self.serving and isinstance(error, DiskFull | Unreadable)
+        if host.name in self.serving:
+            return False
+        if isinstance(error, Unreadable):  # on a sound disk, the broker has damaged its own store
+            return self.world.struck["io-error"] > 0
+        return isinstance(error, DiskFull)
 
     def start(self, *nodes: str) -> None:
         """End the time for which these servers stay down."""
