@@ -32,7 +32,7 @@ QUEUES, SHARDING_KEYS, DEAD_LETTERS = 4, 7, 3
 TIMERS_MS = {"soon": 4_000, "later": 45_000}
 COMMAND_S = 400
 KEYS = {"transactionCheckInterval": 5_000, "autoCreateTopicEnable": "false"}
-WITH_TIMERS = {"timerWheelEnable": "true", "timerFlushIntervalMs": 1_000}
+WITH_TIMERS = {"timerWheelEnable": "true", "timerFlushIntervalMs": 5_000}  # each flush compares 38 MB
 
 
 class Shop(Application):
