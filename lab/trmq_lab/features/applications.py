@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from itertools import count
+from itertools import count, islice
 
 import attrs
 import trio
@@ -14,7 +14,7 @@ import trio
 import trmq
 from trmq.message import UNIQ_KEY, MessageQueue, StoredMessage
 from trmq.sim.world import SimHost
-from trmq_lab.features.play import Run
+from trmq_lab.features.play import INSIST_S, Run
 from trmq_lab.official.consumer import PushConsumer
 from trmq_lab.official.habits import PRESETS
 from trmq_lab.official.link import Link
@@ -66,9 +66,20 @@ class Producers:
                 await run.pace(run.rng.choice((0.05, 0.5, 1.0)))
             for link in self._links.values():  # the next poll, without the wait for it
                 await link.poll(self._topic)
-            for _ in CLIENTS:
-                await self._take_turn(own, next(numbers), keys)
+            await self._send_until_each_succeeds(own, numbers, keys)
             self.ended.set()
+
+    async def _send_until_each_succeeds(self, own: trmq.Producer, numbers: Iterator[int], keys: Sequence[int]) -> None:
+        deadline = trio.current_time() + INSIST_S
+        while True:
+            turns = list(islice(numbers, len(CLIENTS)))
+            for number in turns:
+                await self._take_turn(own, number, keys)
+            failed = [CLIENTS[number % len(CLIENTS)] for number in turns if number not in self.accepted]
+            if not failed:
+                return
+            assert trio.current_time() < deadline, f"the producers of {failed} did not recover from the faults"
+            await trio.sleep(5)
 
     async def _take_turn(self, own: trmq.Producer, number: int, keys: Sequence[int]) -> None:
         turn = number % len(CLIENTS)

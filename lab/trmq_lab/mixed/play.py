@@ -11,6 +11,7 @@ import trio
 
 from trmq.sim.determinism import run_seeded
 from trmq_lab.campaign import Campaign, Tally
+from trmq_lab.elections.checkup import check_up
 from trmq_lab.features.play import staged
 from trmq_lab.features.search import features
 from trmq_lab.features.stage import Stage
@@ -42,6 +43,8 @@ class Mix:
             await trio.sleep(WARM_UP_S)
         node, working = self._target(step), stage.running - stage.idle
         if node is None or not await stage.faults.strike(step.fault, node, step.seconds):
+            if stage.faults.waited_in_vain:
+                assert await stage.faults.wait_until_whole(3 * self.bed.plan.patience_s), f"the cluster did not heal at {step}"
             await trio.sleep(max(step.then_s, step.seconds if node is None else 0))  # a node that is down can return
             return
         self.met |= {(workload, step.fault) for workload in working}
@@ -65,6 +68,9 @@ class Mix:
         """Let the faults last for their time, heal the cluster, and let the workloads end."""
         await trio.sleep_until(self._faults_end_at)
         await self.stage.end_faults()
+        for name, clients in self.stage.clients.items():
+            if name in self.bed.groups:
+                await check_up(self.bed.groups[name], clients)
         self.ended_at = trio.current_time()
 
     @property
@@ -74,12 +80,13 @@ class Mix:
     def verdict(self) -> Verdict:
         verdict = Verdict()
         for name in self.setup.workloads:
-            feature = features()[name]
+            feature, witnesses_before = features()[name], verdict.witnesses.total()
             if feature.judged_by_group:
                 for group in self.stage.clients:
                     verdict.judge(self.bed.groups[group].history(), feature.clauses)
             else:
                 verdict.judge(self.stage.history_of(name), feature.clauses)
+            assert verdict.witnesses.total() > witnesses_before, f"no clause of {name} had anything to judge"
         return verdict
 
 

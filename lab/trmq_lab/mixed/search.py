@@ -18,6 +18,7 @@ from pathlib import Path
 import attrs
 
 from trmq_lab.campaign import VIOLATED, Tally, say, show
+from trmq_lab.features.search import features
 from trmq_lab.mixed.example import Choices, Example
 from trmq_lab.mixed.play import Mixed
 from trmq_lab.reports import records
@@ -93,6 +94,8 @@ def search(campaign: Mixed, first: int, jobs: int, seconds: float, command: str 
     except KeyboardInterrupt:
         say("interrupted")
     say("\n".join(table(tally.cells)))
+    clauses = {id for name in campaign.choices.workloads for id in features()[name].clauses}
+    say(f"clauses without a witness: {', '.join(sorted(clauses - set(tally.witnesses))) or 'none'}")
     say(f"{tally.seeds} examples, {tally.simulated_s:.0f} simulated s, {tally.busy_s:.0f} s of CPU, {len(tally.violations)} violations")
     return tally
 
