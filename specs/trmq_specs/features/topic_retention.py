@@ -22,6 +22,7 @@ from math import inf
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
 from trmq_specs.history import Event, History
 from trmq_specs.history.event import FeatureEvent, event
+from trmq_specs.history.faults import Faults
 
 ATTRIBUTES = "ref:features#6"
 LOOK_S = 10.0
@@ -198,7 +199,9 @@ def expired_is_gone(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-5",
-    "Ten seconds after a topic without named groups gets a time, a whole group hides the messages that were older than that.",
+    "Ten seconds after a topic without named groups gets a time, a whole group hides the messages that were older than that. Store times "
+    "stand still after a clock is set back. So a message may count as a minute younger if most wall clocks of its group were wrong in the "
+    "95 s up to its send.",
     source=ATTRIBUTES,
     kind="eventually",
     mutants=("a_new_time_waits_for_the_next_step",),
@@ -208,7 +211,10 @@ def expired_is_gone(history: History) -> Witnesses:
 )
 def old_is_hidden(history: History) -> Witnesses:
     model = Shelf()
+    faults = Faults.of(history)
     for listed, sent in model.pairs(history.events):
         rule = model.rules[sent.topic]
-        if listed.settled and not rule.until_read and listed.began >= rule.at + LOOK_S and sent.at + rule.kept_s + 1 < rule.at:
-            yield (sent, listed.node, listed.at), sent.id not in listed.ids
+        if listed.settled and not rule.until_read and listed.began >= rule.at + LOOK_S:
+            ages_from = sent.at + faults.store_time_lead_s(listed.node, sent.at)
+            if ages_from + rule.kept_s + 1 < rule.at:
+                yield (sent, listed.node, listed.at), sent.id not in listed.ids

@@ -17,6 +17,8 @@ CRASHES = REBOOTS | {"kill", "machine"}
 DOWN = CRASHES | {"close"}
 CORRECTED_S = 35.0
 """A master compares its group's clock with the wall clocks every 30 s."""
+STAND_STILL_S = 60.0
+"""After a step back of at most this size, store times stand still until the clock has caught up."""
 DOUBT_S = 125.0
 """After a reboot, wall clocks decide once how long the outage was. A single broker takes 120 s for that, and a whole group less."""
 
@@ -152,6 +154,11 @@ class Faults:
             if span.began <= calm + DOUBT_S:
                 calm = max(calm, span.ended)
         return calm + DOUBT_S
+
+    def store_time_lead_s(self, node: str, at: float) -> float:
+        """By how much a store time of this broker's group may be ahead, because the group's clock was set back shortly before."""
+        was_set = self._most_are_wrong(self.group_of(node), at - STAND_STILL_S - CORRECTED_S, at)
+        return STAND_STILL_S if was_set else 0.0
 
     def _most_are_wrong(self, group: set[str], since: float, until: float) -> bool:
         wrong_clocks = sum(self.had(broker, {"jump"}, since, until) for broker in group)
