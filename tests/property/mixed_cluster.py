@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from property.machine import SimulatedMachine
-from trmq_lab.mixed.example import Choices, draw_setup, draw_step
+from trmq_lab.mixed.example import Choices, Setup, Step, draw_setup, draw_step
 from trmq_lab.mixed.play import mixing
 
 DICE = st.randoms(use_true_random=False)
@@ -39,6 +39,11 @@ class MixedCluster(SimulatedMachine):
     def final_verdict(self):
         self.check_clauses()
         return self.mix.verdict()
+
+
+def paste(program):
+    """Run the lines that a failure has printed."""
+    exec("\n".join(program), {"MixedCluster": MixedCluster, "Setup": Setup, "Step": Step})
 
 
 def narrowed(workloads, faults, modes, groups):

@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from property.machine import search
-from property.mixed_cluster import MixedCluster, narrowed
+from property.mixed_cluster import MixedCluster, narrowed, paste
 from trmq.log.base import timer_code
 from trmq_lab.campaign import VIOLATED
 from trmq_lab.mixed import search as command
@@ -61,7 +61,7 @@ def test_a_failure_shrinks_to_steps_that_can_be_pasted(early_timers, capsys):
     program = [line for line in capsys.readouterr().out.splitlines() if line.startswith("state")]
     assert len(program) < STEPS_MAX
     with pytest.raises(AssertionError) as found:
-        exec("\n".join(program), {"MixedCluster": MixedCluster, "Setup": Setup, "Step": Step})
+        paste(program)
     assert found.value.clauses == ["P-TMR-1"]
 
 

@@ -36,7 +36,7 @@ SEND_S = 5.0
 FAR = 10
 """A timer of this many times `routes_s` is so far that a drain moves it."""
 TRANSACTIONS = "open transactions"
-HOLDOUTS = (LATE, AWAITED, TRANSACTIONS)
+HOLDOUTS = (AWAITED, LATE, TRANSACTIONS)
 """A drain must wait for each of these."""
 STALLED_S = 8
 
