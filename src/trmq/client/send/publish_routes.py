@@ -143,6 +143,10 @@ class PublishRoutes:
             await self._instance.health.wait_for_change()
         return True
 
+    def has_silent_master(self, topic: str) -> bool:
+        route = self._instance.known_route(topic)
+        return route is not None and any(address in route.masters().values() for address in self._instance.health.silent())
+
     def has_other_group(self, topic: str, tried: tuple[str, ...]) -> bool:
         route = self._instance.known_route(topic)
         return route is not None and bool({queue.broker_name for queue in route.targets}.difference(tried, self.lost(route)))

@@ -7,7 +7,7 @@ twice, with the same UNIQ_KEY.
 All sends of a producer avoid a lost master (`BrokerHealth`) until it answers, and a master that timed out for ten seconds. Java does this
 only with `sendLatencyFaultEnable`. Connecting never uses up the time of later tries. If no master is left, a send that certainly stored
 nothing waits for one until its `timeout`. So a short restart fails no send, even in a program that is just starting. A send also
-waits while its last master is handing over. After a broken connection, it prefers a master that answers again to one that is still lost.
+waits while its last master is handing over. It prefers a master that answers, even one that it has tried, to a silent one.
 
 A send that a rate limit refuses (FLOW_CONTROL) has stored nothing. It is tried again after a pause, until its `timeout`. For enqueued
 messages the `Outbox` does the waiting.
@@ -42,6 +42,7 @@ from trmq.wire.hand_over import master_is_changing
 from trmq.wire.headers.send import SendMessageResponse
 
 from .failover import RETRIES, QueueChooser, SendTries
+from .lite_homes import LiteHomes
 from .publish_routes import PublishRoutes
 
 Selector = Callable[[Sequence[MessageQueue], Message], MessageQueue]
@@ -110,6 +111,7 @@ class Sender:
         if self.retries < 0 or self.timeout <= 0:
             raise ConfigError(f"retries={self.retries}, timeout={self.timeout}: retries must be at least 0 and timeout more than 0 seconds")
         self.routes = PublishRoutes(self.instance, create_topics=self.create_topics)
+        self._lite_homes = LiteHomes(self.instance)
         self.chooser = QueueChooser(self.instance.host.random.getrandbits(16))
         self.on_stored: Callable[[Send, str, Command, float], None] | None = None
         """Gets the send, the broker's address, its answer, and the time at which the try began."""
@@ -195,6 +197,9 @@ class Sender:
         now = trio.current_time()
         send.deadline = now + (self.timeout if timeout is None else timeout)
         while now < send.deadline:
+            if self.instance.health.down.addresses and not send.fixed_queue:
+                await self._avoid_silent_masters(send)
+                now = trio.current_time()
             if (slot := await self._find_slot(send, now)) is not None:
                 await self._try(send, *slot, send.deadline - now)
             if not send.tries.left:
@@ -204,6 +209,13 @@ class Sender:
             text = f"send to topic {send.message.topic!r} failed: {send.problem or 'no answer in time'}"
             raise SendFailed(text, send.message.unique_key, unknown=send.tries.unknown) from send.problem
         return send.stored
+
+    async def _avoid_silent_masters(self, send: Send) -> None:
+        """A try at a silent master would use up the timeout. If only lost masters are untried, the probes get half of the time first."""
+        topic = send.message.topic
+        if self.routes.has_silent_master(topic) and not self.routes.has_other_group(topic, send.tries.avoid):
+            patience_s = (send.deadline - trio.current_time()) / 2
+            send.tries.allow_again(await self.routes.answering_groups(topic, patience_s))
 
     async def _find_slot(self, send: Send, now: float) -> _Slot | None:
         """Choose the queue and enter its broker's window. None: this try cannot be made."""
@@ -312,14 +324,9 @@ class Sender:
         send.problem = error
         send.tries.unanswered(None if target is None else target.broker_name, definite=error.definite)
         self.instance.refresh_soon(send.message.topic)
-        wanted = (send.queue or target) if send.fixed_queue else None
+        wanted = (send.queue or target or self._lite_homes.queue_of(send.message)) if send.fixed_queue else None
         if await self.routes.master_is_back(send.message.topic, wanted, send.deadline, definite=error.definite):
             send.tries.master_changed()
-        if send.tries.left and not send.fixed_queue and not self.routes.has_other_group(send.message.topic, send.tries.avoid):
-            # The connection may have been dead since a power cut, while its master runs again. A lost master may be silent, and a try
-            # there would use up the timeout. So the probes get half of the time to show which master answers.
-            patience_s = (send.deadline - trio.current_time()) / 2
-            send.tries.allow_again(await self.routes.answering_groups(send.message.topic, patience_s))
 
     def _note_failure(self, broker_name: str, address: str, error: TrmqError) -> None:
         """Sends avoid a lost master until it returns, and a master that timed out for a while."""
@@ -351,8 +358,9 @@ class Sender:
             if selector is not None:
                 queue = selector(route.publish, message)
             elif message.sharding_key is not None:
-                queues = self.instance.table.lite_queues(route) if message.lite else route.publish
-                queue = shard(queues, java_hash(message.sharding_key), lite=message.lite)
+                if message.lite:
+                    await self._lite_homes.follow(route, timeout)
+                queue = self._lite_homes.queue_of(message) or shard(route.publish, java_hash(message.sharding_key))
             else:
                 normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
                 if normal and self.chooser.faults is None:
