@@ -20,10 +20,13 @@ from collections.abc import Iterator
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
 from trmq_specs.history import History
 from trmq_specs.history.event import FeatureEvent, event
+from trmq_specs.history.faults import Faults
 
 SOURCE = "ref:client#4"
 SLACK, BURST_S = 0.1, 2.0
 """A broker that starts has a full bucket. These cover some starts."""
+LATE_S = 45.0
+"""For so long after a fault, clients may still see what a broker has allowed earlier."""
 
 
 @event
@@ -78,13 +81,17 @@ class Budgets:
 
     def __init__(self, history: History) -> None:
         self.limits = {each.name: each for each in history.events if isinstance(each, RateSet)}
-        self.used = dict.fromkeys(self.limits, 0)
+        self.used = dict.fromkeys(self.limits, 0.0)
+        self.faults = Faults.of(history)
 
     def take(self, name: str, at: float, count: int = 1) -> bool:
         """Whether something was left. A batch may take more than that."""
         limit, before = self.limits[name], self.used[name]
-        self.used[name] += count
-        return before < limit.rate * ((1 + SLACK) * (at - limit.at) + BURST_S)
+        earned = limit.rate * (1 + SLACK) * (at - limit.at)
+        if not any(span.began <= at <= span.ended + LATE_S for span in self.faults.spans):
+            before = max(before, earned)  # unused credit expires
+        self.used[name] = before + count
+        return before < earned + limit.rate * BURST_S
 
 
 def received(history: History) -> Iterator[LimitedReceived]:
@@ -94,7 +101,7 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
-    "This counts from the setting of the limit, with 2 s more for bursts.",
+    "A burst may take 2 s more. Unused credit counts only during a fault, and for 45 s after it.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no limits",
@@ -125,8 +132,8 @@ def nothing_while_paused(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-3",
-    "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages. This "
-    "counts from the setting of the limit, with 2 s more for bursts.",
+    "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages. "
+    "Bursts and unused credit count as in P-RATE-1.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
     upstream="has no limits",

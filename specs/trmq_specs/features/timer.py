@@ -116,7 +116,8 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 @clause(
     "P-TMR-1",
     "No consumer gets a timer message before its time. Exception: while it waited, its term ended and a machine of its broker group "
-    "rebooted, and most wall clocks of the group were wrong after that reboot, or in the 35 s up to the send.",
+    "rebooted, and most wall clocks of the group were wrong in the 35 s up to the send, or after that reboot and before the group "
+    "had run for 125 s without a fault.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),

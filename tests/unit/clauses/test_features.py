@@ -74,6 +74,11 @@ def burst(count):
     return [rates.RateSet(0, "x", 10), *[rates.LimitedReceived(0, "x"), rates.LimitedSent(0, "x", 1)] * count]
 
 
+def late_burst(healed_at):
+    used = [rates.LimitedReceived(500, "x"), rates.LimitedSent(500, "x", 1)] * 25
+    return timeline(rates.RateSet(0, "x", 10), fault("cut", 1, healed_at), used)
+
+
 def paused_twice(received_at):
     return timeline(rates.PauseSet(1, "g"), rates.PauseLifted(2, "g"), rates.PauseSet(4, "g"), rates.LimitedReceived(received_at, "g"))
 
@@ -150,6 +155,8 @@ EDGES = [
     Edge("P-POP-6", "a short absence", no_pop_at_the_slave(away_s=9), no_pop_at_the_slave(away_s=11)),
     Edge("P-RATE-1", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a burst", burst(20), burst(21)),
+    Edge("P-RATE-1", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
+    Edge("P-RATE-3", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
     Edge("P-RATE-2", "between two pauses", paused_twice(received_at=3), paused_twice(received_at=5)),
     Edge("P-SPT-2", "an answer without an offset", at_another_place(told=-1), at_another_place(told=0)),
     Edge("P-KEEP-1", "an unsettled group", kept(listed(20, settled=False)), kept(listed(20))),
