@@ -1,0 +1,22 @@
+"""Examples of the mixed machine that once failed. Paste a new one here, with a sentence about its cause."""
+
+from __future__ import annotations
+
+from property.mixed_cluster import MixedCluster
+from trmq_lab.mixed.example import Setup, Step
+
+
+def test_a_lite_topic_stays_in_a_broker_group_that_is_down():
+    """P-LITE-2: the producer chose among the queues of the present route, so the lite topic began again in the other group."""
+    state = MixedCluster()
+    state.start(setup=Setup(seed=0, mode="single", groups=2, workloads=("lite",), faults=("kill",)))
+    for group in (0, 1, 0):
+        state.strike(step=Step(fault="kill", at="master", group=group, seconds=2.5, then_s=4.0))
+    state.teardown()
+
+
+def test_a_simple_consumer_gets_its_rate_at_each_broker_group():
+    """P-RATE-4: it chose a broker at random, and waited there while its turn at the other one passed."""
+    state = MixedCluster()
+    state.start(setup=Setup(seed=0, mode="single", groups=2, workloads=("rates",), faults=()))
+    state.teardown()
