@@ -15,6 +15,14 @@ def test_a_lite_topic_stays_in_a_broker_group_that_is_down():
     state.teardown()
 
 
+def test_a_grpc_endpoint_finds_a_broker_group_that_was_down_at_its_start():
+    """P-POP-1: the simulated client never asked for its route again, as the official ones do."""
+    state = MixedCluster()
+    state.start(setup=Setup(seed=0, mode="single", groups=2, workloads=("grpc_pop",), faults=("stop",)))
+    state.strike(step=Step(fault="stop", at="master", group=0, seconds=25.0, then_s=0.0))
+    state.teardown()
+
+
 def test_a_simple_consumer_gets_its_rate_at_each_broker_group():
     """P-RATE-4: it chose a broker at random, and waited there while its turn at the other one passed."""
     state = MixedCluster()

@@ -19,7 +19,7 @@ MESSAGE_GROUPS = 5
 
 class GrpcStory(Story):
     async def produce(self) -> None:
-        run, client = self.run, await self.run.connect_grpc("producer")
+        run, client = self.run, await self.run.connect_grpc("producer", TOPIC)
         for id in count():
             if not run.striking:
                 return
@@ -29,7 +29,7 @@ class GrpcStory(Story):
             await run.pace(run.rng.random() * 0.8)
 
     async def consume(self, group: str) -> None:
-        run, client = self.run, await self.run.connect_grpc(group)
+        run, client = self.run, await self.run.connect_grpc(group, TOPIC)
         while True:
             try:
                 messages = await client.receive(TOPIC, group, 1 if group == "orderly" else 4, invisible=INVISIBLE_S)
@@ -44,4 +44,4 @@ class GrpcStory(Story):
                 run.nursery.start_soon(self.work, group, id, partial(client.change, group, message), partial(client.ack, group, message))
 
 
-FEATURE = Feature(partial(story, kind=GrpcStory), page=pop, excludes=("pop",), movable=True)
+FEATURE = Feature(partial(story, kind=GrpcStory), page=pop, excludes=("pop",), movable=True, keeps_routes=True)

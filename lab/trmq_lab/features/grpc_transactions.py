@@ -17,7 +17,7 @@ from trmq_specs.features import transactions
 
 class GrpcShop(Shop):
     async def start_producer(self, name: str) -> None:
-        client = await self._run.connect_grpc(f"grpc-{name}")
+        client = await self._run.connect_grpc(f"grpc-{name}", TOPIC)
         self._run.nursery.start_soon(self._take_checks, client)
         self._run.nursery.start_soon(self._keep_sending, client)
 

@@ -73,4 +73,4 @@ async def story(run: Run) -> None:
             run.note(lite.LinesEnded(trio.current_time(), group))
 
 
-FEATURE = Feature(story, page=lite, movable=True)
+FEATURE = Feature(story, page=lite, movable=True, keeps_routes=True)

@@ -31,7 +31,7 @@ from trmq_specs.clause import Verdict
 from trmq_specs.history import Event, History
 
 T = TypeVar("T")
-QUIET_PAUSE_S = 3.0
+QUIET_PAUSE_S, GRPC_ROUTE_S = 3.0, 30.0
 INSIST_S = 45.0
 """Within this time each broker has registered again, and each client has polled its routes."""
 
@@ -168,7 +168,7 @@ class Run:
         client: trmq.Client = await self.nursery.start(keep)
         return client
 
-    async def connect_grpc(self, name: str) -> GrpcClient:
+    async def connect_grpc(self, name: str, topic: str) -> GrpcClient:
         """A gRPC client with a proxy of its own. While faults strike, that proxy is killed now and then."""
         world, ip = self.bed.world, f"10.0.8.{len(self.bed.world.hosts) + 1}"
         config = BrokerConfig(namesrv_addr=f"{NAMES}:9876", bind_address=ip, grpc_server_port=8081, min_invisible_time_mills_for_recv=1)
@@ -187,10 +187,18 @@ class Run:
                 self.sometimes["a proxy was killed"] += 1
                 await trio.sleep(self.rng.random())
 
+        async def poll_route() -> None:
+            """As each official client does. Nothing else tells a proxy of a broker group that was down at its start."""
+            while True:
+                await trio.sleep(GRPC_ROUTE_S)
+                with suppress(trmq.TrmqError):
+                    await client.call("QueryRoute", topic=topic)
+
         self.nursery.start_soon(keep)
         await trio.sleep(0.1)
         client = GrpcClient(self.host(name), (ip, 8081), self.nursery, name)
         self.nursery.start_soon(client.keep_alive)
+        self.nursery.start_soon(poll_route)
         return client
 
 
