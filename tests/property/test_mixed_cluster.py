@@ -31,7 +31,7 @@ def test_the_workloads_keep_their_promises_together(seed, profile):
     every = Choices()
     workloads, faults = ([name for name in names if name not in LENGTHY] for names in (every.workloads, every.faults))
     machine, examples = (MixedCluster, LONG_EXAMPLES) if profile == "long" else (narrowed(workloads, faults, every.modes, [1, 2]), EXAMPLES)
-    assert search(machine, seed, examples, steps=STEPS_MAX)
+    assert search(machine, seed, examples, steps=STEPS_MAX, shrink=profile == "long")  # shrinking takes minutes
 
 
 def test_each_possible_cell_of_the_table_is_drawn():
