@@ -24,7 +24,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.retention import UNTIL_READ
 from trmq_lab.features.play import Run
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 from trmq_specs.features import moving
 
 PLAIN, KEYED = "Parcels", "Steps"

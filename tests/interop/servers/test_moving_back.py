@@ -11,7 +11,7 @@ from trmq.message import MessageQueue
 from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
 from trmq.survey.waiting import pending_timers
 from trmq.wire.codes import RequestCode
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 ROUTES_S = 3
 

@@ -18,7 +18,7 @@ from trmq.survey.changes import preview_group, preview_topic
 from trmq.survey.cluster import survey
 from trmq.wire.codes import RequestCode
 from trmq.wire.roster import ROSTER
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 from .lab import NAMES, Scripted, running
 

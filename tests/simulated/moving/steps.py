@@ -8,7 +8,7 @@ from simulated.client.lab import running
 from trmq.message import MessageQueue
 from trmq.moving import DrainOptions, Session, drain_groups
 from trmq.survey.waiting import pending_timers
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 OLD = MessageQueue("orders", "a", 0)
 DAY_S = 86_400

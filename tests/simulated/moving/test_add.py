@@ -14,7 +14,7 @@ from trmq.moving.settings import check_access
 from trmq.wire.codes import RequestCode
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 
 async def homes(mq, topic):

@@ -10,7 +10,7 @@ from trmq.message import WRITE
 from trmq.moving import DrainOptions, Ordered, Session
 from trmq.moving.broker_group import BrokerGroup
 from trmq.moving.drain import Drain
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELIVER_MS, UNIQ_KEY, encode_p
 from trmq.moving import Session, add_group, timers, undo_drain
 from trmq.wire.codes import RequestCode
 from trmq.wire.recall import MOVED_TIMERS, RecallHandle
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from trmq.moving import DrainOptions, Ordered, Session, add_group, copies, drain
 from trmq.moving.broker_group import BrokerGroup
 from trmq.moving.lease import Lease
 from trmq.survey.waiting import pending_timers
-from trmq_lab.moving_shop import Lines
+from trmq_lab.reporter import Lines
 
 
 @pytest.mark.slow
