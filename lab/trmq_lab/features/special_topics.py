@@ -52,16 +52,18 @@ class Operator:
         new = Part(OTHER if old.bname == GROUP else GROUP, old.gen + 1, sum(map(len, self._parts.values())), -1)
         parts.append(new)
         await self._publish(new.bname, old.bname)
-        parts[-1] = replace(new, logic_offset=old.logic_offset + PART_SIZE)
+        self._parts[number] = _decided(parts)
         await self._publish(new.bname)
 
     async def _publish(self, *groups: str) -> None:
         for group in groups:
             mapping = QueueMapping(STATIC, group, total_queues=QUEUES, epoch=self._epoch, hosted_queues=self._parts)
+            finished = replace(mapping, hosted_queues={number: _decided(parts) for number, parts in self._parts.items()})
+            current = mapping, finished  # a broker finishes a move by itself if the operator is slow
             while True:
                 await self._insist(group, RequestCode.UPDATE_AND_CREATE_STATIC_TOPIC, _topic(STATIC, QUEUES + MOVES), encode_body(mapping))
                 await trio.sleep(self._run.rng.random())
-                if not self._run.plan.manual or all(self._saved(name) == mapping for name in self._run.bed.groups[group].brokers):
+                if not self._run.plan.manual or all(self._saved(name) in current for name in self._run.bed.groups[group].brokers):
                     break  # a slave with an older mapping must not be promoted by hand
 
     def _saved(self, broker: str) -> QueueMapping | None:
@@ -77,6 +79,10 @@ class Operator:
             if answer is not None and answer.code == ResponseCode.SUCCESS:
                 return
             await trio.sleep(0.5)
+
+
+def _decided(parts: list[Part]) -> list[Part]:
+    return [replace(part, logic_offset=part.gen * PART_SIZE) for part in parts]
 
 
 def _topic(name: str, queues: int, attributes: str | None = None) -> CreateTopic:
