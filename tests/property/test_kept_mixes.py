@@ -23,6 +23,13 @@ def test_a_grpc_endpoint_finds_a_broker_group_that_was_down_at_its_start():
     state.teardown()
 
 
+def test_a_drain_ends_although_another_broker_group_has_a_static_topic():
+    """It tried to give the consumers offsets in that topic's physical queues, which the broker refused for ever."""
+    state = MixedCluster()
+    state.start(setup=Setup(seed=1, mode="single", groups=2, workloads=("moving", "special_topics"), faults=()))
+    state.teardown()
+
+
 def test_a_simple_consumer_gets_its_rate_at_each_broker_group():
     """P-RATE-4: it chose a broker at random, and waited there while its turn at the other one passed."""
     state = MixedCluster()

@@ -58,6 +58,8 @@ async def give_offsets(broker: BrokerGroup, topics: Collection[str], readers: Ma
     Without an offset, a consumer begins at the end that it finds when it first sees the queue. It would skip what was sent until then.
     In a queue with messages, only the broker can tell which of them are newer than the consumer group."""
     known, existing = await broker.tables.offsets(), (await broker.tables.groups()).subscription_group_table
+    # A static topic gets no new queue, and a commit would take the number of a physical queue for that of a logical one.
+    topics = [topic for topic in topics if topic not in broker.static_topics]
     missing = [
         (group, topic, queue_id, span.stop)
         for (topic, queue_id), span in sorted((await broker.spans(topics)).items())
