@@ -73,4 +73,5 @@ async def story(run: Run) -> None:
             run.note(lite.LinesEnded(trio.current_time(), group))
 
 
-FEATURE = Feature(story, page=lite, movable=True, keeps_routes=True)
+FEATURE = Feature(story, page=lite, excludes=("moving",))
+"""A drain refuses a broker group that has lite topics."""

@@ -84,7 +84,7 @@ class Limits:
     async def resume(self) -> None:
         for name in self.everywhere(PAUSED):
             self._run.note(rates.PauseLifted(trio.current_time(), name))
-        await self._admin.resume_group(PAUSED)
+        await self._run.insist(partial(self._admin.resume_group, PAUSED))  # a connection from before a power cut fails at its first use
 
 
 async def story(run: Run) -> None:
