@@ -26,7 +26,8 @@ FIRST = (
     "simulated/broker/features/test_delay.py",
     # clusters under faults
     "property/test_sync_master.py",
-    "property/test_two_properties.py",
+    "property/test_two_properties.py::test_no_ack_before_the_slaves_write",
+    "property/test_two_properties.py::test_duplicates_are_possible_after_a_lost_ack",
     "chaos/test_kept_scenarios.py",
     "chaos/test_event_sim.py::test_seeds",
     "simulated/failover/test_clauses.py::test_random_faults_break_no_clause",
