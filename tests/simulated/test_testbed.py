@@ -16,6 +16,7 @@ from trmq_lab.testbed.table import FAULTS, possible
 from trmq_specs.clause import Verdict
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import FaultBegan, FaultEnded, NodeStopped, QueueListed
+from trmq_specs.history import faults as recorded
 
 STOPS = ("kill", "stop", "power", "blackout", "disk", "away", "group-down", "rolling-restart")
 SIGNS = {
@@ -64,6 +65,7 @@ async def strike_and_heal(bed, clients, faults, kind):
     assert not [sign for sign in UNDONE if SIGNS[sign](bed)], kind
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_each_possible_fault_strikes_and_heals(mode):
     async def story(bed, clients, faults):
@@ -73,6 +75,7 @@ def test_each_possible_fault_strikes_and_heals(mode):
         history = bed.history()
         began, ended = (Counter((one.node, one.why) for one in history.all(kind)) for kind in (FaultBegan, FaultEnded))
         assert began == ended
+        assert [span for span in recorded.Faults.of(history).spans if span.ended > trio.current_time()] == []
         assert clients.acknowledged <= {id for id, _ in next(history.all(QueueListed)).records}
         assert set(faults.struck) == {name for name, kind in FAULTS.items() if mode in kind.modes} - {NEARLY_FULL}
         await check_up(bed.first, clients)

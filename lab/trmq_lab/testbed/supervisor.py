@@ -17,7 +17,7 @@ from trmq_lab.testbed.nodes import Nodes, Server, Stop, root
 from trmq_lab.testbed.observer import Observer
 from trmq_lab.testbed.plan import Plan
 from trmq_lab.testbed.settings import NAMES, PROXY, PROXY_PORT
-from trmq_specs.history import NodeStopped, ServerExited
+from trmq_specs.history import NodeRestarted, NodeStopped, ServerExited
 
 RESTART_S = 1.0
 
@@ -67,6 +67,8 @@ class Supervisor(Nodes):
 
     async def _keep_running(self, node: str, make: Callable[[SimHost], Server]) -> None:
         while node not in self._retired:
+            if node in self._ended and not self.observer:  # the observer records each start itself
+                self.note_at(node, NodeRestarted(node, trio.current_time()))
             self._ended[node] = trio.Event()
             self.launch(node, make, self._watch)
             if node not in self._slow_disks:

@@ -8,7 +8,7 @@ from math import inf
 
 from . import History
 from .elections import GroupFormed
-from .nodes import BrokerStarted, FaultBegan, FaultEnded, FaultsHealed, LogCorrupted, NodePaused, NodeResumed, NodeStopped
+from .nodes import BrokerStarted, FaultBegan, FaultEnded, FaultsHealed, LogCorrupted, NodePaused, NodeRestarted, NodeResumed, NodeStopped
 from .routes import NameServerStarted
 
 PAUSED, CORRUPTED = "paused", "corrupted"
@@ -45,7 +45,7 @@ class Faults:
 
     EVENTS = frozenset(
         {FaultBegan, FaultEnded, FaultsHealed, NodePaused, NodeResumed, NodeStopped, LogCorrupted}
-        | {BrokerStarted, NameServerStarted, GroupFormed}
+        | {BrokerStarted, NodeRestarted, NameServerStarted, GroupFormed}
     )
 
     def __init__(self) -> None:
@@ -87,6 +87,8 @@ class Faults:
             case BrokerStarted():
                 self.end(event.node, DOWN, event.at)
                 self._groups.setdefault(event.group, set()).add(event.node)
+            case NodeRestarted():
+                self.end(event.node, DOWN, event.at)
             case NameServerStarted():
                 self.end(event.server, DOWN, event.at)
             case GroupFormed():

@@ -71,6 +71,14 @@ class FaultBegan:
 
 
 @event
+class NodeRestarted:
+    """A stopped node's process began again. It ends the stop where no `BrokerStarted` or `NameServerStarted` is recorded."""
+
+    node: str
+    at: float = 0.0
+
+
+@event
 class FaultEnded:
     """One fault ended that `FaultBegan` announced with the same `node` and `why`."""
 
@@ -169,6 +177,7 @@ NodeEvent = (
     | NodeResumed
     | FaultBegan
     | FaultEnded
+    | NodeRestarted
     | FaultsHealed
     | LogCorrupted
     | RoleChangeRequested
