@@ -24,7 +24,7 @@ EXPECTED = {
     "host.bugs": (AssertionError, pytest.fail.Exception, DiskFailed),
 }
 """How the tests of these bugs must fail. The other bugs may also end a server with an error."""
-STALE_PATCH = (TypeError, NameError, ImportError)
+STALE_PATCH = (AttributeError, TypeError, NameError, ImportError)
 """These errors say that a bug no longer fits the code that it patches."""
 OF_THE_DISK = load_bugs("simulated.log", "simulated.broker.disk")
 

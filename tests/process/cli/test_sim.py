@@ -123,7 +123,7 @@ def test_a_scenario_is_known_by_name_in_the_source_tree(capsys: Captured, tmp_pa
         (("--scenario", "f.txt", "--mode", "single"), "f.txt is a scenario of mode sync-pair, which --mode single contradicts"),
         (("--scenario", "f.txt", "--flush", "async"), "f.txt is a scenario of flush sync, which --flush async contradicts"),
         (("--scenario", "f.txt", "--faults", "kill"), "--faults cannot be used with --scenario: the file lists its own faults"),
-        (("--campaign", "meteors"), "there is no campaign meteors: use one of scenarios, elections, outages, access"),
+        (("--campaign", "meteors"), "there is no campaign meteors: use one of scenarios, elections, outages, mixed, access"),
         (("--campaign", "elections", "--mode", "single"), "the campaign elections draws them from the seed"),
         (("--campaign", "outages", "--level", "cores"), "the campaign outages runs only at --level shell"),
         (("--seeds", "2", "--shrink"), "are for one scenario"),

@@ -23,6 +23,9 @@ SEED = "pinned"
 MAY = {"P-EL-R1": "an_answer_is_lost/vote", "P-EL-R2": "the_power_fails_everywhere/controller"}
 """Clause -> the story that reaches it."""
 ONE_FOR_EACH_CLAUSE = {REGISTRY[id].mutants[0] for id in ELECTIONS if id not in MAY}
+ONLY_HERE = {"the_floor_ends_before_the_flush", "a_voter_ignores_its_lost_tail", "a_lost_tail_is_not_saved"}
+"""The event simulator cannot show these."""
+IN_CI = ONE_FOR_EACH_CLAUSE | ONLY_HERE
 """These seeded bugs run at every commit. The others run in the long profile and for the kill matrix."""
 
 
@@ -38,7 +41,7 @@ def test_every_clause_holds_in_the_stories_and_has_something_to_say() -> None:
     assert set(verdict.witnesses) == set(ELECTIONS)
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in ONE_FOR_EACH_CLAUSE else pytest.mark.long) for name in BUGS])
+@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in BUGS])
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test above is the baseline."""
     bug, verdict = BUGS[name], Verdict()
