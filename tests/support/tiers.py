@@ -21,14 +21,12 @@ FIRST = (
     # the store, the kernel and the brokers
     "chaos/store_faults/test_regressions.py",
     "simulated/test_seeded_bugs.py::test_a_seeded_bug_of_the_disk_is_noticed",
-    "simulated/kernel/test_records.py",
     "simulated/broker/disk/test_disk_trouble.py",
     "simulated/broker/features/test_delay.py",
     # clusters under faults
     "property/test_sync_master.py",
     "property/test_two_properties.py::test_no_ack_before_the_slaves_write",
     "property/test_two_properties.py::test_duplicates_are_possible_after_a_lost_ack",
-    "chaos/test_kept_scenarios.py",
     "chaos/test_event_sim.py::test_seeds",
     "simulated/failover/test_clauses.py::test_random_faults_break_no_clause",
     "models/test_l1_model_checker.py",

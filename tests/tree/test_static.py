@@ -18,10 +18,16 @@ from support.source_tree import ROOT
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("command", [["mypy"], ["ruff", "check", "."], ["ruff", "format", "--check", "."]], ids=["mypy", "ruff", "format"])
+@pytest.mark.parametrize("command", [["ruff", "check", "."], ["ruff", "format", "--check", "."]], ids=["ruff", "format"])
 def test_clean(command: list[str]) -> None:
     done = subprocess.run([sys.executable, "-m", *command], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout}{done.stderr}"
+
+
+def test_the_source_passes_mypy() -> None:
+    """Without a cache it takes minutes, so it is not in the first tier."""
+    done = subprocess.run([sys.executable, "-m", "mypy"], cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("line", ["fmt --check", "clippy --locked --all-targets -- -D warnings"], ids=["rustfmt", "clippy"])

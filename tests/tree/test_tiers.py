@@ -27,7 +27,7 @@ def test_the_tiers_partition_the_tests() -> None:
     unnamed = ("-o", f"testpaths={' '.join(SOME)}")
     first, heavy, every = collected(*unnamed), collected(*unnamed, "--tier", "heavy"), collected(*unnamed, "--tier", "all")
     assert sorted(first + heavy) == every == collected(*SOME)
-    assert "tests/tree/test_static.py::test_clean[mypy]" in first
+    assert "tests/tree/test_static.py::test_clean[ruff]" in first
     assert "tests/tree/test_static.py::test_the_examples_pass_pyright" in heavy
     assert 0 < sum("[aio" in name for name in first) < sum("[aio" in name for name in heavy)
 
