@@ -21,7 +21,8 @@ from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost, RemoteRefused
 from trmq.message import PAUSED, PREPARED, READ, RETRY_PREFIX, SENDS_STATE, UNIQ_KEY, WRITE, MessageQueue, StoredMessage
 from trmq.wire import fastjson
-from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import KVTable, TopicConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.names import is_system_group
@@ -70,6 +71,10 @@ class BrokerGroup:
 
     async def ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"") -> Command:
         return await self.admin._instance.ask(self.members[MASTER], code, fields, body, timeout=TABLE_S)
+
+    async def runtime_info(self, fields: Mapping[str, str] | None = None) -> Mapping[str, str]:
+        """A busy broker of Apache's with a timer wheel needs longer for this than an ordinary request waits."""
+        return decode_body((await self.ask(RequestCode.GET_BROKER_RUNTIME_INFO, fields)).body, KVTable).table
 
     @contextmanager
     def naming(self, what: str) -> Iterator[None]:

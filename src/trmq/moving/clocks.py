@@ -7,10 +7,7 @@ from collections.abc import Iterable
 import msgspec
 import trio
 
-from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import KVTable
 from trmq.wire.clock import CLOCK_FIELD, wall_ms_of
-from trmq.wire.codes import RequestCode
 
 from .broker_group import BrokerGroup
 
@@ -30,7 +27,7 @@ async def leads_ms(source: BrokerGroup, targets: Iterable[BrokerGroup]) -> dict[
 async def _bounds_ms(broker: BrokerGroup) -> tuple[float, float]:
     """Of the group's time minus Trio's."""
     asked_at = trio.current_time()
-    table = decode_body((await broker.ask(RequestCode.GET_BROKER_RUNTIME_INFO, {CLOCK_FIELD: "true"})).body, KVTable).table
+    table = await broker.runtime_info({CLOCK_FIELD: "true"})
     if CLOCK_FIELD in table:
         reading = msgspec.json.decode(table[CLOCK_FIELD])
         told_ms, precision_ms = reading["group_ms"] or reading["wall_ms"], 1

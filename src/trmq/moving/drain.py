@@ -256,7 +256,7 @@ class Drain:
 
     async def _look_at(self, source: BrokerGroup, groups: Groups) -> Remains:
         session, others = self._session, _others(groups, self._names)
-        master = source.tables.address, (await session.admin.broker_runtime(source.tables.address)).get("bootTimestamp", "")
+        master = source.tables.address, (await source.runtime_info()).get("bootTimestamp", "")
         watch = self._watches.get(source.name)
         if await _keep_out_of_routes(source, others) or watch is None or watch.master != master:
             watch = self._watches[source.name] = Watch(master, trio.current_time())

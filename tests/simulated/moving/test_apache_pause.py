@@ -4,12 +4,15 @@ import pytest
 import trio
 
 from simulated.moving.steps import drain, two_groups
+from support.patching import replace_handler
+from trmq.broker.handlers.admin.runtime_info import runtime_info
 from trmq.client.admin.tables import Connections
 from trmq.errors import ConfigError
 from trmq.message import WRITE
 from trmq.moving import DrainOptions, Ordered, Session
 from trmq.moving.broker_group import BrokerGroup
 from trmq.moving.drain import Drain
+from trmq.remoting import Job
 from trmq_lab.reporter import Lines
 
 pytestmark = pytest.mark.slow
@@ -80,3 +83,17 @@ async def test_a_late_message_reopens_the_broker_without_a_wait(autojump_clock, 
             await Drain(Session(mq, Lines()), ["a"], DrainOptions()).run()
         assert found_late == [True]
         assert lab.brokers["a"].writable
+
+
+async def test_a_drain_ends_although_the_broker_needs_seconds_for_its_runtime_info(autojump_clock, monkeypatch):
+    def slowly(broker, conn, command):
+        async def answer():
+            await trio.sleep(5)
+            return runtime_info(broker, conn, command)
+
+        return Job(answer)
+
+    replace_handler(monkeypatch, runtime_info, slowly)
+    async with two_groups() as (_, mq, _):
+        _, has_ended = await drain(mq, seconds=400)
+        assert has_ended
