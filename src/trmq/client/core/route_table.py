@@ -14,12 +14,12 @@ Source: `MQClientInstance#updateTopicRouteInfoFromNameServer`; ref:client#1, #3.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 
 import trio
 
 from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
-from trmq.message import AUTO_CREATE_TOPIC, MessageQueue
+from trmq.message import AUTO_CREATE_TOPIC
 from trmq.runtime.signals import Signal
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import ResponseCode
@@ -71,8 +71,6 @@ class RouteTable:
         self._questions: dict[tuple[str, bool], _RouteQuery] = {}
         self._masterless: dict[str, dict[str, float]] = {}
         """Topic -> broker groups without a master, and since when."""
-        self._away: dict[str, set[MessageQueue]] = {}
-        """Topic -> the queues that took sends until their broker group lost its master."""
         self._masters: dict[str, str] = {}
         """Broker group -> its master's address, by the last route that named one."""
         self.replaced: dict[str, str] = {}
@@ -160,11 +158,6 @@ class RouteTable:
     def _keep(self, topic: str, route: TopicRoute) -> None:
         old = self.routes.get(topic)
         self.routes[topic] = route
-        if names := self.masterless(topic):
-            former = (*self._away.get(topic, ()), *(() if old is None else old.publish))
-            self._away[topic] = {queue for queue in former if queue.broker_name in names}
-        else:
-            self._away.pop(topic, None)
         if old != route:
             masters = route.masters()
             self.replaced |= {name: self._masters[name] for name, at in masters.items() if self._masters.get(name, at) != at}
@@ -178,11 +171,6 @@ class RouteTable:
     def masterless(self, topic: str) -> tuple[str, ...]:
         """The topic's current and recent broker groups that have no master in the newest route."""
         return tuple(self._masterless.get(topic, ()))
-
-    def lite_queues(self, route: TopicRoute) -> Sequence[MessageQueue]:
-        """The queues among which a lite topic has its home. One broker group keeps its order, so it must not move during an outage."""
-        away = self._away.get(route.topic)
-        return sorted(away.union(route.publish)) if away else route.publish
 
     def topics_of(self, broker_name: str) -> list[str]:
         """The topics whose routes name this broker group, or did so recently."""
@@ -201,7 +189,6 @@ class RouteTable:
         self.routes.pop(topic, None)
         self.borrowed.discard(topic)
         self._masterless.pop(topic, None)
-        self._away.pop(topic, None)
 
     def refresh_soon(self, topic: str) -> None:
         """Fetch the route without waiting for the next period. Call this after a failure that an old route may explain."""

@@ -62,14 +62,15 @@ class Wanted:
 
 
 def referee(instance: Instance, topic: str, name: str) -> str | None:
-    """The broker group that gets the lite topic's messages, unless it is down. Only its notice of a takeover counts.
+    """The broker group whose notice of a takeover counts. None if it is down: then each notice does.
 
     If two consumers subscribe at the same moment, two brokers may prefer different ones, and both consumers get a notice. The other
-    brokers follow the referee with the next complete lists."""
+    brokers follow the referee with the next complete lists. All consumers must name the same referee, so only the present route decides.
+    While no group is away, it is the one that gets the lite topic's messages."""
     route = instance.known_route(topic)
     if route is None or not route.publish:
         return None
-    broker = shard(instance.table.lite_queues(route), java_hash(name), lite=True).broker_name
+    broker = shard(route.publish, java_hash(name), lite=True).broker_name
     address = route.address(broker)
     return None if address is None or instance.health.is_lost(address) else broker
 

@@ -1,7 +1,7 @@
 """`LiteHomes`: finds the queue of a lite topic. One broker group keeps its order, so it must not move while a group is down.
 
 A route lacks the queues of a group without a master. The name servers' roster has them, until the group is retired or drops the topic.
-Where the roster does not know a group's topics, the client's own memory of the earlier routes counts.
+Where the roster does not know a group's topics, the client's memory of the earlier routes counts. If neither knows, sends fail.
 
 Upholds P-LITE-2.
 """
@@ -10,83 +10,154 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
+from math import inf
 
-import attrs
 import trio
 
 from trmq.client.core.instance import Instance
+from trmq.client.core.name_servers import REMEDY
+from trmq.client.core.parallel import NO_ANSWER
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Message
 from trmq.client.values.retry import shard
-from trmq.errors import TrmqError
+from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
 from trmq.message import MessageQueue, java_hash
+from trmq.remoting.connection import LATE
 from trmq.route.selection import QUEUES_MAX
+from trmq.runtime.signals import Broadcast, Signal
+from trmq.wire.codes import ResponseCode
 
-
-@attrs.frozen
-class _Homes:
-    route: TopicRoute
-    queues: Sequence[MessageQueue]
-    complete: bool
-    """The roster has confirmed that the route lacks no queue."""
-
-    def hold_for(self, route: TopicRoute) -> bool:
-        """A retirement does not change the route. So while a group is away, each refresh is a reason to ask again."""
-        return route is self.route or (self.complete and route == self.route)
+POLL_S = 10.0
+"""While a group is away, the roster is read this often, because a retirement does not change the route."""
+FIRST_ANSWER_S = 1.0
+"""The pause between the questions until a name server has answered one."""
 
 
 class LiteHomes:
-    """One per `Sender`."""
+    """One per client."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
-        self._known: dict[str, _Homes] = {}
-        self._asking = trio.StrictFIFOLock()
+        self._parents: dict[str, _Parent] = {}
+
+    def queues(self, topic: str) -> Sequence[MessageQueue]:
+        """The queues among which the lite topics of this parent topic have their homes. Empty while they are unknown."""
+        parent = self._parents.get(topic)
+        return () if parent is None else parent.queues
 
     def queue_of(self, message: Message) -> MessageQueue | None:
-        """The queue as of the last `follow`. None if there was none, or if the message has no lite topic."""
-        known = self._known.get(message.topic)
-        if known is None or not message.lite or message.sharding_key is None:
+        """None if the home is unknown, or if the message has no lite topic."""
+        if not message.lite or message.sharding_key is None or not (queues := self.queues(message.topic)):
             return None
-        return shard(known.queues, java_hash(message.sharding_key), lite=True)
+        return shard(queues, java_hash(message.sharding_key), lite=True)
 
-    async def follow(self, route: TopicRoute, timeout: float) -> None:
-        """Complete this route, which has a writable queue. Concurrent sends share one question to the name servers."""
-        if self._is_known(route):
-            return
-        async with self._asking:
-            if not self._is_known(route):
-                self._known[route.topic] = await self._look_up(route, timeout)
+    async def follow(self, route: TopicRoute, timeout: float) -> TopicRoute:
+        """Wait until the topic's homes are known, and return its route as it is then. Raises a definite `ConnectionLost`."""
+        parent = self._parents.get(route.topic)
+        if parent is None:
+            parent = self._parents[route.topic] = _Parent(self._instance, route)
+            self._instance.nursery.start_soon(parent.run)
+        await parent.wait(timeout)
+        return parent.route
 
-    def _is_known(self, route: TopicRoute) -> bool:
-        return route.topic in self._known and self._known[route.topic].hold_for(route)
 
-    async def _look_up(self, route: TopicRoute, timeout: float) -> _Homes:
-        remembered = self._instance.table.lite_queues(route)
-        with suppress(TrmqError), trio.move_on_after(timeout):
-            away = await self._queues_away(route, remembered)
-            return _Homes(route, _with(route, away), complete=not away)
-        former = self._known[route.topic].queues if route.topic in self._known else ()
-        away = [queue for queue in (*remembered, *former) if route.address(queue.broker_name) is None]
-        return _Homes(route, _with(route, away), complete=False)
+class _Parent:
+    """The homes in one parent topic. Its task reads the roster after each change of the route."""
 
-    async def _queues_away(self, route: TopicRoute, remembered: Sequence[MessageQueue]) -> list[MessageQueue]:
-        if route.leaders:  # a static topic's route always has all queues
+    def __init__(self, instance: Instance, route: TopicRoute) -> None:
+        self.route = route
+        self.queues: Sequence[MessageQueue] = ()
+        self._instance = instance
+        self._counts: dict[str, int] = {}
+        """Broker group -> the last known number of its writable queues."""
+        self._listed: set[str] = set()
+        """The groups that have the topic, or may have it, by the last roster."""
+        self._uncounted: list[str] = []
+        self._ever_answered = False
+        self._route_is_new = True
+        self._wanted = Signal()
+        self._looked = Broadcast()
+        instance.watch(route.topic, self._route_changed)
+        self._route_changed()
+
+    async def wait(self, timeout: float) -> None:
+        """If the roster for a new route does not come in time, the former one counts."""
+        deadline = trio.current_time() + timeout
+        while (self._route_is_new or not self._is_known) and trio.current_time() < deadline:
+            with trio.move_on_at(deadline):
+                await self._looked.wait()
+            if trio.current_time() - deadline >= LATE:  # the loop was busy, and the answer may be waiting unread
+                deadline = trio.current_time() + timeout
+        if not self._ever_answered:
+            names = self._instance.name_servers.text("; ")
+            raise ConnectionLost(f"no name server lists the broker groups in time ({names}){REMEDY}", definite=True)
+        if self._uncounted:
+            problem = f"broker group {self._uncounted[0]!r} has no master, and its share of the lite topics is unknown"
+            raise ConnectionLost(f"{problem}: start it, or remove it with `trmq ha retire`", definite=True)
+
+    @property
+    def _is_known(self) -> bool:
+        return self._ever_answered and not self._uncounted
+
+    async def run(self) -> None:
+        while True:
+            self._wanted.clear()
+            route = self.route
+            answered = await self._ask()
+            self._ever_answered |= answered
+            self._route_is_new = self.route is not route
+            self._place()
+            self._looked.notify_all()
+            is_complete = answered and not self._away()
+            pause_s = POLL_S if self._ever_answered else FIRST_ANSWER_S
+            with trio.move_on_after(inf if is_complete else pause_s):
+                await self._wanted.wait()
+
+    def _route_changed(self) -> None:
+        self.route = self._instance.known_route(self.route.topic) or self.route
+        self._route_is_new = True
+        self._place()
+        self._wanted.set()
+
+    def _away(self) -> list[str]:
+        """A group that no roster lists counts as long as the route table waits for its master."""
+        if self.route.leaders:  # a static topic's route always has all queues
             return []
-        name_servers = self._instance.name_servers
+        return sorted(self._listed.union(self._instance.table.masterless(self.route.topic)) - self.route.masters().keys())
+
+    def _place(self) -> None:
+        route, away = self.route, self._away()
+        routed = Counter(queue.broker_name for queue in route.publish)
+        self._counts |= {name: routed[name] for name in (*routed, *route.masters())}
+        self._uncounted = [name for name in away if name not in self._counts]
+        if not self._is_known:
+            self.queues = ()
+            return
+        missing: list[MessageQueue] = []
+        for name in away:
+            count = min(self._counts[name], QUEUES_MAX - len(missing))
+            missing += [MessageQueue(route.topic, name, number) for number in range(routed[name], count)]
+        self.queues = sorted([*route.publish, *missing]) if missing else route.publish  # orderTopicConf lists all queues: keep its order
+
+    async def _ask(self) -> bool:
+        """Whether a name server has answered. One that refuses the question has no roster to wait for."""
+        try:
+            await self._read_roster()
+        except NO_ANSWER:
+            return False
+        except TrmqError as error:
+            return not (isinstance(error, RemoteRefused) and error.code == ResponseCode.SYSTEM_BUSY)
+        return True
+
+    async def _read_roster(self) -> None:
+        name_servers, topic = self._instance.name_servers, self.route.topic
         roster = await name_servers.roster()
-        counts = Counter(queue.broker_name for queue in remembered)
-        away: list[MessageQueue] = []
-        for name in sorted({*counts, *roster.homes(route.topic)} - route.masters().keys()):
-            count = roster.write_queues(name, route.topic)
-            if count is None:
-                retired = name not in roster.groups and await name_servers.was_retired(name)
-                count = 0 if retired else counts[name]
-            away += [MessageQueue(route.topic, name, number) for number in range(min(count, QUEUES_MAX - len(away)))]
-        return away
-
-
-def _with(route: TopicRoute, away: Sequence[MessageQueue]) -> Sequence[MessageQueue]:
-    missing = set(away).difference(route.publish)
-    return sorted([*route.publish, *missing]) if missing else route.publish  # orderTopicConf lists all queues: keep its order
+        beside = {name: roster.write_queues(name, topic) for name in roster.groups.keys() - self.route.masters().keys()}
+        if None in beside.values():  # only a route that is newer than the roster tells whether a running group has the topic
+            await self._instance.table.refresh(topic)
+        self._listed = roster.homes(topic).union(roster.unrouted(self.route))
+        away = self._away()
+        self._counts |= {name: count or 0 for name, count in beside.items() if count is not None or name not in away}
+        for name in away:
+            if name not in roster.groups and await name_servers.was_retired(name):
+                self._counts[name] = 0

@@ -103,10 +103,13 @@ class PublishRoutes:
         """The broker groups of the route that have no master, or a master that does not answer."""
         return self._instance.health.down.groups(route.brokers, route.address)
 
-    def lost_or_full(self, route: TopicRoute) -> set[str]:
-        """The broker groups that can take no message now."""
-        windows = self._instance.windows
-        return self.lost(route).union(name for name in route.brokers if windows.waiting and windows[name].full)
+    def passed_over(self, route: TopicRoute, tried: tuple[str, ...]) -> set[str]:
+        """The broker groups that can take no message now. If that leaves none, a full window is better than a lost master."""
+        windows, lost = self._instance.windows, self.lost(route)
+        unable = lost.union(name for name in route.brokers if windows.waiting and windows[name].full)
+        if lost and all(queue.broker_name in unable or queue.broker_name in tried for queue in route.targets):
+            return lost
+        return unable
 
     async def master_is_back(self, topic: str, wanted: MessageQueue | None, deadline: float, *, definite: bool) -> bool:
         """If no master can take the message now, wait for one. `wanted` is the fixed queue of the send, if it has one.

@@ -93,6 +93,7 @@ class Entry:
 
 E = TypeVar("E", bound=Entry)
 Place = MessageQueue | Unnamed
+QueuesOf = Callable[[str], Sequence[MessageQueue]]
 
 
 @attrs.define(eq=False)
@@ -108,6 +109,7 @@ class _Lane:
 @attrs.define(eq=False)
 class _Topic:
     queues: Sequence[MessageQueue]
+    homes: Sequence[MessageQueue]
     lanes: dict[Place, _Lane] = attrs.Factory(dict)
     in_flight: set[object] = attrs.Factory(set)
     """The `order` of each entry that is in a request."""
@@ -129,9 +131,12 @@ class Request(Generic[E]):
 
 
 class SendBuffer(Generic[E]):
-    """`queues(topic)` returns the writable queues that are known now. `admitted(entry)` is called for an entry that waited outside."""
+    """`queues(topic)` returns the writable queues that are known now. `admitted(entry)` is called for an entry that waited outside.
 
-    def __init__(self, limits: BufferLimits, queues: Callable[[str], Sequence[MessageQueue]], admitted: Callable[[E], None]) -> None:
+    `homes(topic)` returns the queues for lite topics, if they are known. They include those of broker groups that are down.
+    """
+
+    def __init__(self, limits: BufferLimits, queues: QueuesOf, homes: QueuesOf, admitted: Callable[[E], None]) -> None:
         self.limits = limits
         self.inside: OrderedDict[E, None] = OrderedDict()
         self.outside: OrderedDict[E, None] = OrderedDict()
@@ -141,6 +146,7 @@ class SendBuffer(Generic[E]):
         """When a lane has lingered long enough, as of the last `take`."""
         self._linger = limits.linger or 0.0
         self._queues = queues
+        self._homes = homes
         self._admitted = admitted
         self._topics: dict[str, _Topic] = {}
         self._slowed: dict[tuple[str, Place], _Slowed] = {}
@@ -195,8 +201,9 @@ class SendBuffer(Generic[E]):
         if self._slowed:
             self._slowed = {lane: slowed for lane, slowed in self._slowed.items() if now < slowed.resume_at + SLOWED_S}
         for name, topic in list(self._topics.items()):
-            if (queues := self._queues(name)) is not topic.queues and queues != topic.queues:
-                self._sort_again(topic, queues)
+            if (current := (self._queues(name), self._homes(name))) != (topic.queues, topic.homes):
+                topic.queues, topic.homes = current
+                self._sort_again(topic)
             for lane in list(topic.lanes.values()):
                 slowed = self._slowed.get((name, lane.place)) if self._slowed else None
                 most = BATCH_MESSAGES_MAX if slowed is None else slowed.batch_max
@@ -216,7 +223,7 @@ class SendBuffer(Generic[E]):
         if again_alone:
             for entry in request.entries:
                 entry.alone = True
-            self._sort_again(topic, topic.queues, request.entries)
+            self._sort_again(topic, request.entries)
             return
         for entry in request.entries:
             self._release(entry)
@@ -228,7 +235,7 @@ class SendBuffer(Generic[E]):
         self._slowed[request.entries[0].message.topic, request.place] = _Slowed(resume_at)
         first = next(iter(topic.lanes[request.place].entries), None)
         if staying and first is not None and first.number < staying[0].number:  # an earlier request of the lane has returned already
-            self._sort_again(topic, topic.queues, staying)
+            self._sort_again(topic, staying)
         else:
             for entry in reversed(staying):
                 _join_lane(topic, entry).entries.move_to_end(entry, last=False)
@@ -260,7 +267,7 @@ class SendBuffer(Generic[E]):
         self.size += entry.size
         name = entry.message.topic
         if (topic := self._topics.get(name)) is None:
-            topic = self._topics[name] = _Topic(self._queues(name))
+            topic = self._topics[name] = _Topic(self._queues(name), self._homes(name))
         return _join_lane(topic, entry)
 
     def _admit_waiting(self) -> None:
@@ -273,13 +280,12 @@ class SendBuffer(Generic[E]):
         del self.inside[entry]
         self.size -= entry.size
 
-    def _sort_again(self, topic: _Topic, queues: Sequence[MessageQueue], returned: Iterable[E] = ()) -> None:
+    def _sort_again(self, topic: _Topic, returned: Iterable[E] = ()) -> None:
         waiting: list[Entry] = [*returned]
         for lane in topic.lanes.values():
             waiting += lane.entries
             self._hurry_to = max(self._hurry_to, lane.hurry_to)
             lane.entries, lane.size = OrderedDict(), 0
-        topic.queues = queues
         for entry in sorted(waiting, key=lambda entry: entry.number):
             _join_lane(topic, entry)
 
@@ -326,7 +332,8 @@ def _join_lane(topic: _Topic, entry: Entry) -> _Lane:
     place: Place | None = entry.queue
     if place is None:
         key, lite = entry.message.sharding_key, entry.message.lite
-        place = Unnamed.ANY_QUEUE if key is None else shard(topic.queues, java_hash(key), lite=lite) if topic.queues else Unnamed.NO_ROUTE
+        queues = topic.homes if lite and topic.homes else topic.queues
+        place = Unnamed.ANY_QUEUE if key is None else shard(queues, java_hash(key), lite=lite) if topic.queues else Unnamed.NO_ROUTE
     if (lane := topic.lanes.get(place)) is None:
         lane = topic.lanes[place] = _Lane(place)
     lane.entries[entry] = None

@@ -111,7 +111,7 @@ class Sender:
         if self.retries < 0 or self.timeout <= 0:
             raise ConfigError(f"retries={self.retries}, timeout={self.timeout}: retries must be at least 0 and timeout more than 0 seconds")
         self.routes = PublishRoutes(self.instance, create_topics=self.create_topics)
-        self._lite_homes = LiteHomes(self.instance)
+        self.lite_homes = self.instance.feature(LiteHomes)
         self.chooser = QueueChooser(self.instance.host.random.getrandbits(16))
         self.on_stored: Callable[[Send, str, Command, float], None] | None = None
         """Gets the send, the broker's address, its answer, and the time at which the try began."""
@@ -324,7 +324,7 @@ class Sender:
         send.problem = error
         send.tries.unanswered(None if target is None else target.broker_name, definite=error.definite)
         self.instance.refresh_soon(send.message.topic)
-        wanted = (send.queue or target or self._lite_homes.queue_of(send.message)) if send.fixed_queue else None
+        wanted = (send.queue or target or self.lite_homes.queue_of(send.message)) if send.fixed_queue else None
         if await self.routes.master_is_back(send.message.topic, wanted, send.deadline, definite=error.definite):
             send.tries.master_changed()
 
@@ -352,21 +352,21 @@ class Sender:
         if route is None or not route.publish:
             route = await self.routes.search(message.topic, timeout)
         if queue is None:
+            if message.lite and selector is None and route.publish:
+                route = await self.lite_homes.follow(route, timeout)
             if not route.publish:
                 self.instance.refresh_soon(message.topic)
                 raise ConnectionLost(f"topic {message.topic!r} has no writable queue with a master", definite=True)
             if selector is not None:
                 queue = selector(route.publish, message)
             elif message.sharding_key is not None:
-                if message.lite:
-                    await self._lite_homes.follow(route, timeout)
-                queue = self._lite_homes.queue_of(message) or shard(route.publish, java_hash(message.sharding_key))
+                queue = self.lite_homes.queue_of(message) or shard(route.publish, java_hash(message.sharding_key))
             else:
                 normal = not avoid and not self.instance.health.down.addresses and not self.instance.windows.waiting
                 if normal and self.chooser.faults is None:
                     queue = self.chooser.turns.choose(route.targets)
                 else:
-                    queue = self.chooser.choose(route.targets, avoid, self.routes.lost_or_full(route), trio.current_time() * 1000)
+                    queue = self.chooser.choose(route.targets, avoid, self.routes.passed_over(route, avoid), trio.current_time() * 1000)
                 assert queue is not None
         if route.leaders:
             queue = route.located(queue)

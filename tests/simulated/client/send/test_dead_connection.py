@@ -7,6 +7,7 @@ import trio
 
 import trmq
 from simulated.client.lab import Scripted, running
+from trmq.client.core import window
 from trmq.client.send.failover import RETRIES
 from trmq.wire.codes import ResponseCode
 
@@ -77,3 +78,28 @@ async def test_a_retry_after_a_refusal_avoids_a_silent_master(autojump_clock):
 
     assert len(busy.sends) == 1 + RETRIES
     assert not failure.value.unknown
+
+
+async def test_a_send_prefers_a_full_window_to_a_silent_master(autojump_clock, monkeypatch):
+    monkeypatch.setattr(window, "SENDS_MAX", 1)
+    stored_at = []
+
+    async def send():
+        stored_at.append((await producer.send("T", "waits in line")).queue.broker_name)
+
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer(group="p") as producer:
+        await mq.admin.create_topic("T", queues=1)
+        for _ in range(2):
+            await producer.send("T", "opens a connection")
+
+        lab.world.hosts["broker-a"].pause()
+        lab.world.net.reset("client", "broker-a")
+        await trio.sleep(0.1)
+        try:
+            async with trio.open_nursery() as nursery:
+                for _ in range(6):
+                    nursery.start_soon(send)
+        finally:
+            lab.world.hosts["broker-a"].resume()
+
+    assert stored_at == ["b"] * 6

@@ -9,7 +9,12 @@ import trio
 
 import trmq
 from simulated.client.lab import running
+from trmq.client.core import routes
+from trmq.client.core.name_servers import NameServers
+from trmq.client.core.roster import Roster
 from trmq.client.core.routes import GONE_FOR_GOOD
+from trmq.client.pop.lite_requests import referee
+from trmq.wire.codes import ResponseCode
 
 LITE = {"message.type": "LITE"}
 NAMES = "stuvwx"
@@ -77,3 +82,143 @@ async def test_a_send_waits_for_the_return_of_its_group(autojump_clock):
         lab.nursery.start_soon(lab.start_broker, "a")
         sent = await producer.send("T", "m", lite_topic=min(at_a), timeout=10)
         assert sent.queue.broker_name == "a"
+
+
+@pytest.fixture
+def no_counts(monkeypatch):
+    """The roster names no topics, as for Apache's brokers."""
+    monkeypatch.setattr(Roster, "_topic_tables", lambda self, name: [])
+
+
+def before_the_roster(monkeypatch, step) -> None:
+    roster = NameServers.roster
+
+    async def delayed(self, **options):
+        await step()
+        return await roster(self, **options)
+
+    monkeypatch.setattr(NameServers, "roster", delayed)
+
+
+async def test_a_new_producer_sends_nothing_until_an_uncounted_group_is_retired(autojump_clock, no_counts):
+    async with two_groups() as (lab, _, _):
+        lab.crash("b")
+        await trio.sleep(5)
+        async with lab.connect("later") as mq, mq.producer() as producer:
+            assert await homes(producer) == {}
+            name_servers = mq.admin._instance.name_servers
+            await name_servers.forget((await name_servers.roster()).groups["b"])
+            await trio.sleep(15)
+            assert await homes(producer) == dict.fromkeys(NAMES, "a")
+
+
+async def test_a_remembered_count_lasts_while_the_roster_lists_the_group(autojump_clock, no_counts, monkeypatch):
+    monkeypatch.setattr(routes, "GONE_FOR_GOOD", 10)
+    async with two_groups() as (lab, producer, at_a):
+        lab.crash("b")
+        await trio.sleep(40)
+        assert await homes(producer) == at_a
+
+
+async def test_a_group_that_ran_without_the_topic_stops_no_send(autojump_clock, no_counts):
+    async with running("a", "b", "c") as lab, lab.connect() as mq, mq.producer() as producer:
+        for name in "ab":
+            await mq.admin.create_topic("T", queues=1, attributes=LITE, broker=lab.address(name))
+        await trio.sleep(40)
+        at_a = {name: home for name, home in (await homes(producer)).items() if home == "a"}
+        assert at_a
+        for name in "bc":
+            lab.crash(name)
+        await trio.sleep(5)
+        assert await homes(producer) == at_a
+
+
+async def test_without_a_roster_a_group_keeps_its_lite_topics_only_for_a_while(autojump_clock, monkeypatch):
+    async def refuse():
+        raise trmq.RemoteRefused(ResponseCode.REQUEST_CODE_NOT_SUPPORTED, "no roster")
+
+    monkeypatch.setattr(routes, "GONE_FOR_GOOD", 30)
+    async with two_groups() as (lab, _, at_a), lab.connect("later") as mq, mq.producer() as producer:
+        before_the_roster(monkeypatch, refuse)
+        await homes(producer)
+        lab.crash("b")
+        await trio.sleep(5)
+        assert await homes(producer) == at_a
+        await trio.sleep(50)
+        assert await homes(producer) == dict.fromkeys(NAMES, "a")
+
+
+async def test_a_new_producer_sends_nothing_before_it_has_read_the_roster(autojump_clock, monkeypatch):
+    async def lose():
+        raise trmq.ConnectionLost("no answer", definite=True)
+
+    async with two_groups() as (lab, _, at_a):
+        lab.crash("b")
+        await trio.sleep(5)
+        async with lab.connect("later") as mq, mq.producer() as producer:
+            with monkeypatch.context() as patch:
+                before_the_roster(patch, lose)
+                assert await homes(producer) == {}
+            assert await homes(producer) == at_a
+
+
+@pytest.mark.parametrize("is_new", [False, True], ids=["homes known", "homes found meanwhile"])
+async def test_enqueued_messages_do_not_wait_behind_a_group_that_is_down(autojump_clock, is_new):
+    async with two_groups() as (lab, old, at_a), lab.connect("later") as mq, mq.producer() as new:
+        producer = new if is_new else old
+        lab.crash("b")
+        await trio.sleep(5)
+        await mq.admin._instance.route("T")
+        stuck = [await producer.enqueue("T", "m", lite_topic=min(set(NAMES) - set(at_a))) for _ in range(5)]
+        healthy = [await producer.enqueue("T", "m", lite_topic=min(at_a)) for _ in range(5)]
+        offsets = [(await pending.result()).offset for pending in healthy]
+        assert offsets == sorted(offsets)
+        assert not stuck[1].done
+        for pending in stuck:
+            with pytest.raises(trmq.SendFailed):
+                await pending.result()
+
+
+async def test_a_send_with_an_unchanged_route_does_not_wait_for_the_roster(autojump_clock, monkeypatch):
+    async with two_groups() as (lab, producer, at_a):
+        lab.crash("b")
+        await trio.sleep(5)
+        await homes(producer)
+        before_the_roster(monkeypatch, trio.sleep_forever)
+        await trio.sleep(15)
+        with trio.fail_after(1):
+            await producer.send("T", "m", lite_topic=min(at_a))
+
+
+async def test_the_lookup_outlasts_a_cancelled_send(autojump_clock, monkeypatch):
+    async with two_groups() as (lab, _, at_a), lab.connect("later") as mq, mq.producer() as producer:
+        before_the_roster(monkeypatch, lambda: trio.sleep(1.5))
+        with trio.move_on_after(1):
+            await producer.send("T", "m", lite_topic=min(at_a))
+        with trio.fail_after(1):
+            await producer.send("T", "m", lite_topic=min(at_a))
+
+
+async def test_a_send_finds_a_master_that_returned_during_the_lookup(autojump_clock, monkeypatch):
+    async with two_groups() as (lab, _, at_a), lab.connect("later") as mq, mq.producer() as producer:
+        lab.crash("a")
+        await trio.sleep(5)
+
+        async def restart():
+            monkeypatch.undo()
+            await lab.start_broker("a")
+            await mq.admin._instance.refresh("T")
+
+        before_the_roster(monkeypatch, restart)
+        sent = await producer.send("T", "m", lite_topic=min(at_a), timeout=10)
+        assert sent.queue.broker_name == "a"
+
+
+async def test_an_old_and_a_new_client_name_the_same_referee(autojump_clock):
+    async with two_groups() as (lab, _, _), lab.connect("old") as old, lab.connect("new") as new:
+        await old.admin._instance.route("T")
+        lab.crash("b")
+        await trio.sleep(5)
+        for mq in (old, new):
+            await mq.admin._instance.refresh("T")
+            assert {referee(mq.admin._instance, "T", name) for name in NAMES} == {"a"}
