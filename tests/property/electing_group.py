@@ -59,6 +59,7 @@ class ElectingGroup(SimulatedMachine):
         assert self.run(self.servers.whole, HEALS_S), "the group elects no first master"
         self.run(self.clients.create_topic)
         self.sole_faults = 0
+        self.last_body = None
         self.in_background = self.servers.nursery.start_soon
         for node in self.servers.brokers:
             self.in_background(self.clients.keep_reading, node)
@@ -70,7 +71,8 @@ class ElectingGroup(SimulatedMachine):
     @precondition(lambda self: self.servers.serving)
     @rule(node=among(lambda self: self.servers.masters() or self.servers.serving), size=st.sampled_from([0, 1500]))
     def send(self, node, size):
-        self.in_background(self.clients.send, node, self.clients.new_body(size))
+        self.last_body = self.clients.new_body(size)
+        self.in_background(self.clients.send, node, self.last_body)
         self.run(trio.sleep, 0.02)
 
     @precondition(lambda self: self.servers.masters())
@@ -147,6 +149,9 @@ class ElectingGroup(SimulatedMachine):
         self.in_background(self.faults.transfer, node)
 
     async def recover(self):
+        if self.servers.plan.window and self.last_body:  # few examples draw both `lose_an_ack` and `send_again`
+            for master in self.servers.masters()[:1]:
+                await self.clients.send(master, self.last_body)
         await play.finish(self.group)
 
     # --- helpers
