@@ -11,7 +11,7 @@ import pytest
 from support import tiers, workers
 from support.source_tree import ROOT
 
-SOME = ("tests/simulated/client/send/test_sending.py", "tests/simulated/client/consume/test_consumer_runs.py", "tests/tree/test_static.py")
+SOME = ("tests/simulated/client/test_simulated.py", "tests/simulated/client/consume/test_consumer_runs.py", "tests/tree/test_static.py")
 """They have quick, slow and long tests, repeats through the faces, and a part of `FIRST`."""
 
 
