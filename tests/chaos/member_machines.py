@@ -213,7 +213,9 @@ class MembersOfAPair(Members):
         self.lasting.mend(fault)
 
     def node(self, role):
-        return self.cluster.masters["a"] if role == "master" else self.cluster.slaves_of("a")[0]
+        master = self.cluster.masters["a"]
+        (slave,) = {"a0", "a1"} - {master}
+        return master if role == "master" else slave
 
     def linger(self, seconds, meanwhile):
         self.let_time_pass(seconds)
