@@ -18,13 +18,12 @@ import math
 from collections.abc import Iterator
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
-from trmq_specs.history import History
+from trmq_specs.history import History, MasterBegan, NodeRestarted
 from trmq_specs.history.event import FeatureEvent, event
 from trmq_specs.history.faults import Faults
 
 SOURCE = "ref:client#4"
 SLACK, BURST_S = 0.1, 2.0
-"""A broker that starts has a full bucket. These cover some starts."""
 LATE_S = 45.0
 """For so long after a fault, clients may still see what a broker has allowed earlier."""
 
@@ -83,11 +82,15 @@ class Budgets:
         self.limits = {each.name: each for each in history.events if isinstance(each, RateSet)}
         self.used = dict.fromkeys(self.limits, 0.0)
         self.faults = Faults.of(history)
+        self.starts = [each.at for each in history.events if isinstance(each, NodeRestarted | MasterBegan)]
+        self.used_at = {name: limit.at for name, limit in self.limits.items()}
 
     def take(self, name: str, at: float, count: int = 1) -> bool:
         """Whether something was left. A batch may take more than that."""
         limit, before = self.limits[name], self.used[name]
         earned = limit.rate * (1 + SLACK) * (at - limit.at)
+        before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in self.starts)  # the bucket is full again
+        self.used_at[name] = at
         if not any(span.began <= at <= span.ended + LATE_S for span in self.faults.spans):
             before = max(before, earned)  # unused credit expires
         self.used[name] = before + count
@@ -101,7 +104,8 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
-    "A burst may take 2 s more. Unused credit counts only during a fault, and for 45 s after it.",
+    "A burst may take 2 s more, and each restart or new master allows one more. Unused credit counts only during a fault, and for 45 s "
+    "after it.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no limits",

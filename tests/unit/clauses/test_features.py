@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trmq_specs.features import access, moving, pop, rates, special_topics, timer, transactions
 from trmq_specs.features import topic_retention as keep
+from trmq_specs.history import NodeRestarted, NodeStopped
 from unit.clauses.edges import Edge, cluster, delayed, delivered, each, fault, final_read, joined, pause, restart, timeline
 
 
@@ -72,6 +73,11 @@ def no_pop_at_the_slave(away_s):
 
 def burst(count):
     return [rates.RateSet(0, "x", 10), *[rates.LimitedReceived(0, "x"), rates.LimitedSent(0, "x", 1)] * count]
+
+
+def second_burst(count):
+    used = [rates.LimitedReceived(1, "x"), rates.LimitedSent(1, "x", 1)] * count
+    return [*burst(20), NodeStopped("a0", "kill", 0.5), NodeRestarted("a0", 0.6), *used]
 
 
 def late_burst(healed_at):
@@ -155,6 +161,8 @@ EDGES = [
     Edge("P-POP-6", "a short absence", no_pop_at_the_slave(away_s=9), no_pop_at_the_slave(away_s=11)),
     Edge("P-RATE-1", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a burst", burst(20), burst(21)),
+    Edge("P-RATE-1", "a restart", second_burst(31), second_burst(32)),
+    Edge("P-RATE-3", "a restart", second_burst(31), second_burst(32)),
     Edge("P-RATE-1", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
     Edge("P-RATE-3", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
     Edge("P-RATE-2", "between two pauses", paused_twice(received_at=3), paused_twice(received_at=5)),
