@@ -292,6 +292,8 @@ class Session:
             await self._withdraw_producer()
         self._is_asked = bool(producers)
         self.links.send_heartbeat(encode_body(HeartbeatData(self.client_id, producers, consumers)), self.language, is_probe=is_probe)
+        async for name in paced(list(self.transactional) if is_probe and producers else []):
+            run(ignoring_errors(self.shared.topics.keep_fresh(name)))
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:

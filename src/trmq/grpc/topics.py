@@ -33,7 +33,7 @@ from .flow import Flow, Tasks
 from .schema import Code, MessageType
 from .status import Refused, code_of
 
-FRESH_S = 1.0
+FRESH_S, STALE_S = 1.0, 40.0
 QUEUES_MAX = 1 << 16
 """Of one broker group. Any peer of a name server can write a number into the roster."""
 ANY_TYPE = tuple(kind for kind in MessageType if kind is not MessageType.LITE)
@@ -96,9 +96,11 @@ class Topics:
     def __init__(self, instance: Instance, tasks: Tasks, *, create: bool) -> None:
         self.known: dict[str, Topic] = {}
         self._instance, self._tasks, self._create = instance, tasks, create
+        self._roster: Roster | None = None
+        self._roster_fetched = 0.0
 
     def get(self, name: str, *, fresh: bool = False) -> Flow[Topic]:
-        """Clients ask for a `fresh` route every 30 s, so nothing else keeps a topic up to date."""
+        """Clients ask for a `fresh` route every 30 s, which keeps a topic up to date."""
         topic = self.known.get(name)
         if topic is not None and not (fresh and trio.current_time() > topic.fetched + FRESH_S):
             return topic
@@ -106,11 +108,16 @@ class Topics:
             raise Refused(Code.ILLEGAL_TOPIC, complaint or f"{name} is a system topic: choose another name")
         return (yield from self._tasks.wait(partial(self._fetch, name), ("topic", name)))
 
+    def keep_fresh(self, name: str) -> Flow[Topic]:
+        """For a client that only waits for transaction checks here: a balancer may give its questions for the route to other endpoints."""
+        is_stale = name in self.known and trio.current_time() > self.known[name].fetched + STALE_S
+        return self.get(name, fresh=is_stale)
+
     async def _fetch(self, name: str) -> Topic:
         instance, topic = self._instance, self.known.get(name) or Topic(name)
         try:
             with trio.move_on_after(2 * SOON if topic.brokers else float("inf")):
-                route = await instance.table.fetch(name, create=self._create and name[0] != "%")
+                route = await self._route(name)
                 if route.leaders:
                     raise Refused(Code.ILLEGAL_TOPIC, f"{name} is a static topic, which gRPC cannot use: use a remoting client")
                 roster = await instance.name_servers.roster() if topic.needs_roster(route) else None
@@ -127,6 +134,22 @@ class Topics:
                 raise
         topic.fetched, self.known[name] = trio.current_time(), topic
         return topic
+
+    async def _route(self, name: str) -> TopicRoute:
+        """A topic whose brokers are all down has no route either. Clients must not take that for their own mistake, and give up."""
+        try:
+            return await self._instance.table.fetch(name, create=self._create and name[0] != "%")
+        except RouteNotFound:
+            # The roster is large, and a client may ask for a missing topic in a loop.
+            if self._roster is None or trio.current_time() > self._roster_fetched + FRESH_S:
+                self._roster_fetched = trio.current_time()
+                self._roster = await self._instance.name_servers.roster()
+            if not (homes := self._roster.homes(name)):
+                raise
+        if down := sorted(homes.intersection(self._roster.masterless())):
+            problem = f"{without_master(down)}, and no other has topic {name}"
+            raise Refused(Code.INTERNAL_SERVER_ERROR, f"{problem}: start it{retire_hint(down)}")
+        return await self._instance.table.refresh(name)  # its master may have registered between the two questions
 
     async def _fetch_types(self, topic: Topic, route: TopicRoute) -> None:
         """Only the brokers know that a topic was deleted: a name server also lacks it while they restart."""

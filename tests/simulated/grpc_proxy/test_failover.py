@@ -6,12 +6,13 @@ import pytest
 import trio
 
 import trmq
-from simulated.grpc_proxy.rig import bodies, running
+from simulated.grpc_proxy.rig import bodies, consumer_settings, producer_settings, refused, running
 from trmq import kernel
 from trmq.client.core.roster import Listing, Roster
 from trmq.client.core.routes import TopicRoute
 from trmq.errors import TrmqError
 from trmq.grpc import leases
+from trmq.grpc import schema as pb
 from trmq.grpc.handlers.fast_paths import Acks
 from trmq.grpc.links import Links
 from trmq.grpc.topics import Topic, Topics
@@ -64,6 +65,45 @@ async def test_while_a_group_is_down_only_messages_without_a_message_group_move(
                 await client.send("T", key, message_group=key)
                 taken.append(key)
         assert taken == at_b
+
+
+async def client_of_an_endpoint_that_starts_in_an_outage(rig):
+    await trio.sleep(5)  # the roster learns the topic
+    await rig.cluster.kill("a-0")
+    await rig.add_proxy("second")
+    return rig.client("two", at="second")
+
+
+async def test_a_topic_whose_brokers_are_all_down_is_not_called_missing(autojump_clock, seed):
+    async with running(seed) as rig:
+        client = await client_of_an_endpoint_that_starts_in_an_outage(rig)
+        with refused("INTERNAL_SERVER_ERROR"):
+            await client.send("T", b"x")
+        with refused("TOPIC_NOT_FOUND"):
+            await client.send("Other", b"x")
+
+
+async def test_a_consumer_that_connects_in_an_outage_learns_that_its_group_is_orderly(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_group("g", consumeMessageOrderly=True)
+        client = await client_of_an_endpoint_that_starts_in_an_outage(rig)
+        stream = await client.telemetry(consumer_settings("g"))
+        await trio.sleep(2)
+        await rig.cluster.restart("a-0")
+        assert (await stream.read(pb.TelemetryCommand)).settings.subscription.fifo
+
+
+async def test_a_producer_that_connects_in_an_outage_gets_the_checks_without_a_further_call(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.client().send("T", b"open", message_type=pb.MessageType.TRANSACTION)
+        client = await client_of_an_endpoint_that_starts_in_an_outage(rig)
+        stream = await client.telemetry(producer_settings())
+        await stream.read(pb.TelemetryCommand)
+        await trio.sleep(2)
+        await rig.cluster.restart("a-0")
+        with trio.fail_after(200):
+            command = await stream.read(pb.TelemetryCommand)
+        assert command.recover_orphaned_transaction_command.message.body == b"open"
 
 
 async def test_a_message_group_is_refused_while_the_queues_of_a_lost_group_are_unknown(autojump_clock, seed, monkeypatch):

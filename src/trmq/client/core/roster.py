@@ -33,7 +33,6 @@ class Roster:
 
     def unrouted(self, route: TopicRoute) -> list[str]:
         """The groups that have the route's topic, or may have it, and whose master the routes lack."""
-        routed = {name for name, group in self._listings[0].groups.items() if MASTER in group.broker_addrs}
         homes = self.homes(route.topic)
         clusters = {self.groups[name].cluster for name in (*route.brokers, *homes) if name in self.groups}
 
@@ -41,7 +40,12 @@ class Roster:
             """A group with unknown topics counts only in the clusters that have the topic."""
             return not self._topic_tables(name) and (not clusters or self.groups[name].cluster in clusters)
 
-        return [name for name in sorted(self.groups.keys() - routed) if name in homes or may_have(name)]
+        return [name for name in self.masterless() if name in homes or may_have(name)]
+
+    def masterless(self) -> list[str]:
+        """The groups whose master the routes lack."""
+        routed = {name for name, group in self._listings[0].groups.items() if MASTER in group.broker_addrs}
+        return sorted(self.groups.keys() - routed)
 
     def homes(self, topic: str) -> set[str]:
         """The groups whose entries name the topic."""

@@ -60,10 +60,19 @@ def _publish(session: Session, call: Call, user: User, name: str) -> Flow[None]:
     """Register a producer for the transaction checks of this topic, if the topic takes transactions."""
     try:
         session.shared.access.require(call, user, on_topic(("Pub",), name))
-        if MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types:
+        if (yield from _may_take_transactions(session, call, name)):
             session.answers_checks(name)
     except TrmqError as error:  # each send will tell the application, but a producer that only answers checks never learns it
         session.shared.meter.log_error("Telemetry", error, call)
+
+
+def _may_take_transactions(session: Session, call: Call, name: str) -> Flow[bool]:
+    try:
+        return MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types
+    except TrmqError as error:
+        session.shared.meter.log_error("Telemetry", error, call)
+        # Its brokers or the name servers may be down. The client does not repeat its settings when they return.
+        return code_of(error) is not Code.ILLEGAL_TOPIC
 
 
 def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
