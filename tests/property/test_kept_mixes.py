@@ -35,3 +35,12 @@ def test_a_simple_consumer_gets_its_rate_at_each_broker_group():
     state = MixedCluster()
     state.start(setup=Setup(seed=0, mode="single", groups=2, workloads=("rates",), faults=()))
     state.teardown()
+
+
+def test_a_lite_topic_stays_in_a_group_whose_slave_stands_in_behind_the_proxy():
+    """P-LITE-2: the proxy's route named a master without a queue for sends, which the producer took for an operator's wish."""
+    state = MixedCluster()
+    state.start(setup=Setup(seed=0, mode="async-pair", groups=2, workloads=("lite", "proxy"), faults=("kill",)))
+    for group in (0, 1):
+        state.strike(step=Step(fault="kill", at="master", group=group, seconds=6.0, then_s=8.0))
+    state.teardown()

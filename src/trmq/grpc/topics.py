@@ -54,11 +54,16 @@ class Topic:
     """The groups of which the log has said that they lose the order of this topic."""
     uncounted: tuple[str, ...] = ()
     """The broker groups that are down, and of which nobody knows how many queues of this topic they have."""
+    read_only: set[str] = attrs.Factory(set)
+    """The groups whose master takes no send by the route. It may be a slave that acts for it."""
 
     def needs_roster(self, route: TopicRoute) -> bool:
         """Whether the route may lack queues of this topic."""
         has_new_slave = any(name not in self.brokers for name in route.brokers.keys() - route.masters().keys())
-        return not self.brokers or bool(self.uncounted) or has_new_slave or any(name not in route.brokers for name in self.brokers)
+        has_lost_group = any(name not in route.brokers for name in self.brokers)
+        has_lost_sends = not route.read_only().isdisjoint(queue.broker_name for queue in self.writable)
+        has_new_read_only = not route.read_only() <= self.read_only
+        return not self.brokers or bool(self.uncounted) or has_new_slave or has_lost_group or has_lost_sends or has_new_read_only
 
     def follow(self, route: TopicRoute, masterless: tuple[str, ...], roster: Roster | None) -> None:
         away = {} if roster is None else _queues_beside(route, roster)
@@ -72,6 +77,7 @@ class Topic:
             return tuple(sorted({*listed, *(queue for queue in former if queue.broker_name in kept)}))
 
         self.uncounted = tuple(name for name, count in unseen.items() if count is None and name not in route.brokers)
+        self.read_only = route.read_only()
         self.writable = with_former((*route.publish, *recalled), self.writable)
         self.readable = with_former(route.subscribe, self.readable)
         self.brokers = tuple(sorted({queue.broker_name for queue in (*self.writable, *self.readable)}))
@@ -82,6 +88,7 @@ def _queues_beside(route: TopicRoute, roster: Roster) -> dict[str, int | None]:
     """The topic's broker groups whose master its route lacks, each with its number of writable queues. One may have returned just now."""
     homes = roster.homes(route.topic)
     away = {*route.brokers, *roster.unrouted(route), *homes} - route.masters().keys()
+    away |= route.read_only().intersection(roster.masterless())
     return {name: roster.write_queues(name, route.topic) if name in homes else None for name in sorted(away)}
 
 
@@ -121,6 +128,8 @@ class Topics:
                 if route.leaders:
                     raise Refused(Code.ILLEGAL_TOPIC, f"{name} is a static topic, which gRPC cannot use: use a remoting client")
                 roster = await instance.name_servers.roster() if topic.needs_roster(route) else None
+                if roster and route.read_only():  # its master may have returned before the roster was read
+                    route = await instance.table.refresh(name)
                 homes = [group for group in roster.unrouted(route) if roster.write_queues(group, name)] if roster else []
                 if homes and name in instance.table.borrowed:  # the topic is not new, but all its brokers are down
                     raise _outage(name, homes)
@@ -204,6 +213,6 @@ class Topics:
         for _ in queues:
             topic.turn += 1
             queue = queues[topic.turn % len(queues)]
-            if len(topic.brokers) == 1 or self.is_up(topic.name, queue.broker_name):
+            if len(topic.brokers) == 1 or (queue.broker_name not in topic.read_only and self.is_up(topic.name, queue.broker_name)):
                 break
         return queue

@@ -38,7 +38,11 @@ def cluster_for_client(cluster: ClusterInfo, served: Mapping[str, Served]) -> Cl
 
 
 def members_for_client(name: str, members: Mapping[int, str], served: Mapping[str, Served]) -> dict[int, str]:
-    return {id: address for id, address in served[name].addresses.items() if id in members} if name in served else {}
+    """A master appears only when the routes have its queues too. Else its group would seem to be read-only on purpose."""
+    if name not in served:
+        return {}
+    addresses, takes_sends = served[name]
+    return {id: address for id, address in addresses.items() if id in members and (takes_sends or id != MASTER_ID)}
 
 
 def any_master(served: Mapping[str, Served]) -> str | None:

@@ -128,6 +128,17 @@ def test_a_new_endpoint_that_sees_only_a_slave_takes_the_writable_queues_of_its_
     assert topic.uncounted == ()
 
 
+@pytest.mark.parametrize(("real_id", "kept"), [(1, 4), (0, 0)], ids=["acting master", "closed on purpose"])
+def test_a_read_only_group_keeps_its_queues_only_if_its_master_is_down(real_id, kept):
+    queues, brokers = tuple(trmq.MessageQueue("T", "a", id) for id in range(4)), {"a": {0: "10.0.0.2:10911"}}
+    topic = Topic("T")
+    topic.follow(TopicRoute("T", queues, queues, brokers), (), None)
+    read_only = TopicRoute("T", (), queues, brokers)
+    assert topic.needs_roster(read_only)
+    topic.follow(read_only, (), Roster([Listing(("10.0.0.1", 9876), {"a": BrokerData("a", {real_id: "10.0.0.2:10911"}, "C")}, {})]))
+    assert topic.writable == queues[:kept]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("sent_after", [None, 3.5])
 async def test_a_simple_consumer_gets_the_message_of_a_group_that_it_did_not_name(autojump_clock, seed, sent_after):

@@ -65,6 +65,11 @@ class TopicRoute:
         """Broker group -> the address of its master, for the groups that have one."""
         return {name: members[MASTER] for name, members in self.brokers.items() if MASTER in members}
 
+    def read_only(self) -> set[str]:
+        """The groups with a master and without a queue for sends. The proxy and Apache's acting master also show a group so whose master
+        is down: only the roster tells the two apart."""
+        return set() if self.leaders else self.masters().keys() - {queue.broker_name for queue in self.publish}
+
     def addresses(self) -> set[str]:
         """The addresses of all masters and slaves."""
         return {address for members in self.brokers.values() for address in members.values()}

@@ -72,6 +72,8 @@ class _Parent:
         """Broker group -> the last known number of its writable queues."""
         self._listed: set[str] = set()
         """The groups that have the topic, or may have it, by the last roster."""
+        self._closed: set[str] = set()
+        """The route's read-only groups that really have a master."""
         self._uncounted: list[str] = []
         self._ever_answered = False
         self._route_is_new = True
@@ -115,20 +117,24 @@ class _Parent:
 
     def _route_changed(self) -> None:
         self.route = self._instance.known_route(self.route.topic) or self.route
+        self._closed &= self.route.read_only()
         self._route_is_new = True
         self._place()
         self._wanted.set()
+
+    def _with_master(self) -> set[str]:
+        return self.route.masters().keys() - (self.route.read_only() - self._closed)
 
     def _away(self) -> list[str]:
         """A group that no roster lists counts as long as the route table waits for its master."""
         if self.route.leaders:  # a static topic's route always has all queues
             return []
-        return sorted(self._listed.union(self._instance.table.masterless(self.route.topic)) - self.route.masters().keys())
+        return sorted(self._listed.union(self.route.read_only(), self._instance.table.masterless(self.route.topic)) - self._with_master())
 
     def _place(self) -> None:
         route, away = self.route, self._away()
         routed = Counter(queue.broker_name for queue in route.publish)
-        self._counts |= {name: routed[name] for name in (*routed, *route.masters())}
+        self._counts |= {name: routed[name] for name in (*routed, *self._with_master())}
         self._uncounted = [name for name in away if name not in self._counts]
         if not self._is_known:
             self.queues = ()
@@ -146,15 +152,19 @@ class _Parent:
         except NO_ANSWER:
             return False
         except TrmqError as error:
-            return not (isinstance(error, RemoteRefused) and error.code == ResponseCode.SYSTEM_BUSY)
+            if isinstance(error, RemoteRefused) and error.code == ResponseCode.SYSTEM_BUSY:
+                return False
+            self._closed = self.route.read_only()
         return True
 
     async def _read_roster(self) -> None:
         name_servers, topic = self._instance.name_servers, self.route.topic
+        in_doubt = self.route.read_only() - self._closed
         roster = await name_servers.roster()
-        beside = {name: roster.write_queues(name, topic) for name in roster.groups.keys() - self.route.masters().keys()}
-        if None in beside.values():  # only a route that is newer than the roster tells whether a running group has the topic
+        beside = {name: roster.write_queues(name, topic) for name in roster.groups.keys() - self._with_master()}
+        if in_doubt or None in beside.values():  # only a route that is newer than the roster tells what a running group has
             await self._instance.table.refresh(topic)
+        self._closed |= (in_doubt & self.route.read_only()).difference(roster.masterless())
         self._listed = roster.homes(topic).union(roster.unrouted(self.route))
         away = self._away()
         self._counts |= {name: count or 0 for name, count in beside.items() if count is not None or name not in away}
