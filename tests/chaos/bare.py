@@ -36,7 +36,7 @@ class BareSlave:
             self.disk.open(f"commitlog/{base:020d}", SEGMENT).write_at(self.end - base, piece)
             self.end += len(piece)
 
-    async def _register(self) -> trio.abc.Stream:
+    async def register(self) -> trio.abc.Stream:
         fields = {"brokerName": "a", "brokerAddr": "10.0.1.9:10911", "clusterName": "C", "haServerAddr": "10.0.1.9:10912", "brokerId": "9"}
         topics = {name: TopicConfig(name) for name in ("a", "C")}
         body = encode_body(RegisterBrokerBody(topic_config_serialize_wrapper=TopicConfigSerializeWrapper(topic_config_table=topics)))
@@ -46,7 +46,7 @@ class BareSlave:
         return stream
 
     async def run(self) -> None:
-        names = await self._register()  # the registration ends with this connection
+        names = await self.register()  # the registration ends with this connection
         async with names:
             await self._follow()
 

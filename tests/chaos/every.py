@@ -13,6 +13,7 @@ from chaos.stories import (
     rogue_peer_scenarios,
     route_scenarios,
     table_scenarios,
+    transfer_scenarios,
 )
 from support.seeded import load_bugs
 
@@ -24,6 +25,7 @@ MODULES = (
     rogue_peer_scenarios,
     failover_scenarios,
     table_scenarios,
+    transfer_scenarios,
     arrival_scenarios,
     once_scenarios,
 )

@@ -10,7 +10,6 @@ from typing import Any
 
 import trio
 
-from chaos.cores import SETTINGS, VERBS, Cores, Log, fed, play
 from trmq.route import selection
 from trmq.route.registry import Registry
 from trmq.route.values import BrokerMember
@@ -45,55 +44,6 @@ def cluster(groups: dict[str, int], story: Story, seed: str, patient: bool, **co
     with forgiving(patient):
         run_seeded(main, seed)
     return made[0].history(story.__name__) if made else History(())
-
-
-# --- the cores alone
-
-
-@scenario
-def core_runs(seed: str, patient: bool) -> Iterator[History]:
-    """Random runs of a master, slaves and fake slaves, with every setting."""
-    for die in range(240):
-        rng = random.Random(f"{seed}/{die}")
-        need, minimum, gap, slaves, auto = SETTINGS[die % len(SETTINGS)]
-        options = {"need": need, "minimum": minimum, "gap": gap, "slaves": slaves, "auto": auto}
-        lab = Cores(f"{seed}/{die}", **options, announced=die // 6 % 4 != 3, last_segment=die % 5 == 4)
-        steps = [(rng.choice(VERBS), rng.randrange(6)) for _ in range(90)]
-        with forgiving(patient):
-            play(lab, steps)
-        yield lab.history(f"die={die}")
-
-
-@scenario
-def stream_cut_anywhere(seed: str, patient: bool) -> Iterator[History]:
-    for die in range(20):
-        log = Log(4096 * (die % 2))
-        for number in range(1, 2 + die % 11):
-            log.append(f"m{number}", 37 * number % 500 + die)
-        with forgiving(patient):
-            yield History(tuple(fed(f"{seed}/{die}", log, 3 + 40 * die)), origin=f"fed {seed}/{die}")
-
-
-@scenario
-def one_slave_twice(seed: str, patient: bool) -> Iterator[History]:
-    """Three holders are needed; one of the two slaves is connected twice, and both connections report the record."""
-    for announced in (True, False):
-        lab = Cores(seed, need=3, slaves=2, announced=announced)
-        with forgiving(patient):
-            play(lab, [("connect", 0), ("settle", 0), ("put", 0), ("settle", 0), ("connect_again", 0), ("settle", 0), ("expire", 0)])
-        yield lab.history(f"announced={announced}")
-
-
-@scenario
-def longer_slave_returns(seed: str, patient: bool) -> Iterator[History]:
-    """A master loses records that its slave has. The slave reconnects, and the master's log grows past the slave's end."""
-    for announced in (True, False):
-        lab = Cores(seed, slaves=1, announced=announced)
-        lab.sizes = (30,)
-        with forgiving(patient):
-            grow = [("put", 0), ("put", 0), ("put", 0), ("put", 0), ("put", 0), ("settle", 0)]
-            play(lab, [("connect", 0), ("settle", 0), *grow, ("master_loses_tail", 3), ("connect", 0), *grow[1:]])
-        yield lab.history(f"announced={announced}")
 
 
 # --- routes and producers

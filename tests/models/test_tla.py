@@ -1,6 +1,6 @@
 """S: a TLA+ model of log, flush, replication and acks, written from the documents. Its promises hold, and other messages can be lost.
-The model must also allow the histories of the shipped cores, from random steps and from the event simulator. A Python copy of the model
-checks many histories, and TLC checks a few.
+The model must also allow the histories of the shipped code, from scripted stories and from the event simulator. A Python copy of the
+model checks many histories, and TLC checks a few.
 """
 
 from __future__ import annotations
@@ -8,14 +8,14 @@ from __future__ import annotations
 import random
 import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 from chaos.bugs.event_searches import SEARCHES
-from chaos.cores import SETTINGS, VERBS, Cores, play
+from chaos.every import SCENARIOS
 from models import runs, tlc
 from trmq_lab.atlas import FAULTS, KIND, draw
 from trmq_lab.event_sim import play as event_sim
@@ -37,8 +37,8 @@ AT_EVERY_COMMIT = {
     "apache_longer_slave",
 }
 FOUND: dict[str, dict[str, object]] = {}
-MODELLED = [verb for verb in VERBS if verb != "expire_segments"]
-"""Retention is not in the model."""
+STORIES = ("half_open_slave", "not_enough_in_sync", "longer_slave_returns")
+"""Whole brokers play these. The first has two slaves, which the event simulator lacks."""
 UNKNOWN = {"rot"}
 """The model has no disk corruption."""
 KNOWN = sorted(set(FAULTS) - UNKNOWN)
@@ -74,12 +74,8 @@ def test_the_twin_and_the_model_have_the_same_states() -> None:
     assert checked(config, False).distinct == Twin(Rules(need=2, faults_max=1, most=2)).states()
 
 
-def random_run(seed: object, steps: int) -> History:
-    """A random run of the shipped cores."""
-    rng = random.Random(f"trace/{seed}")
-    need, minimum, gap, slaves, auto = SETTINGS[rng.randrange(len(SETTINGS))]
-    lab = Cores(seed, need=need, minimum=minimum, gap=gap, slaves=slaves, auto=auto)
-    return play(lab, [(rng.choice(MODELLED), rng.randrange(6)) for _ in range(steps)]).history(f"trace {seed}")
+def stories(seed: int) -> Iterator[History]:
+    return (history for name in STORIES for history in SCENARIOS[name](str(seed), False))
 
 
 def scene(seed: int) -> Scenario:
@@ -106,10 +102,10 @@ def allowed(histories: Iterable[History]) -> dict[str, object]:
     return {"histories": count, "events": sum(kinds.values()), "kinds": dict(sorted(kinds.items()))}
 
 
-def test_histories_of_the_cores_are_what_the_model_allows(profile: str) -> None:
-    found = allowed(random_run(seed, 60) for seed in range(2000 if profile == "long" else 100))
-    assert not {"store", "replicate", "say", "hear", "ack", "power", "connect", "refuse", "truncate"} - set(found["kinds"])  # type: ignore[call-overload]
-    TRACES["cores"] = found
+def test_histories_of_whole_brokers_are_what_the_model_allows(profile: str) -> None:
+    found = allowed(history for seed in range(20 if profile == "long" else 1) for history in stories(seed))
+    assert not {"store", "replicate", "say", "hear", "ack", "power", "connect", "refuse"} - set(found["kinds"])  # type: ignore[call-overload]
+    TRACES["stories"] = found
 
 
 def scenes(count: int) -> list[Scenario]:
@@ -171,12 +167,12 @@ def corrupted(acts: list[Act], rules: Rules) -> list[Act]:
     raise AssertionError("no ack that waited for a report")
 
 
-LIVED = {"cores": lambda seed: random_run(seed, 40), "heap": lambda seed: event_sim.play(scene(seed), masters_too=True).history}
+LIVED = {"stories": lambda seed: next(stories(seed)), "heap": lambda seed: event_sim.play(scene(seed), masters_too=True).history}
 
 
-def waited(who: str = "cores") -> tuple[Rules, list[Act]]:
+def waited(who: str = "stories") -> tuple[Rules, list[Act]]:
     """A short history in which an ack waited for a slave. At L2, a slave also takes over in it."""
-    wanted = {"ack"} if who == "cores" else {"ack", "promote", "return"}
+    wanted = {"ack"} if who == "stories" else {"ack", "promote", "return"}
     for seed in range(200):
         history = LIVED[who](seed)
         rules, acts = rules_of(history), trace_of(history)

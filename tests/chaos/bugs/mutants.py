@@ -47,30 +47,30 @@ def two_connections_count_twice(patch: Patch) -> None:
     patch.setattr(quorum, "counted", lambda acks, allowed: acks)
 
 
-@bug("P-ACK-1", "P-ACK-8", "P-LOSS-1", stories=("core_runs", "disk_dies_in_flight"))
+@bug("P-ACK-1", "P-ACK-8", "P-LOSS-1", stories=("disk_dies_in_flight",))
 def ack_before_report(patch: Patch) -> None:
     patch.setattr(Replicas, "held", lambda self, need: quorum.EVERYTHING)
 
 
-@bug("P-ACK-6", stories=("core_runs",))
+@bug("P-ACK-6", stories=("not_enough_in_sync",))
 def lowered_to_one(patch: Patch) -> None:
     """enableAutoInSyncReplicas ignores the minimum and waits for no slave."""
     patch.setattr(quorum, "lowered", lambda need, in_sync, minimum: 1)
 
 
-@bug("P-ACK-7", stories=("core_runs",))
+@bug("P-ACK-7", stories=("not_enough_in_sync",))
 def gap_ignored(patch: Patch) -> None:
     patch.setattr(Replicas, "in_sync", lambda self, max_phy, gap: 1 + self.present)
 
 
-@bug("P-ACK-9", stories=("core_runs",))
+@bug("P-ACK-9", stories=("one_slave_twice",))
 def nobody_is_enough(patch: Patch) -> None:
     """With no slave connected, the master needs no ack."""
     wrap(patch, Replicas, "held", lambda original, self, need: original(self, need) if self.acks() else quorum.EVERYTHING)
     patch.setattr(Replicas, "connected", property(lambda self: 1))
 
 
-@bug("P-ACK-9", stories=("core_runs",))
+@bug("P-ACK-9", stories=("one_slave_twice",))
 def waits_for_nobody(patch: Patch) -> None:
     """With no slave connected, the master waits for the whole timeout."""
     patch.setattr(Replicas, "connected", property(lambda self: 1))
@@ -90,13 +90,13 @@ def believe(patch: Patch, believed: Callable[[MasterEnd, int, int], bool]) -> No
     wrap(patch, MasterEnd, "_report", report)
 
 
-@bug("P-HA-4", "P-ACK-1", "P-ACK-8", stories=("core_runs",))
+@bug("P-HA-4", "P-ACK-1", "P-ACK-8", stories=("false_reports",))
 def believes_any_report(patch: Patch) -> None:
     """A report beyond the log counts (apache/rocketmq #3015, #1155)."""
     believe(patch, lambda end, offset, max_phy: offset > max_phy)
 
 
-@bug("P-HA-4", stories=("core_runs",))
+@bug("P-HA-4", stories=("false_reports",))
 def falling_report_believed(patch: Patch) -> None:
     believe(patch, lambda end, offset, max_phy: 0 <= offset < end.acked)
 
@@ -108,7 +108,7 @@ def longer_slave_accepted(patch: Patch) -> None:
     believe(patch, lambda end, offset, max_phy: offset > max_phy and end.requested is None)
 
 
-@bug("P-HA-2", stories=("core_runs",))
+@bug("P-HA-2", stories=("small_pieces",))
 def slice_from_wrong_place(patch: Patch) -> None:
     def begin(original: Any, self: MasterEnd, *args: Any, **kwargs: Any) -> int:
         self.next_offset = int(original(self, *args, **kwargs)) // 300 * 300
@@ -117,12 +117,12 @@ def slice_from_wrong_place(patch: Patch) -> None:
     wrap(patch, MasterEnd, "begin", begin)
 
 
-@bug("P-HA-2", stories=("core_runs",))
+@bug("P-HA-2", stories=("small_pieces",))
 def piece_crosses_segment(patch: Patch) -> None:
     wrap(patch, MasterEnd, "next_slice", lambda original, self, max_phy, segment: original(self, max_phy, 1 << 40))
 
 
-@bug("P-HA-2", stories=("core_runs",))
+@bug("P-HA-2", stories=("small_pieces",))
 def pieces_too_long(patch: Patch) -> None:
     def next_slice(original: Any, self: MasterEnd, max_phy: int, segment: int) -> Any:
         self.batch_bytes = 1 << 30
@@ -149,7 +149,7 @@ def word_must_arrive_whole(patch: Patch) -> None:
     wrap(patch, MasterEnd, "receive", receive)
 
 
-@bug("P-HA-8", stories=("core_runs",))
+@bug("P-HA-8", stories=("late_slave",))
 def empty_slave_starts_late(patch: Patch) -> None:
     """An empty slave gets the last segment only, whatever is configured (ref:ha#H1)."""
 
