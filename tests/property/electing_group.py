@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
-from trmq_lab.elections import play, search
-from trmq_lab.elections.locks import Members
-from trmq_lab.elections.tables import Operator
+from trmq_lab.elections import story
+from trmq_lab.features.play import Run, started
+from trmq_lab.group_clients.locks import Members
+from trmq_lab.group_clients.tables import Operator
 from trmq_lab.testbed.plan import REBOOT_S, Plan
-from trmq_specs.elections import HEALS_S
 from trmq_specs.history import History
 
 DURATIONS = st.sampled_from([0.3, 2.5, 6.0])
@@ -40,7 +40,7 @@ class ElectingGroup(SimulatedMachine):
         "The group heals without an operator": ("P-EL-10",),
         "Consumers get every message": ("P-EL-11", "P-HEAL-1", "P-HEAL-2"),
     }
-    CLAUSES = search.CLAUSES  # all clauses about elections judge the whole run too
+    CLAUSES = story.CLAUSES  # all clauses about elections judge the whole run too
 
     unanswered = Bundle("unanswered")
 
@@ -54,10 +54,9 @@ class ElectingGroup(SimulatedMachine):
     )
     def start(self, seed, mode, brokers, sync_flush, window, applications):
         plan = Plan(seed, brokers, controllers=int(mode == "controller"), sync_flush=sync_flush, window=window, applications=applications)
-        self.group = self.boot(seed, play.running(plan))
+        stage = self.boot(seed, started({}, plan))
+        self.group = Run(stage, "machine", [], stage.bed.nursery)
         self.servers, self.clients, self.faults = self.group.servers, self.group.clients, self.group.faults
-        assert self.run(self.servers.whole, HEALS_S), "the group elects no first master"
-        self.run(self.clients.create_topic)
         self.sole_faults = 0
         self.last_body = None
         self.in_background = self.servers.nursery.start_soon
@@ -152,7 +151,7 @@ class ElectingGroup(SimulatedMachine):
         if self.servers.plan.window and self.last_body:  # few examples draw both `lose_an_ack` and `send_again`
             for master in self.servers.masters()[:1]:
                 await self.clients.send(master, self.last_body)
-        await play.finish(self.group)
+        await story.finish(self.group)
 
     # --- helpers
 

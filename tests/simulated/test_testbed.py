@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from trmq.sim.determinism import run_seeded
-from trmq_lab.elections.checkup import check_up, logs_agree, takes_a_send
-from trmq_lab.elections.clients import Clients
+from trmq_lab.group_clients.checkup import check_up, logs_agree, takes_a_send
+from trmq_lab.group_clients.clients import Clients
 from trmq_lab.testbed.cluster import running
 from trmq_lab.testbed.faults import Faults
 from trmq_lab.testbed.nodes import until

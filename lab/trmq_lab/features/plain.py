@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import trio
 
-from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.locks import Members
-from trmq_lab.elections.tables import Operator
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.features.stage import STUCK_S
+from trmq_lab.group_clients.clients import Clients
+from trmq_lab.group_clients.locks import Members
+from trmq_lab.group_clients.tables import Operator
 from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.servers import Servers
 from trmq_specs import ELECTIONS

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from types import ModuleType
@@ -20,8 +21,8 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers import Header
 from trmq.wire.headers.admin import CreateTopic
-from trmq_lab.elections.play import END_S, Played
 from trmq_lab.features.stage import Stage
+from trmq_lab.group_clients.official import POLL_S, LoneConsumer, keep_sending
 from trmq_lab.grpc_client import GrpcClient
 from trmq_lab.testbed.cluster import running
 from trmq_lab.testbed.plan import MODES, Plan
@@ -31,6 +32,8 @@ from trmq_specs.clause import Verdict
 from trmq_specs.history import Event, History
 
 T = TypeVar("T")
+Story = Callable[["Run"], Awaitable[None]]
+END_S = 2000.0
 QUIET_PAUSE_S, GRPC_ROUTE_S = 3.0, 30.0
 INSIST_S = 45.0
 """Within this time each broker has registered again, and each client has polled its routes."""
@@ -45,7 +48,7 @@ def queue_number(broker_group: str, queue_id: int) -> int:
 class Feature:
     """The clauses of `page` judge the story. `config` has further keys for the brokers. `without` has kinds of fault to leave out."""
 
-    story: Callable[[Run], Awaitable[None]]
+    story: Story
     page: ModuleType | None
     config: Mapping[str, Any] = attrs.Factory(dict)
     without: tuple[str, ...] = ()
@@ -69,6 +72,8 @@ class Feature:
     """It needs no certain broker group, so any may be drained."""
     keeps_routes: bool = False
     """Its clients keep a route for 30 s, and rely on it."""
+    directs: bool = False
+    """The story calls `Run.faults` itself and heals the cluster, in place of `Run.strike`. So it shares a cluster with no other."""
 
     @property
     def clauses(self) -> tuple[str, ...]:
@@ -89,6 +94,7 @@ class Run:
         self.clients = stage.clients[self.servers.name]
         self.rng = self.bed.world.rng(name)
         self.sometimes = self.bed.sometimes
+        self.consumers: list[LoneConsumer] = []
 
     def note(self, event: Event) -> None:
         self.stage.note(self.name, event)
@@ -151,6 +157,15 @@ class Run:
         """A machine for clients. No fault stops it."""
         return self.bed.world.host(name, f"10.0.6.{len(self.bed.world.hosts) + 1}")
 
+    def start_consumer(self, *, poll_s: float, handle_s: float) -> str:
+        """A consumer like Java's of the topic "T". Returns the name of its host."""
+        self.consumers.append(consumer := LoneConsumer(self.servers, f"push{len(self.consumers)}", poll_s=poll_s, handle_s=handle_s))
+        consumer.start()
+        return consumer.name
+
+    def start_producer(self, *, pause_s: float, poll_s: float = POLL_S) -> None:
+        self.servers.nursery.start_soon(keep_sending, self.servers, self.clients, pause_s, poll_s)
+
     async def connect(self, name: str = "", **options: Any) -> trmq.Client:
         """An application's client on the host `name`, until the story ends."""
         return await self._connect(self.bed.entrance, self.host(name or self.name), options)
@@ -203,13 +218,24 @@ class Run:
 
 
 @asynccontextmanager
-async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
-    """A cluster on which these stories wait for their faults. The caller strikes, and then calls `Stage.end_faults`."""
+async def started(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
+    """A whole cluster with the keys that these stories need, and the topic "T". Its servers crash at the end."""
     config: dict[str, Any] = {}
     for feature in features.values():
         config |= feature.config
         config |= feature.config_alone if len(features) == 1 else {}
     credentials = next((feature.credentials for feature in features.values() if feature.credentials), None)
+    async with running(plan, **config) as bed:
+        assert await bed.whole(plan.patience_s), f"the cluster did not start: {bed.failures[:1]}"
+        stage = Stage(bed, features, credentials)
+        for clients in stage.clients.values():
+            await clients.create_topic()
+        yield stage
+
+
+@asynccontextmanager
+async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
+    """A cluster on which these stories wait for their faults. The caller strikes, and then calls `Stage.end_faults`."""
 
     async def tell(name: str) -> None:
         async with trio.open_nursery() as tasks:
@@ -217,11 +243,7 @@ async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[S
             tasks.cancel_scope.cancel()
         stage.running.remove(name)
 
-    async with running(plan, **config) as bed, trio.open_nursery() as stories:
-        assert await bed.whole(plan.patience_s), f"the cluster did not start: {bed.failures[:1]}"
-        stage = Stage(bed, features, credentials)
-        for clients in stage.clients.values():
-            await clients.create_topic()
+    async with started(features, plan) as stage, trio.open_nursery() as stories:
         for name in features:
             stories.start_soon(tell, name)
         await stage.begin_faults()
@@ -229,13 +251,26 @@ async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[S
         stories.cancel_scope.cancel()
 
 
+@attrs.frozen
+class Played:
+    """`failures`: the errors with which servers ended."""
+
+    history: History
+    failures: list[str]
+    sometimes: Counter[str]
+
+
 def play(feature: Feature, plan: Plan) -> Played:
-    """One story, under the random faults of the plan."""
+    """One story, under the random faults of the plan or under its own."""
 
     async def main() -> Played:
-        async with staged({"story": feature}, plan) as stage:
-            await stage.faults.run()
-            await stage.end_faults()
+        if feature.directs:
+            async with started({"story": feature}, plan) as stage:
+                await feature.story(Run(stage, "story", [], stage.bed.nursery))
+        else:
+            async with staged({"story": feature}, plan) as stage:
+                await stage.faults.run()
+                await stage.end_faults()
         return Played(stage.bed.history(), stage.bed.failures, +stage.bed.sometimes)
 
     return run_seeded(main, plan.seed, END_S)

@@ -22,8 +22,8 @@ from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers import Header
 from trmq.wire.headers.admin import CreateTopic
-from trmq_lab.elections.clients import SEND
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.group_clients.clients import SEND
 from trmq_lab.testbed.servers import GROUP
 from trmq_specs.features import special_topics
 from trmq_specs.features.special_topics import GroupReturned, PlaceRead, PlaceTold

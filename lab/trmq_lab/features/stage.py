@@ -7,7 +7,7 @@ from collections.abc import Collection
 import trio
 
 from trmq.credentials import Credentials
-from trmq_lab.elections.clients import Clients
+from trmq_lab.group_clients.clients import Clients
 from trmq_lab.testbed.cluster import Testbed
 from trmq_lab.testbed.faults import Faults
 from trmq_lab.testbed.nodes import until

@@ -21,8 +21,8 @@ from trmq.message import KEYS, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage, QueryMessage, UpdateConsumerOffset
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
-from trmq_lab.elections.clients import SEND
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.group_clients.clients import SEND
 from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.servers import Servers
 from trmq_specs.elections import HEALS_S

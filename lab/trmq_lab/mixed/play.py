@@ -11,10 +11,10 @@ import trio
 
 from trmq.sim.determinism import run_seeded
 from trmq_lab.campaign import Campaign, Tally
-from trmq_lab.elections.checkup import check_up
 from trmq_lab.features.play import staged
 from trmq_lab.features.search import features
 from trmq_lab.features.stage import Stage
+from trmq_lab.group_clients.checkup import check_up
 from trmq_lab.mixed.example import Choices, Example, Setup, Step, draw
 from trmq_lab.testbed.stops import AWAY_S
 from trmq_specs.clause import Verdict

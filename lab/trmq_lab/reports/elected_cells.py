@@ -18,9 +18,11 @@ import attrs
 import trio
 
 from trmq_lab.campaign import Tally, command, parser_of
-from trmq_lab.elections.play import Played, Run, play
 from trmq_lab.elections.promises import DEPLOYMENTS, STOPS, WITHOUT_ALL_ACK
-from trmq_lab.elections.search import Elections, judge
+from trmq_lab.elections.search import Elections
+from trmq_lab.elections.story import election
+from trmq_lab.features.play import Played, Run, play
+from trmq_lab.features.search import judge
 from trmq_lab.scenario import FLUSHES
 from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.plan import REBOOT_S, Plan
@@ -70,7 +72,8 @@ class ElectedCells(Elections):
 
     def play(self, plan: Plan) -> Played:
         mode, _, fault = CELLS[plan.seed // SEEDS_A_CELL]
-        return play(plan, partial(one_fault, fault), **({} if DEPLOYMENTS[mode].all_ack else {"all_ack_in_sync_state_set": False}))
+        config = {} if DEPLOYMENTS[mode].all_ack else {"all_ack_in_sync_state_set": False}
+        return play(election(partial(one_fault, fault), **config), plan)
 
     def judge(self, plan: Plan, run: Played) -> Tally:
         """A fault has hit if a send had succeeded before it."""

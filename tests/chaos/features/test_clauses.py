@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 
 from chaos.features.every import BUGS, SCENARIOS
-from trmq_lab.elections.search import judge
 from trmq_lab.features.plan import draw
 from trmq_lab.features.play import Feature, Run, play
-from trmq_lab.features.search import FeatureStory, features
+from trmq_lab.features.search import FeatureStory, features, judge
 from trmq_specs import FEATURE_PAGES, FEATURES, elections
 from trmq_specs.clause import FEATURE_MODES, Verdict, checks
 

@@ -16,7 +16,8 @@ from simulated.failover.steps import SMALL, outlive
 from simulated.failover.stories import new_master, roles
 from trmq.sim.determinism import run_seeded
 from trmq.survey.cluster import survey
-from trmq_lab.elections.play import Run, play
+from trmq_lab.elections.story import election
+from trmq_lab.features.play import Run, play
 from trmq_lab.testbed.plan import NEARLY_FULL, Plan
 from trmq_lab.testbed.servers import log_spans
 from trmq_specs import healing
@@ -32,7 +33,7 @@ Told = Callable[[], Awaitable[list[Event]]]
 def searched(kinds: tuple[str, ...], _seed: str, patient: bool) -> Iterator[History]:
     """The random search, with only some kinds of fault."""
     for seed in range(SEEDS if patient else 2):
-        yield play(Plan(seed, controllers=seed % 2, network_s=0.02, kinds=kinds, faults=8, push_consumers=True)).history
+        yield play(election(), Plan(seed, controllers=seed % 2, network_s=0.02, kinds=kinds, faults=8, push_consumers=True)).history
 
 
 SCENARIOS["random_failovers"] = partial(searched, ("kill", "stop"))
@@ -63,7 +64,8 @@ async def a_consumer_returns_two_masters_after_a_loss(run: Run) -> None:
 
 def after_a_loss(_seed: str, _patient: bool) -> Iterator[History]:
     for controllers in (0, 1):
-        yield play(Plan(0, controllers=controllers), a_consumer_returns_two_masters_after_a_loss, flush_interval_commit_log=600_000).history
+        story = election(a_consumer_returns_two_masters_after_a_loss, flush_interval_commit_log=600_000)
+        yield play(story, Plan(0, controllers=controllers)).history
 
 
 SCENARIOS[a_consumer_returns_two_masters_after_a_loss.__name__] = after_a_loss

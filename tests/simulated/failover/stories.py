@@ -8,9 +8,10 @@ from typing import Any
 import trio
 
 from simulated.failover.group import damaging
-from trmq_lab.elections.locks import Members
-from trmq_lab.elections.play import Run, Story, play
-from trmq_lab.elections.tables import ENTRIES, Operator
+from trmq_lab.elections.story import election
+from trmq_lab.features.play import Run, Story, play
+from trmq_lab.group_clients.locks import Members
+from trmq_lab.group_clients.tables import ENTRIES, Operator
 from trmq_lab.testbed.nodes import Stop, until
 from trmq_lab.testbed.plan import Plan
 from trmq_specs.history import FaultBegan, History
@@ -28,7 +29,7 @@ def story(*modes: str, config: dict[str, Any] | None = None, **plan: Any) -> Cal
             def histories(_seed: str, patient: bool, mode: str = mode) -> Iterator[History]:
                 for seed in range(5 if patient else 1):
                     planned = Plan(seed, controllers=int(mode == "controller"), patience_s=PATIENCE_S, **plan)
-                    played = play(planned, told, **config or {})
+                    played = play(election(told, **config or {}), planned)
                     assert patient or not played.failures, played.failures
                     yield played.history
 

@@ -15,7 +15,7 @@ from trmq.broker.service import Broker
 from trmq.errors import ConfigError
 from trmq.runtime.durable_file import replace_file
 from trmq.sim.world import SimHost
-from trmq_lab.elections.play import Run
+from trmq_lab.features.play import Run
 from trmq_lab.testbed import nodes
 
 HOUR_MS = 3_600_000

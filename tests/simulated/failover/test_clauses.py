@@ -11,7 +11,9 @@ from support.seeded import load_bugs
 from trmq_lab.campaign import NEVER, VIOLATED, Tally, search_all
 from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
-from trmq_lab.elections.play import play
+from trmq_lab.elections.story import CLAUSES, election
+from trmq_lab.features.play import play
+from trmq_lab.features.search import judge
 from trmq_lab.testbed.plan import Plan
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import REGISTRY, Verdict, checks
@@ -68,7 +70,7 @@ def test_a_slave_may_lower_a_refused_commit_to_where_the_logs_may_differ() -> No
 @checks("P-ONCE-1")
 def test_a_new_master_without_the_keys_of_its_log_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken() -> list[str]:
-        return [found["clause"] for found in search.judge(play(Plan(1, window=True), an_answer_is_lost)).violations]
+        return [found["clause"] for found in judge(play(election(an_answer_is_lost), Plan(1, window=True)), CLAUSES).violations]
 
     assert broken() == []
     window_is_not_read_from_the_log(monkeypatch)
@@ -77,7 +79,7 @@ def test_a_new_master_without_the_keys_of_its_log_is_caught(monkeypatch: pytest.
 
 def test_a_seed_is_one_run() -> None:
     plan = Plan(1, brokers=2, controllers=1, kinds=("kill", "isolate"), faults=2)
-    assert play(plan).history == play(plan).history
+    assert play(election(), plan).history == play(election(), plan).history
 
 
 def test_a_search_says_what_broke_and_what_never_came_about(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -14,8 +14,8 @@ from trmq.replica.epoch_transfer import FRAME
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import GetMaxOffset, QueryMessage, SearchOffset
 from trmq_lab.clients import TOPIC
-from trmq_lab.elections.clients import SEND
-from trmq_lab.elections.play import Run
+from trmq_lab.features.play import Run
+from trmq_lab.group_clients.clients import SEND
 from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.settings import SEGMENT
 

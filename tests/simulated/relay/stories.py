@@ -14,7 +14,8 @@ from trmq.broker.operations.hand_over import drain
 from trmq.errors import TrmqError
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk
-from trmq_lab.elections.play import Played, Run, play
+from trmq_lab.elections.story import election
+from trmq_lab.features.play import Played, Run, play
 from trmq_lab.testbed.plan import Plan
 from trmq_specs.history import Event, FaultBegan, History
 from trmq_specs.proxy import MasterListed, PortAnswered, PortNamed, PullEnded
@@ -50,7 +51,7 @@ def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Pla
         FAULTS[fault](run, roles(run)[0])
         await trio.sleep(3)
 
-    return play(Plan(seed, controllers=controllers, proxy=True, window=True, **plan), story)
+    return play(election(story), Plan(seed, controllers=controllers, proxy=True, window=True, **plan))
 
 
 def failovers(fault: str, _seed: str, patient: bool) -> Iterator[History]:

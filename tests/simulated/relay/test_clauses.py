@@ -8,6 +8,8 @@ from simulated.relay.stories import FAULTS, SCENARIOS, failover
 from support.seeded import load_bugs
 from trmq_lab.campaign import search_all
 from trmq_lab.elections import search
+from trmq_lab.elections.story import CLAUSES
+from trmq_lab.features.search import judge
 from trmq_specs import PROXY
 from trmq_specs.clause import Verdict, checks
 from trmq_specs.history import MessageHandled
@@ -39,7 +41,7 @@ def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeyp
 @pytest.mark.parametrize("fault", [pytest.param(name, marks=() if name == "kill" else pytest.mark.long) for name in FAULTS])
 def test_trmqs_consumers_get_every_message_across_a_failover(fault: str) -> None:
     played = failover(fault, 1, applications=True)
-    assert search.judge(played).violations == []
+    assert judge(played, CLAUSES).violations == []
     assert [send for send in played.history.all(SendEnded) if send.error] == []
     handled = list(played.history.all(MessageHandled))
     assert {one.consumer_group for one in handled} == {"g", "orderly", "popping"}

@@ -7,7 +7,7 @@ import trio
 
 from trmq.message import UNIQ_KEY, MessageQueue, StoredMessage
 from trmq_lab.clients import TOPIC
-from trmq_lab.elections.clients import Clients, id_of
+from trmq_lab.group_clients.clients import Clients, id_of
 from trmq_lab.official.consumer import PushConsumer
 from trmq_lab.official.habits import JAVA_5
 from trmq_lab.official.link import Link

@@ -1,58 +1,21 @@
-"""One run: start the group, tell a story, heal all faults, and read everything."""
+"""The story of a group that elects its master: a load, its faults, and an end at which everything is read."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
 from typing import Any
 
-import attrs
 import trio
 
-from trmq.sim.determinism import run_seeded
-from trmq_lab.elections.clients import Clients
-from trmq_lab.elections.locks import Members
-from trmq_lab.elections.official import POLL_S, LoneConsumer, keep_sending
-from trmq_lab.elections.tables import Operator
-from trmq_lab.testbed import cluster
-from trmq_lab.testbed.faults import Faults
-from trmq_lab.testbed.plan import Plan
+from trmq_lab.features.play import Feature, Run, Story
+from trmq_lab.group_clients.locks import Members
+from trmq_lab.group_clients.official import POLL_S
+from trmq_lab.group_clients.tables import Operator
 from trmq_lab.testbed.servers import Servers
-from trmq_specs.history import History
+from trmq_specs import ELECTIONS
 
-END_S = 2000.0
+CLAUSES = (*ELECTIONS, "P-ONCE-1", "P-HEAL-1", "P-HEAL-2", "P-HEAL-4", "P-PXY-1")
 DRAIN_PATIENCE = 4
 """Consumers get this many times the patience of the plan. A client may refresh its routes only every 30 s, and rebalance every 20 s."""
-
-
-@attrs.frozen
-class Run:
-    servers: Servers
-    clients: Clients
-    faults: Faults
-    consumers: list[LoneConsumer] = attrs.Factory(list)
-
-    def start_consumer(self, *, poll_s: float, handle_s: float) -> str:
-        """Returns the name of its host."""
-        self.consumers.append(consumer := LoneConsumer(self.servers, f"push{len(self.consumers)}", poll_s=poll_s, handle_s=handle_s))
-        consumer.start()
-        return consumer.name
-
-    def start_producer(self, *, pause_s: float, poll_s: float = POLL_S) -> None:
-        self.servers.nursery.start_soon(keep_sending, self.servers, self.clients, pause_s, poll_s)
-
-
-@attrs.frozen
-class Played:
-    """`failures`: the errors with which servers ended."""
-
-    history: History
-    failures: list[str]
-    sometimes: Counter[str]
-
-
-Story = Callable[[Run], Awaitable[None]]
 
 
 async def random_faults(run: Run) -> None:
@@ -70,30 +33,16 @@ async def random_faults(run: Run) -> None:
     await run.faults.run()
 
 
-@asynccontextmanager
-async def running(plan: Plan, **config: Any) -> AsyncIterator[Run]:
-    """A group whose servers are starting. They crash at the end. `config` has further keys for the brokers."""
-    async with cluster.running(plan, **config) as bed:
-        clients = Clients(bed.first)
-        yield Run(bed.first, clients, Faults(bed, clients))
+def election(script: Story = random_faults, **config: Any) -> Feature:
+    """`script` has the load and the faults. `config` has further keys for the brokers."""
 
+    async def story(run: Run) -> None:
+        if run.plan.applications:
+            await run.nursery.start(run.clients.run_applications)
+        await script(run)
+        await finish(run)
 
-def play(plan: Plan, story: Story = random_faults, **config: Any) -> Played:
-    """`config` has further keys for the brokers."""
-
-    async def main() -> Played:
-        async with running(plan, **config) as run:
-            servers = run.servers
-            if await servers.whole(plan.patience_s):
-                await run.clients.create_topic()
-                if plan.applications:
-                    await servers.nursery.start(run.clients.run_applications)
-                await story(run)
-                await finish(run)
-            history = servers.history()
-        return Played(history, servers.failures, +servers.sometimes)
-
-    return run_seeded(main, plan.seed, END_S)
+    return Feature(story, page=None, config=config, also=CLAUSES, directs=True)
 
 
 async def finish(run: Run) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq_lab.elections.clients import SEND, Clients
+from trmq_lab.group_clients.clients import SEND, Clients
 from trmq_lab.testbed.servers import Servers
 from trmq_specs.elections import HEALS_S
 

@@ -10,7 +10,7 @@ from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq_lab.clients import TOPIC
-from trmq_lab.elections.clients import Clients
+from trmq_lab.group_clients.clients import Clients
 from trmq_lab.testbed.servers import Servers
 from trmq_specs.history import QueuesLocked, QueuesUnlocked
 

@@ -14,7 +14,7 @@ from trmq.wire.command import Command
 from trmq.wire.headers.admin import CreateTopic, DeleteTopic, GetSubscriptionGroupConfig, GetTopicConfig
 from trmq.wire.headers.pull import QueryConsumerOffset, ResetConsumerClientOffset, UpdateConsumerOffset
 from trmq_lab.clients import TOPIC
-from trmq_lab.elections.clients import Clients
+from trmq_lab.group_clients.clients import Clients
 from trmq_lab.testbed.servers import Servers
 from trmq_specs.history import EntryChanged, EntryRead
 
