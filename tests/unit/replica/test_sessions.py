@@ -14,7 +14,7 @@ from trmq.replica.master_session import SHOW_TOKEN_S, UNIDENTIFIED_MAX, MasterSe
 from trmq.replica.quorum import Replicas
 from trmq.replica.slave_session import Backoff, MasterAddress, SlaveSession
 from trmq.replica.tokens import TOKEN_LIFE_S
-from trmq.replica.transfer import REPORT, PeerRefused, encode_header, encode_report
+from trmq.replica.transfer import REPORT, PeerRefused, SlaveEnd, encode_header, encode_report
 
 PEER = ("10.0.0.2", 4000)
 
@@ -119,3 +119,24 @@ def test_the_pause_doubles_until_an_attempt_makes_progress() -> None:
     backoff = Backoff()
     assert [backoff.pause_s(0, log_grew=False) for _ in range(7)] == [0.05, 0.1, 0.2, 0.4, 0.8, 1, 1]
     assert backoff.pause_s(0, log_grew=True) == backoff.pause_s(2, log_grew=False) == 0.05
+
+
+def test_a_slave_whose_log_ends_before_the_masters_begins_is_refused() -> None:
+    rig = Rig()
+    rig.log.min_phy = 1024
+    with pytest.raises(PeerRefused):
+        rig.connect(encode_report(1000))
+
+
+def test_a_slave_whose_next_segment_has_expired_is_dropped() -> None:
+    rig = Rig()
+    session = rig.connect(encode_report(1000))
+    rig.log.read = lambda at, size: None
+    with pytest.raises(PeerRefused):
+        session.next_frame(0)
+
+
+def test_a_heartbeat_does_not_decide_where_an_empty_slave_begins() -> None:
+    empty = SlaveEnd(None, 1024)
+    empty.feed(encode_header(1024, 0))
+    assert empty.expected is None
