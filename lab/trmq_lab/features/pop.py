@@ -31,7 +31,7 @@ POISON = 11
 class Story:
     def __init__(self, run: Run, mq: trmq.Client) -> None:
         self.run, self.mq, self.calm = run, mq, 1
-        self.acks_last = not (run.plan.manual and "full" in run.plan.kinds)
+        self.broker_group: dict[int, str] = {}
         self.sent: set[int] = set()
         self.done: dict[str, set[int]] = {group: set() for group in (*RETRIES_MAX, LATE)}
 
@@ -62,6 +62,7 @@ class Story:
                     nursery.start_soon(self.work, group, int(message.body), change, partial(consumer.ack, message))
 
     def received(self, group: str, id: int, queue_id: int, times: int, handle: Handle) -> None:
+        self.broker_group[id] = handle.broker_name
         self.run.note(pop.JobReceived(trio.current_time(), group, id, queue_id, times, self.calm, handle.revive_qid >= OF_A_SLAVE))
 
     async def work(self, group: str, id: int, change: Callable[[float], Awaitable[None]], ack: Callable[[], Awaitable[None]]) -> None:
@@ -75,10 +76,19 @@ class Story:
                 await trio.sleep(INVISIBLE_S * 1.2 if dice > 0.95 else dice / 10)
                 run.note(pop.JobDone(trio.current_time(), group, id))
                 self.done[group].add(id)
-                asked, brokers = trio.current_time(), list(run.bed.serving.values())
-                await ack()
-                if self.acks_last and not slave_has_served((*brokers, *run.bed.serving.values()), asked):
-                    run.note(pop.JobAcked(trio.current_time(), group, id))
+                await self.acknowledge(group, id, ack)
+
+    async def acknowledge(self, group: str, id: int, ack: Callable[[], Awaitable[None]]) -> None:
+        bed = self.run.bed
+        servers = (bed.retired | bed.groups)[self.broker_group[id]]
+        asked = trio.current_time()
+        brokers = list(bed.serving.values())
+        first_master = servers.master
+        await ack()
+        if not slave_has_served((*brokers, *bed.serving.values()), asked):
+            now = trio.current_time()
+            masters = sorted({first_master, servers.master}) if bed.plan.manual else []
+            self.run.note(pop.JobAcked(now, group, id, now - asked, tuple(masters)))
 
     async def lose_master(self) -> None:
         run, (master,) = self.run, self.run.servers.masters()

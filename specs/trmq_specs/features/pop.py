@@ -5,12 +5,14 @@ group's last attempt it becomes a dead letter. In an orderly group, a queue give
 
 While a manual group has no master, a slave serves the groups that are not orderly.
 
+A master without elections confirms acks also while its disk is full, so that its consumers go on. It records them when there is room again.
+
 Sources: ref:features#3; `PopMessageProcessor`, `AckMessageProcessor`.
 
 **Not promised**:
 
 - That a message stays invisible, or that its attempts are counted, if the record of its pop is lost with its master.
-- That an ack survives which the broker has not confirmed, or which a master without elections confirmed while its disk was full.
+- That an ack survives which the broker has not confirmed, or which a full disk has kept a master without elections from recording.
 - That an ack is final which a slave has confirmed, or that a slave knows of all acks and attempts.
 - That an ack is final which a simple gRPC consumer of an orderly group sends ahead of that of an earlier message of the queue. As in
   Apache, it counts only together with that one. If the earlier message comes again, so do those behind it.
@@ -24,11 +26,14 @@ from collections.abc import Iterator
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
 from trmq_specs.history import Event, History
 from trmq_specs.history.event import FeatureEvent, event
+from trmq_specs.history.faults import DOWN, Faults
 
 POP = "ref:features#3.2"
 LATE_S = 0.5
 """The time between a pop at the broker and its delivery to the application, while there is no fault."""
 BY_SLAVE_S = 10.0
+RESTATED_S = 30.0
+"""In this time a master notices that its disk has room again, and records all leases and acks anew."""
 
 
 @event
@@ -74,11 +79,13 @@ class JobDone(FeatureEvent):
 
 @event
 class JobAcked(FeatureEvent):
-    """A master has confirmed the ack."""
+    """A master has confirmed the ack, `took_s` after it was sent. `manual_masters` led its broker group meanwhile, unless that elects."""
 
     at: float
     group: str
     id: int
+    took_s: float = 0.0
+    manual_masters: tuple[str, ...] = ()
 
 
 @event
@@ -108,7 +115,7 @@ class Jobs:
     def __init__(self) -> None:
         self.sent: list[JobSent] = []
         self.done: set[tuple[str, int]] = set()
-        self.acked: dict[tuple[str, int], float] = {}
+        self.acked: dict[tuple[str, int], list[JobAcked]] = {}
         self.visible: dict[tuple[str, int], float] = {}
         self.last: dict[tuple[str, int], JobReceived] = {}
 
@@ -124,7 +131,7 @@ class Jobs:
             case JobDone(group=group, id=id):
                 self.done.add((group, id))
             case JobAcked(group=group, id=id):
-                self.acked.setdefault((group, id), event.at)
+                self.acked.setdefault((group, id), []).append(event)
 
 
 def steps(history: History) -> Iterator[tuple[Event, Jobs]]:
@@ -165,10 +172,23 @@ def invisible_for_its_time(history: History) -> Witnesses:
             yield one, one.at >= jobs.visible[key] - LATE_S
 
 
+def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
+    """Whether the ack's master has stopped by now, before it had time to record what its full disk refused."""
+    faults = Faults.of(history)
+    for master in ack.manual_masters:
+        spans = list(faults.during({master}, 0.0, now))
+        filled = [span.began for span in spans if span.why == "disk-full" and span.began <= ack.at]
+        stopped = [span.began for span in spans if span.why in DOWN and span.began >= ack.at - ack.took_s]
+        if filled and stopped and faults.longest_calm_s(faults.group_of(master), filled[-1], stopped[0]) < RESTATED_S:
+            return True
+    return False
+
+
 @clause(
     "P-POP-3",
     "A message whose ack a master has confirmed is not delivered again by a master, also not by a restarted or a new one. A delivery that "
-    "was under way may arrive within half a second.",
+    "was under way may arrive within half a second. Exception: the disk of a master without elections became full before the ack, that "
+    "master stopped after the ack, and its group did not run for 30 s without a fault between the two.",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms the ack of a stale handle, and delivers the message again",
@@ -180,7 +200,7 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
         if isinstance(one, JobAcked):
             yield one, True
         elif isinstance(one, JobReceived) and not one.by_slave and (one.group, one.id) in jobs.acked:
-            yield one, one.at <= jobs.acked[one.group, one.id] + LATE_S
+            yield one, all(one.at <= ack.at + LATE_S or may_be_unrecorded(ack, history, one.at) for ack in jobs.acked[one.group, one.id])
 
 
 @clause(
