@@ -59,29 +59,33 @@ class RogueConnections:
         self.open: dict[int, BadInputReceived] = {}
         self.answers: dict[int, list[ErrorAnswered]] = {}
         self.disturbed: dict[str, float] = {}
-        self.away: set[str] = set()
+        self.changing_role: set[str] = set()
         self.faults = Faults()
 
     def step(self, event: Event) -> None:
         self.faults.step(event)
         match event:
-            case BadInputReceived(node=node) if node not in self.away:
+            case BadInputReceived(node=node) if self.serves(node):
                 self.open[event.visit] = event
             case ErrorAnswered():
                 self.answers.setdefault(event.visit, []).append(event)
             case Disconnected():
                 self.open.pop(event.visit, None)
             case BrokerStarted(node=node) | NodeResumed(node=node) | NameServerStarted(server=node):
-                self.away.discard(node)
+                self.changing_role.discard(node)
                 self.disturbed[node] = event.at
             case NodeStopped(node=node) | NodePaused(node=node) | RoleChangeRequested(node=node):
-                self.away.add(node)
+                if isinstance(event, RoleChangeRequested):
+                    self.changing_role.add(node)
                 self.disturbed[node] = event.at
                 self.open = {visit: one for visit, one in self.open.items() if one.node != node}
 
+    def serves(self, node: str) -> bool:
+        return node not in self.changing_role and not self.faults.is_away(node)
+
     def calm(self, node: str, since: float, until: float) -> bool:
         clogged = self.faults.had(node, {"clog"}, since, until)
-        return node not in self.away and not clogged and self.disturbed.get(node, -1.0) < since
+        return self.serves(node) and not clogged and self.disturbed.get(node, -1.0) < since
 
     def may_exit(self, node: str, at: float) -> bool:
         return self.faults.had(node, DISK, at, at, after_s=EXITS_S)

@@ -200,7 +200,7 @@ class UncleanStops:
             for session, one in self.attached.items()
             if one.master == master and one.at + SETTLED_S <= at <= self.ended.get(session, at) + MOMENT_S
         }
-        return self.faults.group_of(master) <= {master, *told}
+        return self.faults.group_of(master) <= {master, *told, *self.faults.destroyed}
 
 
 def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanStops) -> int:
@@ -214,7 +214,8 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
     "P-DUP-4",
     "A group finds at most one copy of a message per send attempt or send-back. A delayed message or a retry may have one more for each "
     "crash in its broker group, until that group has run for 70 s without a fault since it was due. A clean stop counts as a crash within "
-    "70 s after a fault of the group, and at a master whose slaves have not all been connected for 5 s.",
+    "70 s after a fault of the group, and at a master whose slaves have not all been connected for 5 s. A destroyed machine counts "
+    "until its group has a master, and enough brokers for SEND_OK.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
@@ -247,8 +248,8 @@ def copies_are_counted(history: History) -> Witnesses:
 @clause(
     "P-DUP-5",
     "A member that leaves cleanly commits first, so its finished messages do not come again. This requires that it still held the queue, "
-    "the master was up, and no pause or lasting fault was active. It ends if a broker of that queue stops, or another member leaves "
-    "without such a commit.",
+    "the master was up, and no pause or lasting fault was active; those of other broker groups and of other groups' consumers do not "
+    "count. It ends if a broker of that queue stops, or another member leaves without such a commit.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )
@@ -267,11 +268,12 @@ def nothing_is_left_behind(history: History) -> Witnesses:
                 if masters.get(event.group, event.node) != event.node:  # offsets of the other log mean nothing here
                     taken = {line: who for line, who in taken.items() if line[1] != event.group}
                 masters[event.group] = event.node
-            case ConsumerLeft(how="close", consumer=consumer) if not health.troubled:
-                with_master = health.groups(led=True)
-                owed |= {
-                    line: progress.reached(consumer, line) for line, who in taken.items() if who == consumer and line[1] in with_master
-                }
+            case ConsumerLeft(how="close", consumer=consumer, consumer_group=of):
+                strangers = health.other_consumers(of)
+                troubled = {group for group in masters if health.troubled(strangers | health.faults.other_brokers(group))}
+                in_reach = health.groups(led=True) - troubled
+                owed = {line: offset for line, offset in owed.items() if line[0] != of or line[1] not in troubled}
+                owed |= {line: progress.reached(consumer, line) for line, who in taken.items() if who == consumer and line[1] in in_reach}
             case ConsumerLeft():
                 owed = {line: offset for line, offset in owed.items() if line[0] != event.consumer_group}
             case NodeStopped():

@@ -171,7 +171,8 @@ def handled_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-5",
-    "A send that waits in its group reaches a new master within 100 ms of the master's registration, if no fault is active.",
+    "A send that waits in its group reaches a new master within 100 ms of the master's registration, if no pause or lasting fault is "
+    "active. Those of other broker groups do not count.",
     source=SOURCE,
     kind="eventually",
     mutants=("new_masters_are_not_announced",),
@@ -190,6 +191,8 @@ def finds_the_new_master(history: History) -> Witnesses:
                 waiting.pop(event.id, None)
             case BrokerRegistered(broker_id=0, group=group):
                 is_new, masters[group] = masters.get(group, event.address) != event.address, event.address
-                for id in [id for id, at in waiting.items() if at == group and is_new and not health.troubled]:
+                if not is_new or health.troubled(health.faults.other_brokers(group)):
+                    continue
+                for id in [id for id, at in waiting.items() if at == group]:
                     steps: list[SendReceived | SendFinished] = [*history.all(SendReceived), *history.all(SendFinished)]
                     yield (id, event), any(step.id == id and event.at <= step.at <= event.at + NOTICE_S for step in steps)

@@ -11,6 +11,9 @@ twice) or none (they wait).
 In an orderly group a queue never has two owners. The old owner first finishes its current message, however long that takes, and the new
 owner waits. The locks of a dead member expire after 60 s.
 
+A fault of any broker can unsettle a group: a client counts as a member while any master lists it, and a broker group that leaves a route
+changes all shares. That holds for the queues of the retry topic too.
+
 Other sources: `RebalanceImpl` and `AllocateMessageQueueAveragely` of Apache RocketMQ 5.4.0; ref:client#5.
 
 **Not promised**:
@@ -26,7 +29,7 @@ Other sources: `RebalanceImpl` and `AllocateMessageQueueAveragely` of Apache Roc
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 
 from .clause import Witnesses, clause, reachable
 from .history import (
@@ -65,25 +68,25 @@ class ClusterHealth:
     """Model: the running brokers, the paused nodes, and the nodes with a faulty link or disk."""
 
     def __init__(self) -> None:
-        self.serving: dict[str, BrokerStarted] = {}
         self.faults = Faults()
+        self._joined: dict[str, set[str]] = {}  # consumer → the groups that it has ever joined
 
-    @property
-    def troubled(self) -> bool:
-        """Whether a fault is active, so that requests and notifications may be late."""
-        return self.faults.calm_since == float("inf")
+    def troubled(self, bystanders: Container[str] = ()) -> bool:
+        """Whether a fault is active at another node than these, so that requests and notifications may be late."""
+        return self.faults.calm_since(bystanders) == float("inf")
+
+    def other_consumers(self, of: str) -> set[str]:
+        """The consumers that were never in this group. A former member's commits and locks may still be on their way."""
+        return {consumer for consumer, groups in self._joined.items() if of not in groups}
 
     def groups(self, *, led: bool) -> set[str]:
         """The broker groups with a running member; with `led`, with a running master."""
-        return {one.group for one in self.serving.values() if one.broker_id == 0 or not led}
+        return {one.group for one in self.faults.serving.values() if one.broker_id == 0 or not led}
 
     def step(self, event: Event) -> None:
         self.faults.step(event)
-        match event:
-            case BrokerStarted(node=node):
-                self.serving[node] = event
-            case NodeStopped(node=node):
-                self.serving.pop(node, None)
+        if isinstance(event, ConsumerJoined):
+            self._joined.setdefault(event.consumer, set()).add(event.consumer_group)
 
 
 class MessagesInProgress:
@@ -138,7 +141,9 @@ class Membership:
                 self.disturb(event.at + missed_s(event, of in self.orderly), of)
             case QueuesAssigned(consumer_group=of) if event.consumer in self.members.get(of, ()):
                 self.members[of][event.consumer] = event.queues
-            case TopicCreated() | BrokerStarted() | NodeStopped() | NodeResumed() | FaultEnded() | FaultsHealed():
+            case NodeStopped(node=node) | NodeResumed(node=node) | FaultEnded(node=node):
+                self.disturb(event.at + RETURN_S, *(of for of in self.members if node not in self.health.other_consumers(of)))
+            case TopicCreated() | BrokerStarted() | FaultsHealed():
                 self.queues |= {(event.group, id) for id in range(event.queues)} if isinstance(event, TopicCreated) else set()
                 self.disturb(event.at + RETURN_S, *self.members)
 
@@ -148,7 +153,7 @@ class Membership:
 
     def since(self, of: str) -> float:
         """The time since which the group is stable."""
-        calm = float("inf") if self.health.troubled else self.calm.get(of, 0.0)
+        calm = float("inf") if self.health.troubled(self.health.other_consumers(of)) else self.calm.get(of, 0.0)
         return max(calm, self.hands.kept_until(of, calm)) if of in self.orderly else calm
 
     def disturb(self, at: float, *groups: str) -> None:
@@ -174,7 +179,8 @@ def shares_fit_together(history: History) -> Witnesses:
     "P-REB-2",
     "While its brokers serve it, every queue has exactly one owner 21 s after the group became stable. It is stable from the last join, "
     "leave or crash of a member; 130 s after a member fell silent; and 40 s after a new topic, a node's start or stop, or the end of a "
-    "pause or a lasting fault. An orderly group also waits for its messages in progress, and 60 s for a dead member's locks.",
+    "pause or a lasting fault. Each node counts, in any broker group, except for the consumers of other groups. An orderly group also "
+    "waits for its messages in progress, and 60 s for a dead member's locks.",
     source=REBALANCE,
     kind="eventually",
     mutants=("nobody_looks_again", "the_dead_stay_members"),

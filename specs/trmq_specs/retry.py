@@ -194,7 +194,8 @@ def again_from_here(history: History) -> Witnesses:
 @clause(
     "P-RTY-3",
     "After an accepted send-back the message is a dead letter, or arrives within 2 s once it is due and its group has been stable "
-    "(P-REB-2) for 30 s. Exception: faults destroyed every copy that the answer promised (P-LOSS-1).",
+    "(P-REB-2) for 30 s. So a fault in any broker group defers it, and one at another group's consumer does not. Exception: faults "
+    "destroyed every copy that the answer promised (P-LOSS-1).",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),

@@ -51,18 +51,6 @@ LEVELS_S = (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200,
 FIRST_RETRY = 3
 PUNCTUAL_S, FINDS_S = 2.0, 45.0
 """The allowed lateness, and the time that consumers need to find a restarted broker or to take over queues."""
-DISTURBANCES = (
-    ConsumerJoined,
-    ConsumerLeft,
-    QueuesAssigned,
-    BrokerStarted,
-    NodeStopped,
-    NodePaused,
-    NodeResumed,
-    FaultBegan,
-    FaultEnded,
-    FaultsHealed,
-)
 CLOCK_S = 0.002
 """Wall clocks count milliseconds."""
 RECORDED_S = 70.0
@@ -89,7 +77,8 @@ class DelayedMessages:
 
     def __init__(self) -> None:
         self.due: dict[str, float] = {}
-        self.smooth = 0.0
+        self.smooth: dict[str, float] = {}  # by broker group
+        self.group_of: dict[str, str] = {}  # by broker
         self.health = ClusterHealth()
         self.requested: dict[str, DelayRequested] = {}
 
@@ -99,8 +88,23 @@ class DelayedMessages:
             case DelayRequested(id=id):
                 self.due.setdefault(id, event.at + delay_s(event.level))
                 self.requested.setdefault(id, event)
-            case _ if isinstance(event, DISTURBANCES):
-                self.smooth = float("inf") if self.health.troubled else event.at + FINDS_S
+            case BrokerStarted(node=node, group=group):
+                self.group_of[node] = group
+                self._disturb(event.at, group)
+            case NodeStopped() | NodePaused() | NodeResumed() | FaultBegan() | FaultEnded():
+                self._disturb(event.at, self.group_of.get(event.node))
+            case ConsumerJoined() | ConsumerLeft() | QueuesAssigned() | FaultsHealed():
+                self._disturb(event.at, None)
+
+    def _disturb(self, at: float, struck: str | None) -> None:
+        """`struck` is a broker group, or None for all. Another group's queues may be changing hands, for which all masters are asked."""
+        until = float("inf") if self.health.troubled() else at + FINDS_S
+        for group in set(self.group_of.values()):
+            if struck in (None, group) or at <= self.smooth[group]:
+                self.smooth[group] = until
+
+    def expected_at(self, id: str) -> float:
+        return max(self.due[id], self.smooth[self.group_of[self.requested[id].node]])
 
 
 def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessages]]:
@@ -133,15 +137,15 @@ def never_early(history: History) -> Witnesses:
 @clause(
     "P-DLY-2",
     "A delayed message arrives within 2 s of its time. That time moves to 45 s after the end of a pause or a lasting fault, after a "
-    "node's start or stop, and after a change of the consumers or their queues.",
+    "node's start or stop, and after a change of the consumers or their queues. What happens in another broker group counts only "
+    "if it overlaps with such a wait, or ends in a healing of the whole cluster.",
     source=SCHEDULE,
     kind="eventually",
     mutants=("delay_too_late",),
 )
 def punctual(history: History) -> Witnesses:
     for event, waiting in arrivals(history):
-        due = waiting.due[event.id]
-        yield event, event.at - (due if waiting.smooth <= due else max(due, waiting.smooth)) <= PUNCTUAL_S
+        yield event, event.at - waiting.expected_at(event.id) <= PUNCTUAL_S
 
 
 @clause(
@@ -163,5 +167,5 @@ def none_is_left_waiting(history: History) -> Witnesses:
             given.add(event.id)
         elif isinstance(event, FinalRead):
             lost = {debt.told.id for debt, _ in owed(history) if debt.may_be_lost}
-            late = [id for id, due in waiting.due.items() if id in acked - lost and max(due, waiting.smooth) + PUNCTUAL_S <= event.at]
+            late = [id for id in waiting.due if id in acked - lost and waiting.expected_at(id) + PUNCTUAL_S <= event.at]
             yield from ((id, id in given) for id in late)

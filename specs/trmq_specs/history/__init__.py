@@ -10,7 +10,7 @@ observer trusts no claim of a broker: it records the network traffic in its real
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -288,6 +288,14 @@ class History:
     origin: str = field(default="", compare=False)
     """How to reproduce this history: a seed and a crash point."""
     _by_kind: dict[type, list[Any]] = field(default_factory=dict, init=False, compare=False, repr=False)
+    _derived: dict[object, Any] = field(default_factory=dict, init=False, compare=False, repr=False)
+
+    def derived(self, build: Callable[[History], E]) -> E:
+        """`build(self)`, computed once. All clauses share the result, so none may change it."""
+        if build not in self._derived:
+            self._derived[build] = build(self)
+        result: E = self._derived[build]
+        return result
 
     def all(self, kind: type[E]) -> Iterator[E]:
         """The events of one kind. They are cached, because some clauses ask once per event."""

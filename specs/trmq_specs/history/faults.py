@@ -41,7 +41,10 @@ class Span:
 
 
 class Faults:
-    """The faults so far. A stop lasts until the next start, a pause at most until a stop, and corruption until the disk is replaced."""
+    """The faults so far. A stop lasts until the next start, a pause at most until a stop, and corruption until the disk is replaced.
+
+    A destroyed machine is a fault until it is replaced, or its broker group serves without it.
+    """
 
     EVENTS = frozenset(
         {FaultBegan, FaultEnded, FaultsHealed, NodePaused, NodeResumed, NodeStopped, LogCorrupted}
@@ -50,12 +53,17 @@ class Faults:
 
     def __init__(self) -> None:
         self.spans: list[Span] = []
-        self.calm_since = 0.0
-        """When the last span ended that `hinders`. It is infinite while one lasts."""
+        self.serving: dict[str, BrokerStarted] = {}
+        self.destroyed: set[str] = set()
         self._groups: dict[str, set[str]] = {}
 
     @classmethod
     def of(cls, history: History) -> Faults:
+        """All faults of the history. The result is shared: do not change it."""
+        return history.derived(cls._read)
+
+    @classmethod
+    def _read(cls, history: History) -> Faults:
         faults = cls()
         for event in history.events:
             if type(event) in cls.EVENTS:
@@ -84,16 +92,35 @@ class Faults:
             case NodeStopped():
                 self.end(event.node, {PAUSED, CORRUPTED} if event.how == "disk" else {PAUSED}, event.at)
                 self.spans.append(Span(event.node, event.how, event.at))
+                self.serving.pop(event.node, None)
+                if event.how == "machine":
+                    self.destroyed.add(event.node)
             case BrokerStarted():
-                self.end(event.node, DOWN, event.at)
+                self._started(event.node, event.at)
+                self.serving[event.node] = event
                 self._groups.setdefault(event.group, set()).add(event.node)
             case NodeRestarted():
-                self.end(event.node, DOWN, event.at)
+                self._started(event.node, event.at)
             case NameServerStarted():
-                self.end(event.server, DOWN, event.at)
+                self._started(event.server, event.at)
             case GroupFormed():
                 self._groups[" ".join(event.brokers)] = set(event.brokers)
-        self.calm_since = max((span.ended for span in self.spans if span.hinders), default=0.0)
+        if isinstance(event, NodeStopped | BrokerStarted):
+            for node in filter(self._group_serves, self.destroyed):
+                self.end(node, DOWN, event.at)
+
+    def _started(self, node: str, at: float) -> None:
+        self.end(node, DOWN, at)
+        self.destroyed.discard(node)
+
+    def _group_serves(self, node: str) -> bool:
+        """Whether this node's group has a master, and as many running brokers as that master needs for SEND_OK."""
+        running = [self.serving[broker] for broker in self.group_of(node) if broker in self.serving]
+        return any(one.broker_id == 0 and len(running) >= max(one.need, one.min_in_sync) for one in running)
+
+    def is_away(self, node: str) -> bool:
+        """Whether the node is down or paused now."""
+        return node in self.destroyed or bool(self.lasting(node, DOWN | {PAUSED}))
 
     def end(self, node: str, whys: Container[str], at: float) -> None:
         for span in self.lasting(node, whys):
@@ -108,13 +135,23 @@ class Faults:
 
     def around(self, group: Container[str]) -> Iterator[Span]:
         """The faults that can concern these brokers: all but those of other broker groups."""
-        others = {broker for brokers in self._groups.values() for broker in brokers if broker not in group}
+        others = self._brokers_outside(group)
         return (span for span in self.spans if span.node not in others)
+
+    def _brokers_outside(self, group: Container[str]) -> set[str]:
+        return {broker for brokers in self._groups.values() for broker in brokers if broker not in group}
+
+    def other_brokers(self, group: str) -> set[str]:
+        """The brokers that are known to be in other groups."""
+        return self._brokers_outside(self._groups[group]) if group in self._groups else set()
+
+    def calm_since(self, bystanders: Container[str] = ()) -> float:
+        """When the last span ended that `hinders`, those of `bystanders` aside. It is infinite while one lasts."""
+        return max((span.ended for span in self.spans if span.hinders and span.node not in bystanders), default=0.0)
 
     def calm_around(self, group: str) -> float:
         """Like `calm_since`, for work that needs no other broker group."""
-        spans = self.around(self._groups[group]) if group in self._groups else self.spans
-        return max((span.ended for span in spans if span.hinders), default=0.0)
+        return self.calm_since(self.other_brokers(group))
 
     def unhindered_since(self) -> float:
         """Like `calm_since`, for work that needs no wall clock."""
