@@ -65,10 +65,11 @@ Held = frozenset[tuple[str, int]]
 
 
 class ClusterHealth:
-    """Model: the running brokers, the paused nodes, and the nodes with a faulty link or disk."""
+    """Model: the queues, the running brokers, the paused nodes, and the nodes with a faulty link or disk."""
 
     def __init__(self) -> None:
         self.faults = Faults()
+        self.queues: set[tuple[str, int]] = set()
         self._joined: dict[str, set[str]] = {}  # consumer → the groups that it has ever joined
 
     def troubled(self, bystanders: Container[str] = ()) -> bool:
@@ -87,6 +88,8 @@ class ClusterHealth:
         self.faults.step(event)
         if isinstance(event, ConsumerJoined):
             self._joined.setdefault(event.consumer, set()).add(event.consumer_group)
+        elif isinstance(event, TopicCreated):
+            self.queues |= {(event.group, id) for id in range(event.queues)}
 
 
 class MessagesInProgress:
@@ -122,7 +125,6 @@ class Membership:
 
     def __init__(self) -> None:
         self.members: dict[str, dict[str, Held]] = {}
-        self.queues: set[tuple[str, int]] = set()
         self.calm: dict[str, float] = {}
         self.orderly: set[str] = set()
         self.hands = MessagesInProgress()
@@ -144,12 +146,11 @@ class Membership:
             case NodeStopped(node=node) | NodeResumed(node=node) | FaultEnded(node=node):
                 self.disturb(event.at + RETURN_S, *(of for of in self.members if node not in self.health.other_consumers(of)))
             case TopicCreated() | BrokerStarted() | FaultsHealed():
-                self.queues |= {(event.group, id) for id in range(event.queues)} if isinstance(event, TopicCreated) else set()
                 self.disturb(event.at + RETURN_S, *self.members)
 
     def served(self, of: str) -> bool:
         """Whether the group can reach all queues. An orderly group needs the masters, because only they grant locks."""
-        return {group for group, _ in self.queues} <= self.health.groups(led=of in self.orderly)
+        return {group for group, _ in self.health.queues} <= self.health.groups(led=of in self.orderly)
 
     def since(self, of: str) -> float:
         """The time since which the group is stable."""
@@ -192,7 +193,7 @@ def every_queue_has_one_owner(history: History) -> Witnesses:
         if isinstance(event, ConsumerJoined | ConsumerLeft | TopicCreated | BrokerStarted | NodeStopped | FinalRead) and not told:
             for of, members in membership.members.items():
                 if members and membership.served(of) and event.at - membership.since(of) >= SETTLES_S:
-                    holders = [sum(queue in held for held in members.values()) for queue in membership.queues]
+                    holders = [sum(queue in held for held in members.values()) for queue in membership.health.queues]
                     yield (of, sorted(members), event), all(count == 1 for count in holders)
         membership.step(event)
 
