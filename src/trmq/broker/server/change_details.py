@@ -8,8 +8,6 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-import msgspec
-
 from trmq.broker.handlers.admin.replicated import CALLERS_IP, ON_BEHALF_OF
 from trmq.broker.state import BrokerState, Handler
 from trmq.config.updates import UPDATABLE
@@ -23,7 +21,7 @@ from trmq.wire.bodies.group import DeleteGroupList, SubscriptionGroupConfig, Sub
 from trmq.wire.bodies.route import CreateTopicListBody, DeleteTopicList
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.command import Command
-from trmq.wire.headers import Header
+from trmq.wire.headers import Header, header_fields
 
 LISTED_MAX = 100
 
@@ -85,7 +83,7 @@ IN_BODY: dict[int, tuple[type, Callable[[Any], dict[str, str]]]] = {
 
 def with_audit(handler: Handler, header: type[Header] | None) -> Handler:
     """Wrap the handler of a change, so that each request leaves its line."""
-    names = (*(() if header is None else (field.encode_name for field in msgspec.structs.fields(header))), ON_BEHALF_OF, CALLERS_IP)
+    names = (*(() if header is None else (wire_name for _, wire_name in header_fields(header))), ON_BEHALF_OF, CALLERS_IP)
 
     def handle(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         caller, details = broker.guard.caller(command), fields_in(command, names)
