@@ -22,7 +22,7 @@ from hypothesis.internal.conjecture import providers  # private: see `pytest_con
 from hypothesis.internal.constants_ast import Constants
 from xdist.remote import Producer
 
-from support import tiers, workers
+from support import bytecode, tiers, workers
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of processes, and each would compile all its imports
 sys.dont_write_bytecode = False
@@ -53,10 +53,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
     """Modules and test items live until the end. Hide them from the garbage collector, which would scan them in every full pass."""
     gc.disable()
     try:
+        bytecode.compile_share(session.config)
         return (yield)
     finally:
         gc.freeze()
