@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 
@@ -48,11 +49,14 @@ def models(page: ModuleType) -> list[type]:
     return [thing for thing in own if (thing.__doc__ or "").startswith("Model")]
 
 
+@cache
 def judged_by(tests: Path) -> dict[str, list[str]]:
     """Clause id → the tests that name it in `@checks`, read from their source; a starred name stands for every clause it can mean."""
     found: dict[str, list[str]] = {}
     for path in sorted(tests.rglob("test_*.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
+        if "@checks" not in (text := path.read_text()):
+            continue
+        for node in ast.walk(ast.parse(text)):
             if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 continue
             for mark in node.decorator_list:

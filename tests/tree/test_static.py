@@ -30,8 +30,9 @@ def test_the_source_passes_mypy() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("line", ["fmt --check", "clippy --locked --all-targets -- -D warnings"], ids=["rustfmt", "clippy"])
+@pytest.mark.parametrize("line", ["fmt --check", "clippy --release --locked --all-targets -- -D warnings"], ids=["rustfmt", "clippy"])
 def test_the_kernel_is_clean(line: str) -> None:
+    """With `--release`, clippy finds the macros that the installation has compiled."""
     need_cargo(line.split()[0])
     done = subprocess.run(["cargo", *line.split()], cwd=CRATE, env=os.environ | {"PYO3_NO_PYTHON": "1"}, capture_output=True, text=True)
     assert done.returncode == 0, f"cargo {line}\n{done.stdout}{done.stderr}"

@@ -243,6 +243,8 @@ def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> It
 
 def nothing_imports_a_test_file(sources: list[Source]) -> Iterator[str]:
     for source in under(sources, "tests", "benchmarks"):
+        if not re.search(r"test_(?<!def test_)", source.text):  # parsing all tests takes seconds
+            continue
         for name in source.imports:
             if any(part.startswith("test_") for part in name.split(".")):
                 yield f"{source.path} imports {name}: move what they share into a plain module"
