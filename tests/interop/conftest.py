@@ -52,8 +52,8 @@ def trmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def java(trmq: Cluster, java_home: Path) -> Iterator[jvm.Driver]:
+def java(trmq: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[jvm.Driver]:
     """The official Java client connected to `trmq`."""
-    driver = jvm.Driver(trmq.name_server, java_home / f"driver-{trmq.port}")
+    driver = jvm.Driver(trmq.name_server, tmp_path_factory.mktemp("driver"))
     yield driver
     driver.close()

@@ -29,6 +29,7 @@ LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
 QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
 """Options for a JVM that runs only for seconds."""
+QUICK_MAVEN = {"MAVEN_OPTS": os.environ.get("MAVEN_OPTS") or " ".join(QUICK)}
 
 
 def available() -> bool:
@@ -59,7 +60,7 @@ def _client_jars(*, older: bool) -> str:
 
 def driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:
     """The command that runs a subject of `java/`; the name server and the subject's arguments follow. `options` are the JVM's."""
-    archive = [] if older else [class_archive()]
+    archive = [class_archive()] if not older and _archive_file().exists() else []  # for one driver, writing it does not pay
     return _driver(subject, home, *archive, *options, older=older)
 
 
@@ -74,9 +75,7 @@ def class_archive() -> str:
 
     An archive is written once, and fits one JDK and one copy of the jars.
     """
-    inputs = Path(shutil.which("java") or "java").resolve(), *jars().glob("*.jar")
-    fingerprint = zlib.crc32(repr([(str(path), path.stat().st_mtime) for path in inputs]).encode())
-    archive = CACHE / f"classes-{VERSION}-{fingerprint:08x}.jsa"
+    archive = _archive_file()
     with locked("archive"):
         if not archive.exists():
             with TemporaryDirectory(dir=CACHE) as folder:
@@ -86,6 +85,12 @@ def class_archive() -> str:
                 run("java", "-Xmx512m", "-XX:+UseSerialGC", *dump, "-cp", f"{jars()}/*")
                 draft.rename(archive)
     return f"-XX:SharedArchiveFile={archive}"
+
+
+def _archive_file() -> Path:
+    inputs = Path(shutil.which("java") or "java").resolve(), *jars().glob("*.jar")
+    fingerprint = zlib.crc32(repr([(str(path), path.stat().st_mtime) for path in inputs]).encode())
+    return CACHE / f"classes-{VERSION}-{fingerprint:08x}.jsa"
 
 
 def _rehearsed_classes(home: Path) -> list[str]:
@@ -152,7 +157,7 @@ def _resolved(project: Path, version: str, library: Path, *options: str) -> Path
         if not done.exists():
             library.mkdir(parents=True, exist_ok=True)
             copy = "dependency:copy-dependencies", f"-DoutputDirectory={library}", "-DincludeScope=runtime"
-            run("mvn", "-q", "-B", "-f", str(project / "pom.xml"), *copy, f"-Drocketmq.version={version}", *options)
+            run("mvn", "-q", "-B", "-f", str(project / "pom.xml"), *copy, f"-Drocketmq.version={version}", *options, **QUICK_MAVEN)
             done.touch()
     return library
 
@@ -201,8 +206,8 @@ class locked:
         self.file.close()
 
 
-def run(*command: str) -> str:
-    done = subprocess.run(command, capture_output=True, text=True)
+def run(*command: str, **variables: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, env=os.environ | variables)
     assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout}\n{done.stderr}"
     return done.stdout
 

@@ -26,7 +26,8 @@ def test_a_project_sends_and_receives(trmq, tmp_path, heading):
     project, maven = re.search(r"cd examples/java/(\w+)\n(mvn .*)", text).groups()
     shutil.copytree(PROJECTS / project, tmp_path / project)
     assert command("topic", "create", "orders", "-n", trmq.name_server).code == 0
-    environment = os.environ | {"NAMESRV_ADDR": trmq.name_server, "JAVA_TOOL_OPTIONS": f"-Drocketmq.log.root={tmp_path}"}
+    environment = os.environ | jvm.QUICK_MAVEN
+    environment |= {"NAMESRV_ADDR": trmq.name_server, "JAVA_TOOL_OPTIONS": f"-Drocketmq.log.root={tmp_path}"}
     with jvm.locked("examples"):
         done = subprocess.run([*maven.split(), "-B"], cwd=tmp_path / project, env=environment, capture_output=True, text=True, timeout=600)
     promised = re.findall(r"`((?:sent|received) [^`]+)`", text)
