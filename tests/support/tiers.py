@@ -17,19 +17,17 @@ FIRST = (
     # the tree, and its pages
     "tree/test_static.py::test_clean",
     "tree/test_traceability.py",
-    "tree/test_docs.py::test_the_examples_of_docstrings_print_what_they_say",
     # the store, the kernel and the brokers
     "chaos/store_faults/test_regressions.py",
     "simulated/test_seeded_bugs.py::test_a_seeded_bug_of_the_disk_is_noticed",
     "simulated/broker/disk/test_disk_trouble.py",
     "simulated/broker/features/test_delay.py",
     # clusters under faults
-    "property/test_sync_master.py",
+    "property/test_sync_master.py::test_acknowledged_messages_outlive_the_masters_disk",
     "property/test_two_properties.py::test_no_ack_before_the_slaves_write",
     "property/test_two_properties.py::test_duplicates_are_possible_after_a_lost_ack",
     "chaos/test_event_sim.py::test_seeds",
     "simulated/failover/test_clauses.py::test_random_faults_break_no_clause",
-    "models/test_l1_model_checker.py",
     # the command line, real processes and Java
     "process/cli/servers/test_serve.py::test_a_signal_ends_serve_cleanly",
     "process/servers/test_bad_input.py",

@@ -28,8 +28,11 @@ WAITING = (
 """Folders and files whose tests mostly wait."""
 LONG = (
     "interop/servers/test_moving.py",
+    "interop/grpc_clients/test_default_topic.py",
     "property/test_two_properties.py",
     "property/",
+    "chaos/features/test_clauses.py",
+    "chaos/test_machine_kills.py",
     "chaos/test_scenarios.py",
     "chaos/test_outages.py",
     "chaos/store_faults/test_scenarios.py",
@@ -37,6 +40,8 @@ LONG = (
     "process/cli/test_verbs.py",
     "chaos/test_cluster_sim.py",
     "simulated/log/test_follower.py",
+    "simulated/broker/replication/test_role_change.py",
+    "tree/test_tidy.py",
     "tree/test_static.py",
     "tree/test_packaging.py",
     "models/",
@@ -44,6 +49,9 @@ LONG = (
     "interop/",
     "process/rounds/",
     "process/verify/",
+    "process/servers/",
+    "simulated/failover/",
+    "tree/",
 )
 """These start first. A long file that starts last would keep one core busy alone."""
 

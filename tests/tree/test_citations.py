@@ -77,6 +77,7 @@ def test_every_relative_link_has_a_target() -> None:
     assert not [(path, dead) for path in files(".md") for dead in dead_links(path)]
 
 
+@pytest.mark.slow
 def test_citations_have_only_one_form() -> None:
     assert not [(path, old) for path in files(".py", ".md", ".tla") for old in OLD_FORM.findall(path.read_text())]
 
@@ -103,6 +104,7 @@ def test_every_passage_of_an_article_is_quoted_and_translated() -> None:
         assert re.search(r'\n> .*[\u4e00-\u9fff].*\n\n"[A-Z]', passage), passage
 
 
+@pytest.mark.slow
 def test_no_message_or_help_text_names_a_file_of_the_repository() -> None:
     assert not [(path, text) for path in (ROOT / "src").rglob("*.py") for text in visible_strings(path) if REPOSITORY_ONLY.search(text)]
 
