@@ -44,6 +44,7 @@ because of a known defect: an old master takes damage at its successor for a div
 KIND: Mapping[str, str] = MappingProxyType(
     {
         **{name: name for name in ("close", "kill", "os-crash", "power", "machine", "disk", "pause", "disk-full", "rot")},
+        "power-worst": "power",
         "cut": "cut",
         "cut-one-way": "cut",
         "part": "cut",

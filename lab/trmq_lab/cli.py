@@ -30,6 +30,8 @@ from trmq_specs.clause import REGISTRY
 
 KEPT = Path("tests/chaos/scenarios")
 """The folder of saved scenarios, relative to the top of the source tree."""
+KEPT_BUSY = KEPT.with_name("busy_scenarios")
+"""These are apart, because the event simulator cannot play them."""
 SHOWN = 5
 """How many violations of each clause are printed."""
 
@@ -95,6 +97,8 @@ def sim(
     chosen = (
         load(scenario, seed, mode, flush, faults) if scenario is not None else draw(1 if seed is None else seed, mode, flush, kinds(faults))
     )
+    if chosen.is_busy and level == "cores":
+        raise ConfigError("a busy scenario needs whole brokers: use --level shell")
     logging.disable(logging.CRITICAL)  # brokers would log every injected fault
     try:
         play = player(level)
@@ -154,7 +158,7 @@ def load(name: str, seed: int | None, mode: Mode | None, flush: Flush | None, fa
     if faults is not None:
         raise ConfigError("--faults cannot be used with --scenario: the file lists its own faults")
     path = Path(name)
-    saved = {file.stem: file for file in KEPT.rglob("*.txt")}
+    saved = {file.stem: file for folder in (KEPT, KEPT_BUSY) for file in folder.rglob("*.txt")}
     if not path.is_file():
         path = saved.get(name.removesuffix(".txt"), KEPT / name)
     if not path.is_file():
@@ -170,12 +174,13 @@ def load(name: str, seed: int | None, mode: Mode | None, flush: Flush | None, fa
 
 
 def keep(judged: Judged, play: Play, level: Level) -> Path:
-    """Shrink the scenario and return its file. The file is in `KEPT` inside a source tree, otherwise in the current folder."""
+    """Shrink the scenario and return its file. The file joins the saved ones in a source tree, else it is in the current folder."""
     broken = judged.broken()
     short = shortest(judged.scenario, breaks(broken, play))
     says = "a program crashes" if broken[0] == CRASH else REGISTRY[broken[0]].says
     short = attrs.evolve(short, comment=f"breaks {broken[0]} at level {level}: {says}\nshrunk from {len(judged.scenario.steps)} steps")
-    folder = KEPT if Path("src/trmq").is_dir() and KEPT.parent.is_dir() else Path()
+    home = KEPT_BUSY if short.is_busy else KEPT
+    folder = home if Path("src/trmq").is_dir() and KEPT.parent.is_dir() else Path()
     folder.mkdir(exist_ok=True)
     stem = f"{broken[0].lower()}-seed-{judged.scenario.seed}"
     path, text = folder / f"{stem}.txt", short.render()

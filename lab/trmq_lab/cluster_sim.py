@@ -4,7 +4,7 @@
 
 One producer and one consumer run all the time. Each step takes effect at its time, if the state of its node allows that. Starts, stops
 and promotions run in the background, so the next fault can interrupt them. At the end the player heals all faults, restarts the nodes,
-promotes a slave that alone holds acknowledged messages, and reads all logs.
+promotes a slave that alone holds acknowledged messages, and reads all logs. A busy scenario has the load of `verbs.busy` instead.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import partial
+from itertools import product
 from types import MappingProxyType
 from typing import Any
 
@@ -27,14 +28,15 @@ from trmq_lab.coverage_goals import goals_reached, in_flight
 from trmq_lab.hindrances import Hindrances
 from trmq_lab.run import ScenarioRun, Strikes
 from trmq_lab.scenario import Mode, Scenario, Step
+from trmq_lab.verbs.busy import Busy, cluster_options
 from trmq_lab.verbs.injector import Injector
 from trmq_lab.verbs.switching import can_switch, switch
-from trmq_specs.history import Event, FaultsHealed, StepApplied
+from trmq_specs.history import Event, FaultBegan, FaultsHealed, StepApplied
 
 GROUPS: Mapping[Mode, Mapping[str, int]] = MappingProxyType(
     {"single": {"a": 0}, "masters": {"a": 0, "b": 0}, "async-pair": {"a": 1}, "sync-pair": {"a": 1}}
 )
-AT_MOST_S = 900.0
+AT_MOST_S, BUSY_AT_MOST_S = 900.0, 3000.0
 
 
 class Player:
@@ -49,6 +51,7 @@ class Player:
         self.injector = Injector(lab, self.sometimes)
         self.hindrances = Hindrances(self.nodes, self.injector.place)
         self.replaced: set[str] = set()
+        self.load = Busy(lab, scenario, self.sometimes)
         self.listen()
 
     def listen(self) -> None:
@@ -69,10 +72,27 @@ class Player:
             await self.take(step)
         await self.end()
 
+    async def run_busy(self) -> None:
+        await self.load.begin()
+        last_at = 0.0
+        for step in self.scenario.steps:
+            await trio.sleep(step.at - last_at)
+            last_at = step.at
+            for args in product(*map(self.load.hosts, step.args)):
+                if step.verb == "promote" and self._shares_nothing(args[0]):  # the old master would refuse to follow it
+                    continue
+                if step.verb == "jump":  # the clauses about delayed messages must know of it
+                    self.lab.note(FaultBegan(args[0], "jump", trio.current_time()))
+                    self.sometimes["a clock was wrong for a while"] += 1
+                await self.take(Step(step.at, step.verb, args))
+        self.mend()
+        await self._all_start("a")
+        await self.load.end()
+
     async def take(self, step: Step) -> None:
-        """Take one step. A start, stop or promotion gets its own task."""
+        """Take one step. A start, stop or promotion gets its own task, unless the scenario is busy."""
         self.lab.note(StepApplied(" ".join((step.verb, *step.args)), trio.current_time()))
-        if step.verb in ("start", "promote", "close"):
+        if step.verb in ("start", "promote", "close") and not self.scenario.is_busy:
             node = step.args[0]
             if node not in self.injector.busy:
                 self.injector.busy.add(node)
@@ -80,7 +100,9 @@ class Player:
             return
         for event in self.hindrances.events(step, trio.current_time()):
             self.lab.note(event)
-        struck = getattr(self if step.verb in ("send", "switch") else self.injector, step.verb.replace("-", "_"))(*step.args)
+        verb = step.verb.replace("-", "_")
+        actor = next(actor for actor in (self, self.injector, self.load) if hasattr(actor, verb))
+        struck = getattr(actor, verb)(*step.args)
         if not isinstance(struck, bool | None):
             struck = await struck
         if struck and step.verb in KIND:
@@ -130,6 +152,22 @@ class Player:
         await self.close(node, counts=False)
         if not self.injector.up(old) and not self.injector.up(node):
             await self.replace(node)
+
+    def _shares_nothing(self, node: str) -> bool:
+        own, masters = self.lab.logs.get(node), self.lab.logs.get(self.injector.master(node))
+        return own is not None and masters is not None and own.common(masters) <= masters.start
+
+    async def recover(self) -> None:
+        await self._all_start("a")
+        await self._promote_longest_log("a")
+        self.replaced.clear()  # they follow now, so the next fault may leave one of them with the only copy
+
+    def mend(self) -> None:
+        for node in self.nodes:
+            self.lab.world.hosts[node].clock.skew_ms = 0
+            disk = self.lab.disk_of(node)
+            disk.inodes = disk.handles = None
+        self._heal_all()
 
     def switch(self) -> None:
         old = self.injector.master(self.nodes[0])
@@ -222,12 +260,13 @@ def play(scenario: Scenario) -> ScenarioRun:
     length: list[float] = []
 
     async def main() -> None:
-        with trio.move_on_after(AT_MOST_S) as limit:
+        with trio.move_on_after(BUSY_AT_MOST_S if scenario.is_busy else AT_MOST_S) as limit:
             sync, flush = scenario.mode == "sync-pair", "SYNC_FLUSH" if scenario.flush == "sync" else "ASYNC_FLUSH"
             keeps = {"clean_file_forcibly_enable": False}  # a full disk may cost messages by configuration; here it must not
-            async with running(scenario.seed, GROUPS[scenario.mode], sync=sync, flush=flush, **keeps) as lab:
+            options = keeps | (cluster_options(scenario) if scenario.is_busy else {})
+            async with running(scenario.seed, GROUPS[scenario.mode], sync=sync, flush=flush, **options) as lab:
                 made.append(Player(lab, scenario))
-                await made[0].run()
+                await (made[0].run_busy() if scenario.is_busy else made[0].run())
                 length.append(trio.current_time())
         assert not limit.cancelled_caught, "the run does not end"
 

@@ -11,6 +11,9 @@
 
 A step is a time in simulated seconds, a verb and its arguments. "a0" starts as the master of group a and "a1" as its slave. "client" is
 the producers' machine. Comments and blank lines have no effect.
+
+With the line `setup busy` a scenario has a steady load, a consumer group and further verbs, and runs only at level "shell". A node may be
+named by its present role, "master" or "slave", and "consumers" is a place. The scenario's time stands still until a step has ended.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ NODES: Mapping[Mode, tuple[str, ...]] = MappingProxyType(
 )
 MODES: tuple[Mode, ...] = tuple(NODES)
 FLUSHES: tuple[Flush, ...] = ("async", "sync")
-CLIENT = "client"
+CLIENT, CONSUMERS = "client", "consumers"
 PAIRS: tuple[Mode, ...] = ("async-pair", "sync-pair")
 
 VERBS: Mapping[str, tuple[str, ...]] = MappingProxyType(
@@ -74,6 +77,32 @@ VERBS: Mapping[str, tuple[str, ...]] = MappingProxyType(
 )
 """Verb -> the kinds of its arguments. A place is a node or "client". A count is an integer >= 0. A port is a node (its client port),
 "a0/ha" (its HA port) or "names". An input is a name from `bad_input`."""
+BUSY_VERBS: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {
+        "load-on": (),
+        "load-off": (),
+        "join": ("seconds",),  # a consumer that takes this long for a message, unless there are two
+        "leave": (),  # all consumers
+        "power-consumers": (),
+        "power-worst": ("node",),  # the disk keeps nothing that was not synced
+        "delete": (),  # the topic
+        "create": (),
+        "await-table": ("count",),  # until so many tables have become durable, or for 20 s
+        "short": ("node", "resource", "count"),  # so much of it is left; "memory" empties the page cache
+        "heal-link": ("place", "place"),
+        "mend": (),  # all links, disks and clocks
+        "recover": (),  # start all nodes, and promote a slave that has records which its master lost
+    }
+)
+ALL_VERBS: Mapping[str, tuple[str, ...]] = MappingProxyType({**VERBS, **BUSY_VERBS})
+RESOURCES = ("space", "inodes", "descriptors", "memory")
+SETUPS = (
+    "busy",  # the others need it, as in `setup busy,old-log`
+    "two-queues",  # else one
+    "own-mount",  # the log is on a separate file system
+    "old-log",  # its first segments expired long ago
+    "too-long",  # the broker refuses some messages of the load
+)
 LINKS = frozenset({"cut", "cut-one-way", "part", "slow", "drop", "reset"})
 """Verbs that act on the link between two places."""
 HINDERS = LINKS | {"clog", "split", "disk-full", "slow-disk", "sync-fails", "write-fails", "read-fails"}
@@ -112,6 +141,11 @@ class Scenario:
     seed: int
     steps: tuple[Step, ...] = ()
     comment: str = ""
+    setup: tuple[str, ...] = ()
+
+    @property
+    def is_busy(self) -> bool:
+        return "busy" in self.setup
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -124,7 +158,8 @@ class Scenario:
         """The text that `parse` reads."""
         comment = [f"# {line}" for line in self.comment.splitlines()]
         head = [f"trmq-scenario {VERSION}", *comment, f"mode {self.mode}", f"flush {self.flush}", f"seed {self.seed}"]
-        return "\n".join([*head, *map(str, self.steps)]) + "\n"
+        setup = [f"setup {','.join(self.setup)}"] if self.setup else []
+        return "\n".join([*head, *setup, *map(str, self.steps)]) + "\n"
 
 
 def parse(text: str, name: str = "scenario") -> Scenario:
@@ -141,7 +176,7 @@ def parse(text: str, name: str = "scenario") -> Scenario:
     steps: list[Step] = []
     for number, line in words[1:]:
         where = f"{name}, line {number}"
-        if line[0] in ("mode", "flush", "seed"):
+        if line[0] in ("mode", "flush", "seed", "setup"):
             if len(line) != 2 or line[0] in head:
                 raise ConfigError(f"{where}: `{line[0]}` must appear once, with one value")
             head[line[0]] = line[1]
@@ -156,6 +191,7 @@ def parse(text: str, name: str = "scenario") -> Scenario:
         _integer(head["seed"], f"{name}: seed"),
         tuple(steps),
         comment,
+        tuple(one_of("setup", word, SETUPS, name) for word in head.get("setup", "").split(",") if word),
     )
     check(scenario, name)
     return scenario
@@ -169,7 +205,12 @@ def one_of(what: str, value: str, allowed: Iterable[str], name: str) -> str:
 
 def check(scenario: Scenario, name: str = "scenario") -> None:
     """Raises `ConfigError` if a step does not fit the mode or is out of time order."""
-    places = {*scenario.nodes, CLIENT}
+    if scenario.setup and (not scenario.is_busy or scenario.mode == "masters"):
+        raise ConfigError(f"{name}: `setup` is for a busy scenario of one group: list `busy` in it, and use another mode than masters")
+    nodes = scenario.nodes
+    if scenario.is_busy:
+        nodes += ("master", "slave") if scenario.mode in PAIRS else ("master",)
+    places = {*nodes, CLIENT, CONSUMERS} if scenario.is_busy else {*nodes, CLIENT}
     last = 0.0
     for step in scenario.steps:
         where = f"{name}: step `{step}`"
@@ -178,8 +219,12 @@ def check(scenario: Scenario, name: str = "scenario") -> None:
         last = step.at
         if step.verb in NEEDS_SLAVE and scenario.mode not in PAIRS:
             raise ConfigError(f"{where} needs a slave, and mode {scenario.mode} has none: use {' or '.join(PAIRS)}")
-        for kind, value in zip(VERBS[step.verb], step.args, strict=True):
-            if kind == "node" and value not in scenario.nodes:
+        if step.verb in BUSY_VERBS and not scenario.is_busy:
+            raise ConfigError(f"{where} is for a busy scenario: add the line `setup busy`")
+        for kind, value in zip(ALL_VERBS[step.verb], step.args, strict=True):
+            if kind == "resource":
+                one_of("resource", value, RESOURCES, where)
+            if kind == "node" and value not in nodes:
                 raise ConfigError(f"{where}: mode {scenario.mode} has no node {value!r}, only {', '.join(scenario.nodes)}")
             if kind == "port" and value not in ports(scenario.mode):
                 raise ConfigError(f"{where}: mode {scenario.mode} has no port {value!r}, only {', '.join(ports(scenario.mode))}")
@@ -196,10 +241,10 @@ def _step(words: list[str], where: str) -> Step:
         raise ConfigError(f"{where}: a step begins with its time in seconds, not with {words[0]!r}") from None
     if not 0 <= at < 1e6:
         raise ConfigError(f"{where}: a step's time must be between 0 and a million seconds, not {words[0]}")
-    if len(words) < 2 or words[1] not in VERBS:
+    if len(words) < 2 or words[1] not in ALL_VERBS:
         verb = words[1] if len(words) > 1 else ""
-        raise ConfigError(f"{where}: the verb {verb!r} is unknown: use one of {', '.join(VERBS)}")
-    kinds, args = VERBS[words[1]], tuple(words[2:])
+        raise ConfigError(f"{where}: the verb {verb!r} is unknown: use one of {', '.join(ALL_VERBS)}")
+    kinds, args = ALL_VERBS[words[1]], tuple(words[2:])
     if len(args) != len(kinds):
         raise ConfigError(f"{where}: `{words[1]}` takes {' and '.join(kinds) or 'nothing'}, not {' '.join(args) or 'nothing'}")
     for kind, value in zip(kinds, args, strict=True):

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import attrs
 
 from trmq.errors import ConfigError
-from trmq_lab.scenario import VERBS, Scenario, Step, check
+from trmq_lab.scenario import ALL_VERBS, Scenario, Step, check
 
 Fails = Callable[[Scenario], bool]
 GAPS = (0.0, 0.001, 0.01, 0.1, 1.0, 5.0, 20.0)
@@ -67,7 +67,7 @@ class Shrinker:
 
     def plainer(self, at: int) -> Iterator[Scenario]:
         step = self.best.steps[at]
-        for number, kind in enumerate(VERBS[step.verb]):
+        for number, kind in enumerate(ALL_VERBS[step.verb]):
             for value in NUMBERS if kind in ("count", "seconds", "number") else ():
                 if abs(float(value)) < abs(float(step.args[number])):
                     args = (*step.args[:number], value, *step.args[number + 1 :])

@@ -1,42 +1,37 @@
-"""The campaign of power cuts in a busy cluster."""
+"""The search of scenarios with power cuts. Its size is a number of cuts."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
 from trmq_lab import coverage_goals
 from trmq_lab.campaign import Campaign, Tally, command, parser_of
-from trmq_lab.outages.plan import Plan, draw
-from trmq_lab.outages.play import OutageResult, judge, play
-from trmq_specs.history import ServerExited
+from trmq_lab.outages.plan import cuts_of, draw
+from trmq_lab.run import ScenarioRun
+from trmq_lab.scenario import Scenario
+from trmq_lab.search import Scenarios
 
 CUTS = "power"
-ENDED = "a server ended by itself"
-"""Always a violation, because no disk fails in these runs."""
-KEY_NOT_FOUND = "a query by key and time does not find a message that was sent to the healthy cluster"
-BEHIND = "a slave lacks a part of its master's log after minutes without faults"
+SHELL = Scenarios("shell")
 
 
-class Outages(Campaign[Plan, OutageResult]):
+class Outages(Campaign[Scenario, ScenarioRun]):
     level = "outages"
 
-    def draw(self, seed: int) -> Plan:
+    def draw(self, seed: int) -> Scenario:
         return draw(seed)
 
-    def play(self, plan: Plan) -> OutageResult:
-        return play(plan)
+    def play(self, plan: Scenario) -> ScenarioRun:
+        return SHELL.play(plan)
 
-    def judge(self, plan: Plan, run: OutageResult) -> Tally:
-        tally = Tally.of(judge(run), events=len(run.history.events), hits=Counter({CUTS: plan.cuts}), sometimes=run.sometimes)
-        for event in run.history.all(ServerExited):
-            tally.broke(ENDED, event)
-        if not run.found:
-            tally.broke(KEY_NOT_FOUND, "the last message")
-        if run.behind:
-            tally.broke(BEHIND, "at the end")
+    def judge(self, plan: Scenario, run: ScenarioRun) -> Tally:
+        tally = SHELL.judge(plan, run)
+        tally.hits[CUTS] = cuts_of(plan.seed)  # a cut of two brokers counts once
         return tally
+
+    def describe(self, plan: Scenario) -> str:
+        return plan.render()
 
     def figures(self, tally: Tally) -> dict[str, Any]:
         return super().figures(tally) | {"runs": tally.seeds, "cuts": tally.hits[CUTS]}
@@ -52,7 +47,7 @@ def seeds_with(cuts: int, first: int) -> range:
     """The seeds from `first` on that have so many power cuts."""
     end = first
     while cuts > 0:
-        cuts -= draw(end).cuts
+        cuts -= cuts_of(end)
         end += 1
     return range(first, end)
 

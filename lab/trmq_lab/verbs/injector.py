@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import trio
 
+from trmq.sim.platter import Kept
 from trmq_lab.cluster import Cluster
 from trmq_lab.scenario import CLIENT, port_of
 from trmq_lab.testbed.hindrances import HELD_SHARE
@@ -45,13 +46,13 @@ class Injector:
 
     # --- processes and machines
 
-    def _fall(self, node: str, how: str) -> bool:
+    def _fall(self, node: str, how: str, **options: Kept) -> bool:
         if node in self.dead or (not self.up(node) and node not in self.lab.starting):
             return False
         self.paused.discard(node)
         log = self.lab.logs.get(node)
         self.sometimes["unsynced bytes were at risk"] += how != "kill" and log is not None and log.durable < log.end
-        getattr(self.lab, how)(node)
+        getattr(self.lab, how)(node, **options)
         return True
 
     def kill(self, node: str) -> bool:
@@ -62,6 +63,9 @@ class Injector:
 
     def power(self, node: str) -> bool:
         return self._fall(node, "power")
+
+    def power_worst(self, node: str) -> bool:
+        return self._fall(node, "power", kept="none")
 
     def machine(self, node: str) -> bool:
         if node in self.dead:
@@ -104,6 +108,9 @@ class Injector:
     def heal(self) -> None:
         self.lab.heal()
         self.lab.slow.clear()
+
+    def heal_link(self, one: str, other: str) -> None:
+        self.lab.heal(self.place(one), self.place(other))
 
     def reset(self, one: str, other: str) -> bool:
         return self.lab.world.net.reset(self.place(one), self.place(other)) > 0

@@ -1,4 +1,4 @@
-"""Seeded bugs that a run with power cuts has to notice: each brings back a defect that searches once missed, and has a seed."""
+"""Seeded bugs that a busy scenario has to notice: each brings back a defect that searches once missed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.seeded import Patch, bug
 from trmq.broker.tables import offsets
 from trmq.broker.tables.metadata import Metadata
 from trmq.client.consume.assignment import Assignment
-from trmq_lab.outages.search import BEHIND, KEY_NOT_FOUND
+from trmq_lab.verbs.busy import BEHIND, KEY_NOT_FOUND
 
 
 @bug("P-ALO-3")
@@ -42,20 +42,20 @@ def offsets_of_a_former_life_stay_on_the_disk(patch: Patch) -> None:
 
 @attrs.frozen
 class PinnedBug:
-    """`seed`: the run of `outages` in which `clause` notices the bug."""
+    """`scenario`: a file in `busy_scenarios`. `broken`: the clause that notices the bug, or the final check."""
 
     bug: Callable[[Patch], None]
-    seed: int
-    clause: str
+    scenario: str
+    broken: str
 
 
 KNOWN = (
-    PinnedBug(time_of_a_refused_record_stays, 9, "P-DLY-1"),
-    PinnedBug(offsets_of_a_former_life_stay_on_the_disk, 3067, "P-ALO-3"),
-    PinnedBug(segments_are_renamed_in, 83, KEY_NOT_FOUND),
-    PinnedBug(store_time_never_goes_back, 48, KEY_NOT_FOUND),
-    PinnedBug(a_copy_may_reach_as_far_as_an_empty_log, 2, BEHIND),
-    PinnedBug(deletions_reach_behind_the_log, 3482, "P-ALO-3"),
-    PinnedBug(slaves_take_any_commit, 392, "P-ALO-3"),
-    PinnedBug(tables_speak_of_what_is_cut_off, 258, "P-LOSS-1"),
+    PinnedBug(time_of_a_refused_record_stays, "a-clock-is-ahead-for-a-while", "P-DLY-1"),
+    PinnedBug(segments_are_renamed_in, "a-clock-is-ahead-for-a-while", KEY_NOT_FOUND),
+    PinnedBug(store_time_never_goes_back, "a-clock-is-ahead-for-a-while", KEY_NOT_FOUND),
+    PinnedBug(offsets_of_a_former_life_stay_on_the_disk, "the-power-fails-after-a-topic-is-made-again", "P-ALO-3"),
+    PinnedBug(a_copy_may_reach_as_far_as_an_empty_log, "a-slave-of-an-old-log-loses-power", BEHIND),
+    PinnedBug(deletions_reach_behind_the_log, "a-topic-is-deleted-while-the-slave-is-down", "P-ALO-3"),
+    PinnedBug(slaves_take_any_commit, "consumers-read-on-at-the-old-master", "P-ALO-3"),
+    PinnedBug(tables_speak_of_what_is_cut_off, "the-power-fails-while-an-old-master-truncates", "P-LOSS-1"),
 )
