@@ -234,7 +234,8 @@ def show(judged: Judged, level: Level, *, story: bool) -> None:
         return
     print(f"\nfaults that hit: {counts(run.hits) or 'none'}")
     print(f"situations reached: {counts(run.sometimes) or 'nothing unusual'}")
-    print(f"messages: {report.owed} answered SEND_OK, {report.promised} had to survive; {report.lost} allowed losses")
+    if not judged.scenario.is_busy:  # the history checker counts these
+        print(f"messages: {report.owed} answered SEND_OK, {report.promised} had to survive; {report.lost} allowed losses")
     print(f"{run.events} events in {run.simulated_s:.1f} simulated seconds at level {level}; fingerprint {run.fingerprint[:16]}")
 
 
