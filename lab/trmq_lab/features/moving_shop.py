@@ -54,6 +54,7 @@ class Shop:
         self._instance, self._ids = mq.admin._instance, count()
         self._queues: dict[str, tuple[float, list[MessageQueue]]] = {}
         self._homes = set(run.bed.groups)
+        self._failed_sends: set[str] = set()
 
     async def open(self) -> None:
         admin = self._operator.admin
@@ -63,7 +64,7 @@ class Shop:
         await admin.reset_offset(LATE, PLAIN, to_ms=0)
         for group in PULLS, LATE, AWAITED:
             self._nursery.start_soon(self._pull, group)
-        for task in self._pop, self._consume_in_order, self._produce, self._produce_in_order:
+        for task in self._pop, self._consume_in_order, self._produce, self._produce_in_order, self._answer_checks:
             self._nursery.start_soon(task)
         await trio.sleep(6)
 
@@ -169,12 +170,22 @@ class Shop:
         try:
             answer = await self._send(queue, id, properties.get(kind, {}))
         except TrmqError as error:
+            self._failed_sends.add(id)
             if isinstance(error, RemoteRefused):
                 self._note(moving.MoveAnswered(id, error.code, due))
             return
         self._note(moving.MoveAnswered(id, 0, due))
         if kind == "x":
             await self._commit(queue.broker_name, id, answer)
+
+    async def _answer_checks(self) -> None:
+        """Roll back a half message that was stored although its send failed. A confirmed commit must need no check."""
+
+        async def outcome(half: trmq.Received) -> bool | None:
+            return False if half.body.decode() in self._failed_sends else None
+
+        async with self.mq.producer(group="parcels", checker=outcome, check_topics=[PLAIN]):
+            await trio.sleep_forever()
 
     async def _commit(self, broker: str, id: str, half: Command) -> None:
         with trio.move_on_after(self._rng.choice((0.1, 1.0, inf))):
