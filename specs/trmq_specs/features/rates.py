@@ -91,7 +91,8 @@ class Budgets:
         earned = limit.rate * (1 + SLACK) * (at - limit.at)
         before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in self.starts)  # the bucket is full again
         self.used_at[name] = at
-        if not any(span.began <= at <= span.ended + LATE_S for span in self.faults.spans):
+        follows_a_start = any(limit.at < start <= at <= start + LATE_S for start in self.starts)
+        if not follows_a_start and not any(span.began <= at <= span.ended + LATE_S for span in self.faults.spans):
             before = max(before, earned)  # unused credit expires
         self.used[name] = before + count
         return before < earned + limit.rate * BURST_S
@@ -104,8 +105,8 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
-    "A burst may take 2 s more, and each restart or new master allows one more. Unused credit counts only during a fault, and for 45 s "
-    "after it.",
+    "A burst may take 2 s more, and each restart of a server or new master allows one more. Unused credit counts only during a fault, "
+    "and for 45 s after it or after such a start.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no limits",
