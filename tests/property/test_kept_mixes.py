@@ -44,3 +44,27 @@ def test_a_lite_topic_stays_in_a_group_whose_slave_stands_in_behind_the_proxy():
     for group in (0, 1):
         state.strike(step=Step(fault="kill", at="master", group=group, seconds=6.0, then_s=8.0))
     state.teardown()
+
+
+def test_a_consumer_starts_behind_a_proxy_that_reaches_no_name_server():
+    """The client took the proxy's SYSTEM_ERROR for a refusal, and the start failed."""
+    state = MixedCluster()
+    state.start(
+        setup=Setup(
+            seed=737610100,
+            mode="controller",
+            groups=1,
+            workloads=("order", "proxy"),
+            faults=("write-fails", "one-way", "garbage"),
+            sync_flush=False,
+        )
+    )
+    state.strike(step=Step(fault="write-fails", at="same", group=0, seconds=6.0, then_s=0.0))
+    state.strike(step=Step(fault="garbage", at="shared", group=0, seconds=2.5, then_s=1.0))
+    state.strike(step=Step(fault="one-way", at="same", group=0, seconds=25.0, then_s=1.0))
+    state.strike(step=Step(fault="write-fails", at="shared", group=0, seconds=2.5, then_s=8.0))
+    state.strike(step=Step(fault="one-way", at="same", group=0, seconds=2.5, then_s=3.0))
+    state.strike(step=Step(fault="write-fails", at="same", group=0, seconds=6.0, then_s=0.05))
+    state.strike(step=Step(fault="one-way", at="shared", group=0, seconds=2.5, then_s=0.05))
+    state.strike(step=Step(fault="garbage", at="same", group=0, seconds=25.0, then_s=3.0))
+    state.teardown()

@@ -43,7 +43,7 @@ from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
 from .links import Caller, Links
 from .meter import Meter
-from .status import check_count
+from .status import check_count, code_of
 from .ticker import Ticker
 from .topics import Topics
 
@@ -293,11 +293,18 @@ class Session:
         self._is_asked = bool(producers)
         self.links.send_heartbeat(encode_body(HeartbeatData(self.client_id, producers, consumers)), self.language, is_probe=is_probe)
         async for name in paced(list(self.transactional) if is_probe and producers else []):
-            run(ignoring_errors(self.shared.topics.keep_fresh(name)))
+            run(self._follow_checked_topic(name))
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:
                     run(ignoring_errors(self.links.connect(topic.name, broker)))
+
+    def _follow_checked_topic(self, name: str) -> Flow[None]:
+        try:
+            yield from self.shared.topics.keep_fresh(name)
+        except TrmqError as error:
+            if code_of(error) in (pb.Code.TOPIC_NOT_FOUND, pb.Code.ILLEGAL_TOPIC):
+                self.transactional.pop(name, None)
 
     async def _withdraw_producer(self) -> None:
         """Its stream has ended, or has moved to another endpoint. A check that came here would count, and get no answer."""

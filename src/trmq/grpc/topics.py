@@ -15,6 +15,7 @@ import trio
 
 from trmq.client.core.broker_groups import retire_hint, without_master
 from trmq.client.core.calls import SOON
+from trmq.client.core.first_routes import only_at
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.core.roster import Roster
@@ -55,7 +56,9 @@ class Topic:
     uncounted: tuple[str, ...] = ()
     """The broker groups that are down, and of which nobody knows how many queues of this topic they have."""
     read_only: set[str] = attrs.Factory(set)
-    """The groups whose master takes no send by the route. It may be a slave that acts for it."""
+    """The groups whose master takes no send by the route."""
+    acting: set[str] = attrs.Factory(set)
+    """Those of them whose master is down, and for which the route names a slave."""
 
     def needs_roster(self, route: TopicRoute) -> bool:
         """Whether the route may lack queues of this topic."""
@@ -78,6 +81,7 @@ class Topic:
 
         self.uncounted = tuple(name for name, count in unseen.items() if count is None and name not in route.brokers)
         self.read_only = route.read_only()
+        self.acting = self.read_only.intersection(away)
         self.writable = with_former((*route.publish, *recalled), self.writable)
         self.readable = with_former(route.subscribe, self.readable)
         self.brokers = tuple(sorted({queue.broker_name for queue in (*self.writable, *self.readable)}))
@@ -103,33 +107,30 @@ class Topics:
     def __init__(self, instance: Instance, tasks: Tasks, *, create: bool) -> None:
         self.known: dict[str, Topic] = {}
         self._instance, self._tasks, self._create = instance, tasks, create
-        self._roster: Roster | None = None
-        self._roster_fetched = 0.0
 
-    def get(self, name: str, *, fresh: bool = False) -> Flow[Topic]:
+    def get(self, name: str, *, fresh: bool = False, may_create: bool = True) -> Flow[Topic]:
         """Clients ask for a `fresh` route every 30 s, which keeps a topic up to date."""
         topic = self.known.get(name)
         if topic is not None and not (fresh and trio.current_time() > topic.fetched + FRESH_S):
             return topic
         if (complaint := check_topic(name)) or is_system_topic(name):
             raise Refused(Code.ILLEGAL_TOPIC, complaint or f"{name} is a system topic: choose another name")
-        return (yield from self._tasks.wait(partial(self._fetch, name), ("topic", name)))
+        create = may_create and self._create and name[0] != "%"
+        return (yield from self._tasks.wait(partial(self._fetch, name, create=create), ("topic", name, create)))
 
     def keep_fresh(self, name: str) -> Flow[Topic]:
         """For a client that only waits for transaction checks here: a balancer may give its questions for the route to other endpoints."""
         is_stale = name in self.known and trio.current_time() > self.known[name].fetched + STALE_S
-        return self.get(name, fresh=is_stale)
+        return self.get(name, fresh=is_stale, may_create=False)
 
-    async def _fetch(self, name: str) -> Topic:
+    async def _fetch(self, name: str, *, create: bool) -> Topic:
         instance, topic = self._instance, self.known.get(name) or Topic(name)
         try:
             with trio.move_on_after(2 * SOON if topic.brokers else float("inf")):
-                route = await self._route(name)
+                route = await self._route(name, create=create)
                 if route.leaders:
                     raise Refused(Code.ILLEGAL_TOPIC, f"{name} is a static topic, which gRPC cannot use: use a remoting client")
-                roster = await instance.name_servers.roster() if topic.needs_roster(route) else None
-                if roster and route.read_only():  # its master may have returned before the roster was read
-                    route = await instance.table.refresh(name)
+                route, roster = await self._with_roster(route) if topic.needs_roster(route) else (route, None)
                 homes = [group for group in roster.unrouted(route) if roster.write_queues(group, name)] if roster else []
                 if homes and name in instance.table.borrowed:  # the topic is not new, but all its brokers are down
                     raise _outage(name, homes)
@@ -144,21 +145,24 @@ class Topics:
         topic.fetched, self.known[name] = trio.current_time(), topic
         return topic
 
-    async def _route(self, name: str) -> TopicRoute:
+    async def _route(self, name: str, *, create: bool) -> TopicRoute:
         """A topic whose brokers are all down has no route either. Clients must not take that for their own mistake, and give up."""
         try:
-            return await self._instance.table.fetch(name, create=self._create and name[0] != "%")
+            return await self._instance.table.fetch(name, create=create)
         except RouteNotFound:
-            # The roster is large, and a client may ask for a missing topic in a loop.
-            if self._roster is None or trio.current_time() > self._roster_fetched + FRESH_S:
-                self._roster_fetched = trio.current_time()
-                self._roster = await self._instance.name_servers.roster()
-            if not (homes := self._roster.homes(name)):
-                raise
-        if down := sorted(homes.intersection(self._roster.masterless())):
-            problem = f"{without_master(down)}, and no other has topic {name}"
-            raise Refused(Code.INTERNAL_SERVER_ERROR, f"{problem}: start it{retire_hint(down)}")
+            roster = await self._instance.name_servers.recent_roster()
+        if down := roster.unrouted(TopicRoute(name, (), (), {})):
+            raise Refused(Code.INTERNAL_SERVER_ERROR, only_at(down, name))
         return await self._instance.table.refresh(name)  # its master may have registered between the two questions
+
+    async def _with_roster(self, route: TopicRoute) -> tuple[TopicRoute, Roster]:
+        """A group is read-only on purpose only if the routes say so before and after a roster in which it has a master."""
+        while True:
+            roster = await self._instance.name_servers.roster()
+            if before := route.read_only():
+                route = await self._instance.table.refresh(route.topic)
+            if route.read_only() <= before:
+                return route, roster
 
     async def _fetch_types(self, topic: Topic, route: TopicRoute) -> None:
         """Only the brokers know that a topic was deleted: a name server also lacks it while they restart."""
@@ -190,6 +194,9 @@ class Topics:
         address = self._instance.master(topic, broker)
         return address is not None and not self._instance.health.is_lost(address)
 
+    def has_master(self, topic: Topic, broker: str) -> bool:
+        return broker not in topic.acting and self.is_up(topic.name, broker)
+
     def any_broker(self, topic: Topic) -> str:
         return min(topic.brokers, key=lambda broker: not self.is_up(topic.name, broker), default="")
 
@@ -213,6 +220,6 @@ class Topics:
         for _ in queues:
             topic.turn += 1
             queue = queues[topic.turn % len(queues)]
-            if len(topic.brokers) == 1 or (queue.broker_name not in topic.read_only and self.is_up(topic.name, queue.broker_name)):
+            if len(topic.brokers) == 1 or self.has_master(topic, queue.broker_name):
                 break
         return queue

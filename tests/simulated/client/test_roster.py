@@ -199,3 +199,17 @@ async def test_the_name_server_that_alone_keeps_a_lost_group_is_named(autojump_c
         await trio.sleep(1)
         await mq.admin.groups()
         assert f"b is known only at name server {lab.world.host('second').ip}:9876" in caplog.text
+
+
+async def test_a_topic_whose_only_group_is_down_is_not_called_missing(autojump_clock):
+    async with running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T")
+        await mq.admin.create_topic("OnlyAtB", broker=(await mq.admin.route("T")).address("b"))
+        await trio.sleep(1)
+        lab.crash("b")
+        await trio.sleep(1)
+        async with lab.connect("later") as later, later.producer(create_topics=False) as producer:
+            with pytest.raises(trmq.SendFailed):
+                await producer.send("OnlyAtB", "m")
+            with pytest.raises(trmq.RouteNotFound):
+                await producer.send("Nowhere", "m")

@@ -93,6 +93,18 @@ async def test_a_consumer_that_connects_in_an_outage_learns_that_its_group_is_or
         assert (await stream.read(pb.TelemetryCommand)).settings.subscription.fifo
 
 
+async def test_a_topic_that_is_down_does_not_withhold_the_settings_of_a_consumer_with_another(autojump_clock, seed):
+    async with running(seed, groups=2) as rig:
+        await rig.admin.create_topic("OnlyAtA", broker=rig.cluster.address("a-0"))
+        await rig.admin.create_group("g", consumeMessageOrderly=True)
+        client = await client_of_an_endpoint_that_starts_in_an_outage(rig)
+        settings = consumer_settings("g", "OnlyAtA")
+        settings.MergeFrom(consumer_settings("g", "T"))
+        stream = await client.telemetry(settings)
+        with trio.fail_after(5):
+            assert (await stream.read(pb.TelemetryCommand)).settings.subscription.fifo
+
+
 async def test_a_producer_that_connects_in_an_outage_gets_the_checks_without_a_further_call(autojump_clock, seed):
     async with running(seed) as rig:
         await rig.client().send("T", b"open", message_type=pb.MessageType.TRANSACTION)

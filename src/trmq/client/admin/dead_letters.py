@@ -240,7 +240,8 @@ class DeadLetters:
             for_pops = not to_origin and await self._is_for_pops(letter, letter.origin_topic)
             copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None, for_pops=for_pops)
             if for_pops and await self._is_drained(letter):  # the sign of the resend would be retired with that broker group
-                return Resent(Outcome.FAILED, None, f"{letter.queue.broker_name} is being drained: resend the copy in another broker group")
+                problem = f"{letter.queue.broker_name} is being drained, or has no master"
+                return Resent(Outcome.FAILED, None, f"{problem}: resend the copy in another broker group, or wait for the master")
             if for_pops:
                 topic = real_topic(letter.origin_topic, self._group, RETRY_V2)
             elif (obstacle := await self._obstacle(topic)) is not None:

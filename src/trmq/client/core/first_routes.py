@@ -7,14 +7,15 @@ that waiting cannot fix are raised: a broker's address in place of a name server
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import trio
 
-from trmq.errors import ConnectionLost, RouteNotFound
+from trmq.errors import ConnectionLost, RemoteRefused, RouteNotFound
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode
 
+from .broker_groups import retire_hint, without_master
 from .instance import Instance
 
 logger = logging.getLogger("trmq.client")
@@ -37,9 +38,8 @@ async def first_routes(instance: Instance, topics: Iterable[str], group: str) ->
                     raise
                 missing = str(error)
             except RouteNotFound:
-                if await has_brokers(instance):
+                if not (missing := await absent_brokers(instance, topic)):
                     raise
-                missing = NO_BROKER
             if not told:
                 told = True
                 logger.warning("the consumer of group %s waits for its cluster: %s", group, missing)
@@ -48,10 +48,20 @@ async def first_routes(instance: Instance, topics: Iterable[str], group: str) ->
         logger.info("the cluster of group %s is available", group)
 
 
-async def has_brokers(instance: Instance) -> bool:
-    """Whether any broker is registered. If not, an unknown topic may appear when its broker starts."""
+async def absent_brokers(instance: Instance, topic: str) -> str:
+    """Why a topic without a route may still appear when a broker starts. Empty if there is no such reason."""
     try:
         answer = await instance.name_servers.ask(RequestCode.GET_BROKER_CLUSTER_INFO)
+        if not fastjson.loads(answer.body).get("brokerAddrTable"):
+            return NO_BROKER
+        roster = await instance.name_servers.recent_roster()
     except ConnectionLost:
-        return False
-    return bool(fastjson.loads(answer.body).get("brokerAddrTable"))
+        return NO_BROKER
+    except RemoteRefused:  # this name server does not show its roster
+        return ""
+    down = sorted(roster.homes(topic).intersection(roster.masterless()))
+    return only_at(down, topic) if down else ""
+
+
+def only_at(down: Collection[str], topic: str) -> str:
+    return f"{without_master(down)}, and no other has topic {topic}: start it{retire_hint(down)}"

@@ -33,6 +33,15 @@ logger = logging.getLogger("trmq.client")
 REMEDY = "; check the host and the port (9876 unless it was changed), and that a name server runs there: `trmq serve` starts one"
 HEAD_START = 0.5
 """If a name server has not answered after this many seconds, the next one is asked too."""
+RECENT_S = 1.0
+LOOKUPS = frozenset(
+    {
+        RequestCode.GET_ROUTEINFO_BY_TOPIC,
+        RequestCode.GET_BROKER_CLUSTER_INFO,
+        RequestCode.GET_KVLIST_BY_NAMESPACE,
+        RequestCode.GET_KV_CONFIG,
+    }
+)
 
 
 class NameServers:
@@ -54,6 +63,9 @@ class NameServers:
         self._has_routes = has_routes
         self._silent = False
         self._pinned: Roster | None = None
+        self._recent: Roster | None = None
+        self._recent_until = -math.inf
+        self._reading_recent = trio.Lock()
 
     def text(self, separator: str) -> str:
         return separator.join(f"{ip}:{port}" for ip, port in self._given)
@@ -120,9 +132,12 @@ class NameServers:
                 self._remoting.abandon(address)  # its machine is gone, and the host name may point to a new one
             raise
         except RemoteRefused as error:
+            where = f"{address[0]}:{address[1]}"
+            if error.code == ResponseCode.SYSTEM_ERROR and code in LOOKUPS:
+                # A proxy reaches no name server, or Apache's has just started. Another one may know, or this one later.
+                raise ConnectionLost(f"{where} cannot tell now: {(error.remark or '').removesuffix(REMEDY)}", definite=True) from error
             if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
                 raise
-            where = f"{address[0]}:{address[1]}"
             raise ConfigError(
                 f"{where} is a broker, not a name server: give the name server's address (port 9876 unless it was changed)"
             ) from error
@@ -182,6 +197,14 @@ class NameServers:
             error = next(iter(failures.values()))
             raise self._no_answer(error) if isinstance(error, NO_ANSWER) and not self._remoting.closed else error
         return Roster([listings[address] for address in sorted(listings, key=lambda address: address != self._current)])
+
+    async def recent_roster(self) -> Roster:
+        """A roster that is at most `RECENT_S` old. It is large, and an application may ask for a missing topic in a loop."""
+        async with self._reading_recent:
+            if self._recent is None or trio.current_time() >= self._recent_until:
+                self._recent = await self.roster()
+                self._recent_until = trio.current_time() + RECENT_S
+            return self._recent
 
     @asynccontextmanager
     async def one_roster(self) -> AsyncIterator[None]:

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import trio
 
-from trmq.client.core.first_routes import AGAIN, NO_BROKER, has_brokers
+from trmq.client.core.first_routes import AGAIN, absent_brokers
 from trmq.client.core.instance import Instance
 from trmq.client.core.name_servers import REMEDY
 from trmq.client.core.parallel import ask_each
@@ -77,17 +77,17 @@ class PublishRoutes:
         return search.route
 
     async def _look_for_route(self, topic: str, timeout: float) -> TopicRoute:
-        """Ask for the route. Ask again while no broker is registered, because a restarting broker may have the topic."""
+        """Ask for the route. Ask again while a broker that may have the topic is down."""
         deadline = trio.current_time() + timeout
         while True:
             try:
                 return await self._ask_for_route(topic, timeout)
             except RouteNotFound:
-                if await has_brokers(self._instance):
+                if not (missing := await absent_brokers(self._instance, topic)):
                     raise
             left = deadline - trio.current_time()
             if left <= 0:
-                raise ConnectionLost(NO_BROKER, definite=True)
+                raise ConnectionLost(missing, definite=True)
             await trio.sleep(min(AGAIN, left))
 
     async def _ask_for_route(self, topic: str, timeout: float) -> TopicRoute:

@@ -44,7 +44,7 @@ def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: 
         yield from restore_subscriptions(session, topic.name, broker, entry.group)
         return (yield from session.links.request(topic.name, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, body))
 
-    up = [broker for broker in topic.brokers if session.shared.topics.is_up(topic.name, broker)] or topic.brokers
+    up = [broker for broker in topic.brokers if session.shared.topics.has_master(topic, broker)] or topic.brokers
     yield from gather([session.links.retry(call, topic.name, partial(attempt, broker)) for broker in up])
     # A broker group that was down has missed this change. It gets the whole set again before its next pop.
     for conn in session.links.connections():

@@ -5,6 +5,8 @@ Source: ref:grpc#3.
 
 from __future__ import annotations
 
+from collections import deque
+
 from trmq.broker.access.policy import on_topic
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
@@ -72,7 +74,12 @@ def _may_take_transactions(session: Session, call: Call, name: str) -> Flow[bool
     except TrmqError as error:
         session.shared.meter.log_error("Telemetry", error, call)
         # Its brokers or the name servers may be down. The client does not repeat its settings when they return.
-        return code_of(error) is not Code.ILLEGAL_TOPIC
+        return _may_pass(error)
+
+
+def _may_pass(error: TrmqError) -> bool:
+    """A lower code is the client's mistake, such as a missing right. No retry mends it, and each send or receive will report it."""
+    return code_of(error) >= Code.TOO_MANY_REQUESTS
 
 
 def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
@@ -83,21 +90,20 @@ def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscr
     shared, group, found = session.shared, subscription.group.name, None
     for name in session.subscriptions.keys() - {entry.topic.name for entry in subscription.subscriptions}:
         del session.subscriptions[name]
-    for entry in subscription.subscriptions if check_group(group) is None else ():
-        while call.open and not session.leaving:
-            try:
-                session.require_sub(call, user, entry.topic.name, group)
-                topic = yield from shared.topics.get(entry.topic.name)
-                session.subscribe(group, topic.name, entry.expression.type, entry.expression.expression)
-                broker = shared.topics.any_broker(topic)
-                found = found or (yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True))
-                break
-            except TrmqError as error:
-                shared.meter.log_error("Telemetry", error, call)
-                # A lower code is the client's mistake, such as a missing right. No retry mends it, and each receive will report it.
-                if found or code_of(error) < Code.TOO_MANY_REQUESTS:
-                    break
-            yield from session.links.pause(entry.topic.name)
+    waiting = deque(subscription.subscriptions if check_group(group) is None else ())
+    while waiting and call.open and not session.leaving:
+        entry = waiting.popleft()
+        try:
+            session.require_sub(call, user, entry.topic.name, group)
+            topic = yield from shared.topics.get(entry.topic.name)
+            session.subscribe(group, topic.name, entry.expression.type, entry.expression.expression)
+            broker = shared.topics.any_broker(topic)
+            found = found or (yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True))
+        except TrmqError as error:
+            shared.meter.log_error("Telemetry", error, call)
+            if not found and _may_pass(error):
+                waiting.append(entry)  # the next topic's brokers may be up
+                yield from session.links.pause(entry.topic.name)
     return found or SubscriptionGroupConfig(group)
 
 
