@@ -43,13 +43,15 @@ from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
 from .links import Caller, Links
 from .meter import Meter
-from .status import check_count, code_of
+from .status import check_count
 from .ticker import Ticker
 from .topics import Topics
 
 T = TypeVar("T")
 TICK_S = 5.0
 """At each tick a session renews leases, and probes its brokers with a heartbeat."""
+ROUTES_S = 30.0
+"""A session looks for the brokers that may check its transactions as often as a client asks for a route."""
 GROUP_FRESH_S = 5.0
 """How long the sessions share a broker's answer about a group."""
 IDLE_AFTER_S = 60.0
@@ -131,7 +133,7 @@ class Session:
         self._receives_peak = self._receives_peak_before = 0
         """The most that were open at once since the last tick, and in the interval before. A tick may fall between two receives."""
         self._resting: Channel | None = None
-        self.got_message_at = self._probed_at = self.heard
+        self.got_message_at = self._probed_at = self._routes_asked_at = self.heard
         self._chores = Chores()
         config, instance = shared.config, shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
@@ -292,19 +294,14 @@ class Session:
             await self._withdraw_producer()
         self._is_asked = bool(producers)
         self.links.send_heartbeat(encode_body(HeartbeatData(self.client_id, producers, consumers)), self.language, is_probe=is_probe)
-        async for name in paced(list(self.transactional) if is_probe and producers else []):
-            run(self._follow_checked_topic(name))
+        if producers and trio.current_time() >= self._routes_asked_at + ROUTES_S:
+            self._routes_asked_at = trio.current_time()
+            async for name in paced(list(self.transactional)):
+                run(ignoring_errors(self.shared.topics.keep_fresh(name)))
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:
                     run(ignoring_errors(self.links.connect(topic.name, broker)))
-
-    def _follow_checked_topic(self, name: str) -> Flow[None]:
-        try:
-            yield from self.shared.topics.keep_fresh(name)
-        except TrmqError as error:
-            if code_of(error) in (pb.Code.TOPIC_NOT_FOUND, pb.Code.ILLEGAL_TOPIC):
-                self.transactional.pop(name, None)
 
     async def _withdraw_producer(self) -> None:
         """Its stream has ended, or has moved to another endpoint. A check that came here would count, and get no answer."""

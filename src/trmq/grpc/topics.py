@@ -55,18 +55,14 @@ class Topic:
     """The groups of which the log has said that they lose the order of this topic."""
     uncounted: tuple[str, ...] = ()
     """The broker groups that are down, and of which nobody knows how many queues of this topic they have."""
-    read_only: set[str] = attrs.Factory(set)
-    """The groups whose master takes no send by the route."""
     acting: set[str] = attrs.Factory(set)
-    """Those of them whose master is down, and for which the route names a slave."""
+    """The groups whose master is down, and for which the route names a slave in its place."""
 
     def needs_roster(self, route: TopicRoute) -> bool:
         """Whether the route may lack queues of this topic."""
         has_new_slave = any(name not in self.brokers for name in route.brokers.keys() - route.masters().keys())
         has_lost_group = any(name not in route.brokers for name in self.brokers)
-        has_lost_sends = not route.read_only().isdisjoint(queue.broker_name for queue in self.writable)
-        has_new_read_only = not route.read_only() <= self.read_only
-        return not self.brokers or bool(self.uncounted) or has_new_slave or has_lost_group or has_lost_sends or has_new_read_only
+        return not self.brokers or bool(self.uncounted) or has_new_slave or has_lost_group or bool(route.read_only())
 
     def follow(self, route: TopicRoute, masterless: tuple[str, ...], roster: Roster | None) -> None:
         away = {} if roster is None else _queues_beside(route, roster)
@@ -80,8 +76,7 @@ class Topic:
             return tuple(sorted({*listed, *(queue for queue in former if queue.broker_name in kept)}))
 
         self.uncounted = tuple(name for name, count in unseen.items() if count is None and name not in route.brokers)
-        self.read_only = route.read_only()
-        self.acting = self.read_only.intersection(away)
+        self.acting = route.read_only().intersection(away)
         self.writable = with_former((*route.publish, *recalled), self.writable)
         self.readable = with_former(route.subscribe, self.readable)
         self.brokers = tuple(sorted({queue.broker_name for queue in (*self.writable, *self.readable)}))

@@ -55,12 +55,14 @@ async def absent_brokers(instance: Instance, topic: str) -> str:
         if not fastjson.loads(answer.body).get("brokerAddrTable"):
             return NO_BROKER
         roster = await instance.name_servers.recent_roster()
+        if down := sorted(roster.homes(topic).intersection(roster.masterless())):
+            return only_at(down, topic)
+        await instance.table.refresh(topic)
     except ConnectionLost:
         return NO_BROKER
-    except RemoteRefused:  # this name server does not show its roster
+    except (RouteNotFound, RemoteRefused):  # a name server may refuse to show its roster
         return ""
-    down = sorted(roster.homes(topic).intersection(roster.masterless()))
-    return only_at(down, topic) if down else ""
+    return f"a broker with topic {topic} has only just registered"
 
 
 def only_at(down: Collection[str], topic: str) -> str:

@@ -34,14 +34,9 @@ REMEDY = "; check the host and the port (9876 unless it was changed), and that a
 HEAD_START = 0.5
 """If a name server has not answered after this many seconds, the next one is asked too."""
 RECENT_S = 1.0
-LOOKUPS = frozenset(
-    {
-        RequestCode.GET_ROUTEINFO_BY_TOPIC,
-        RequestCode.GET_BROKER_CLUSTER_INFO,
-        RequestCode.GET_KVLIST_BY_NAMESPACE,
-        RequestCode.GET_KV_CONFIG,
-    }
-)
+NO_NAME_SERVER = "no name server answers"
+CANNOT_TELL = NO_NAME_SERVER, "name server not ready"
+"""So begin the refusals of the proxy, and of Apache's name server just after its start. They have no code of their own."""
 
 
 class NameServers:
@@ -120,7 +115,7 @@ class NameServers:
         if self._has_routes() and not self._silent:  # without routes the caller fails, and its error says enough
             self._silent = True
             logger.warning("no name server answers (%s); going on with the routes known so far: %s", names, error)
-        return ConnectionLost(f"no name server answers ({names}): {error}{REMEDY}", definite=True)
+        return ConnectionLost(f"{NO_NAME_SERVER} ({names}): {error}{REMEDY}", definite=True)
 
     async def _ask_one(self, address: Address, code: int, fields: Mapping[str, str] | None, body: bytes, timeout: float) -> Command:
         known = self._remoting.connected(address)
@@ -133,9 +128,9 @@ class NameServers:
             raise
         except RemoteRefused as error:
             where = f"{address[0]}:{address[1]}"
-            if error.code == ResponseCode.SYSTEM_ERROR and code in LOOKUPS:
-                # A proxy reaches no name server, or Apache's has just started. Another one may know, or this one later.
-                raise ConnectionLost(f"{where} cannot tell now: {(error.remark or '').removesuffix(REMEDY)}", definite=True) from error
+            remark = error.remark or ""
+            if remark.startswith(CANNOT_TELL):  # another one may know, or this one later
+                raise ConnectionLost(f"{where} says: {remark.removesuffix(REMEDY)}", definite=True) from error
             if error.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
                 raise
             raise ConfigError(

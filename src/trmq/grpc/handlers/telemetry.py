@@ -73,13 +73,8 @@ def _may_take_transactions(session: Session, call: Call, name: str) -> Flow[bool
         return MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types
     except TrmqError as error:
         session.shared.meter.log_error("Telemetry", error, call)
-        # Its brokers or the name servers may be down. The client does not repeat its settings when they return.
-        return _may_pass(error)
-
-
-def _may_pass(error: TrmqError) -> bool:
-    """A lower code is the client's mistake, such as a missing right. No retry mends it, and each send or receive will report it."""
-    return code_of(error) >= Code.TOO_MANY_REQUESTS
+        # Its brokers may be down, or it is created later. The client does not repeat its settings then.
+        return code_of(error) is not Code.ILLEGAL_TOPIC
 
 
 def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
@@ -101,7 +96,8 @@ def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscr
             found = found or (yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True))
         except TrmqError as error:
             shared.meter.log_error("Telemetry", error, call)
-            if not found and _may_pass(error):
+            # A lower code is the client's mistake, such as a missing right. No retry mends it, and each receive will report it.
+            if not found and code_of(error) >= Code.TOO_MANY_REQUESTS:
                 waiting.append(entry)  # the next topic's brokers may be up
                 yield from session.links.pause(entry.topic.name)
     return found or SubscriptionGroupConfig(group)
