@@ -15,7 +15,7 @@ import attrs
 import msgspec
 import trio
 
-from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
+from trmq.broker.base.master_work import beyond_the_disk_limit, with_room, write_all
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
@@ -318,11 +318,25 @@ class Worker:
 
     async def write(self, appends: list[Callable[[], None]]) -> None:
         """Append records, and then the progress that counts them. A stop in between would deliver them again."""
+        lacks_progress = False
+
+        def put_progress() -> None:
+            nonlocal lacks_progress
+            try:
+                self._put_progress()
+            except DiskFull:  # the records have filled a log file, and the next one cannot be made
+                lacks_progress = True
+
+        await self._commit([*appends, put_progress])
+        if lacks_progress:  # a new worker would deliver the records again
+            await with_room(partial(self._commit, [self._put_progress]))
+
+    async def _commit(self, appends: list[Callable[[], None]]) -> None:
         while self._store.paused is not None:  # outside the shield, because the pause may end with this master's role
             await self._store.paused()
         await trio.lowlevel.checkpoint_if_cancelled()
         with trio.CancelScope(shield=True):
-            await write_all([partial(self._append, one) for one in (*appends, self._put_progress)], self._outlet.commit)
+            await write_all([partial(self._append, one) for one in appends], self._outlet.commit)
         if self._store.config.sync_flush:
             await self._service.flushed.reach(self._store.max_phy)
         if self._store.keys_behind:

@@ -18,6 +18,7 @@ from trmq.broker.timers import wheel, worker
 from trmq.broker.timers.heap import BLOCK, TimerHeap
 from trmq.broker.timers.wheel import Checkpoint
 from trmq.broker.write.put_hooks import PutRequest
+from trmq.errors import DiskFull
 from trmq.log.base import dispatch
 from trmq.message import TIMER_TOPIC
 from trmq.runtime.durable_file import read_file
@@ -296,3 +297,15 @@ async def test_a_clean_stop_leaves_apache_a_timer_log_of_the_pending(autojump_cl
     assert [written + delay < checkpoint.read_ms for _, _, _, written, delay, *_ in units] == [False] * 104 + [True]
     assert not disk.exists("timerwheel")
     assert wheel.read_apache_progress(disk) is None
+
+
+async def test_a_timer_comes_once_although_the_log_has_no_room_for_its_progress(autojump_clock, monkeypatch):
+    def no_next_file(_):
+        raise DiskFull("too many open files")
+
+    async with running() as lab:
+        await later(await lab.client(), 2)
+        with monkeypatch.context() as patch:
+            patch.setattr(worker.Worker, "_put_progress", no_next_file)
+            await trio.sleep(10)
+        assert await after(lab.broker, 30) == [b"x"]

@@ -380,6 +380,16 @@ async def test_what_was_fetched_outlives_retention(autojump_clock: Clock) -> Non
             assert [message.offset for message in await take(consumer, fetched + 9)] == [*range(1, fetched), *range(50, 60)]
 
 
+async def test_a_move_back_by_the_broker_skips_no_unfinished_message_below_it(autojump_clock: Clock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await fill(mq, 6)
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            unfinished = await anext(consumer)
+            await trio.sleep(1)
+            consumer.moved(unfinished.cache, 3, reset=False)
+            assert (await anext(consumer)).offset == 0
+
+
 async def test_many_queues_are_taken_and_left_in_time(autojump_clock: Clock) -> None:
     """Each queue costs two or three round trips. In sequence they would take a minute, but leaving must end in 5 s."""
     async with running() as lab, lab.connect() as mq:
