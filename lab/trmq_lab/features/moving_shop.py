@@ -77,7 +77,10 @@ class Shop:
         while stalled_s < STALLED_S:
             status = self._lines.last_status
             await trio.sleep(1)
-            stalled_s = stalled_s + 1 if status == self._lines.last_status and self._lines.shows_progress else 0
+            # Each check writes a half message again, so the drain may never stop waiting for late sends.
+            has_only_transactions = status.startswith("transactions")
+            is_stalled = status == self._lines.last_status or (holdout == TRANSACTIONS and has_only_transactions)
+            stalled_s = stalled_s + 1 if is_stalled and self._lines.shows_progress else 0
         self._released[holdout].set()
 
     # --- the operator
