@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
-from trmq_specs.history import Event, History
+from trmq_specs.history import Event, History, NodeRestarted
 from trmq_specs.history.event import FeatureEvent, event
 from trmq_specs.history.faults import DOWN, Faults
 
@@ -32,6 +32,8 @@ POP = "ref:features#3.2"
 LATE_S = 0.5
 """The time between a pop at the broker and its delivery to the application, while there is no fault."""
 BY_SLAVE_S = 10.0
+NO_ROOM = "disk-full", "descriptors"
+"""Without a free descriptor, a broker cannot make the next file of its log."""
 RESTATED_S = 30.0
 """In this time a master notices that its disk has room again, and records all leases and acks anew."""
 
@@ -177,9 +179,11 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
     faults = Faults.of(history)
     for master in ack.manual_masters:
         spans = list(faults.during({master}, 0.0, now))
-        filled = [span.began for span in spans if span.why == "disk-full" and span.began <= ack.at]
+        filled = [span.began for span in spans if span.why in NO_ROOM and span.began <= ack.at]
         stopped = [span.began for span in spans if span.why in DOWN and span.began >= ack.at - ack.took_s]
-        if filled and stopped and faults.longest_calm_s(faults.group_of(master), filled[-1], stopped[0]) < RESTATED_S:
+        # A broker that stops by itself, after an error of its disk, shows only by its next start.
+        stopped += [start.at for start in history.all(NodeRestarted) if start.node == master and ack.at <= start.at <= now]
+        if filled and stopped and faults.longest_calm_s(faults.group_of(master), filled[-1], min(stopped)) < RESTATED_S:
             return True
     return False
 
@@ -187,8 +191,8 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
 @clause(
     "P-POP-3",
     "A message whose ack a master has confirmed is not delivered again by a master, also not by a restarted or a new one. A delivery that "
-    "was under way may arrive within half a second. Exception: the disk of a master without elections became full before the ack, that "
-    "master stopped after the ack, and its group did not run for 30 s without a fault between the two.",
+    "was under way may arrive within half a second. Exception: a master without elections ran out of space or descriptors before the "
+    "ack, it stopped after the ack, and its group did not run for 30 s without a fault between the two.",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms the ack of a stale handle, and delivers the message again",
