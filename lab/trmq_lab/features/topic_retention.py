@@ -62,7 +62,8 @@ class Keeper:
             fields = replace(SEND, topic=topic, properties=encode_properties({KEYS: KEY}).decode())
             answer = await self._run.clients.ask(master, RequestCode.SEND_MESSAGE_V2, fields, (b"%d" % id).ljust(size))
             if answer is not None and answer.code == ResponseCode.SUCCESS:
-                self._run.note(KeptSent(began, trio.current_time(), id, self.share(topic), int(answer.ext["queueOffset"])))
+                offset, log_offset = int(answer.ext["queueOffset"]), int(answer.ext["msgId"][-16:], 16)
+                self._run.note(KeptSent(began, trio.current_time(), id, self.share(topic), offset, log_offset))
 
     async def _pull(self, node: str, topic: str, offset: int, most: int = 32) -> tuple[int, list[tuple[int, int]]] | None:
         """The queue's first offset, and the offset and id of each message."""
@@ -99,7 +100,10 @@ class Keeper:
         ids.update(int(one.body) for one in decode_records(b"" if answer is None else answer.body))
         if found is not None:
             is_settled = node is not None
-            self._run.note(TopicListed(began, trio.current_time(), asked, self.share(topic), found[0], frozenset(ids), is_settled))
+            by_slave = is_settled and node != self._master()
+            self._run.note(
+                TopicListed(began, trio.current_time(), asked, self.share(topic), found[0], frozenset(ids), is_settled, by_slave)
+            )
 
     async def look_everywhere(self, topics: Sequence[str]) -> None:
         master = self._master()
@@ -138,7 +142,8 @@ class Operator:
     async def _set(self, topic: str, attributes: dict[str, str], kept_s: float) -> None:
         await self._admin.create_topic(topic, queues=1, attributes=attributes)
         for keeper in self._keepers:
-            self._run.note(RuleSet(trio.current_time(), keeper.share(topic), kept_s, until_read=topic == UNREAD))
+            log_start = max((keeper.servers.serving[master].store.min_phy for master in keeper.servers.masters()), default=0)
+            self._run.note(RuleSet(trio.current_time(), keeper.share(topic), kept_s, until_read=topic == UNREAD, log_start=log_start))
 
     async def _set_time(self, topic: str) -> None:
         """Each time is a little longer than the last, so the master takes a step."""

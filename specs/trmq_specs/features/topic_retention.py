@@ -37,6 +37,8 @@ class RuleSet(FeatureEvent):
     topic: str
     kept_s: float
     until_read: bool
+    log_start: int = 0
+    """Of the master's log."""
 
 
 @event
@@ -48,6 +50,7 @@ class KeptSent(FeatureEvent):
     id: int
     topic: str
     offset: int
+    log_offset: int = 0
 
 
 @event
@@ -85,6 +88,7 @@ class TopicListed(FeatureEvent):
     first: int
     ids: frozenset[int]
     settled: bool
+    by_slave: bool = False
 
 
 class Shelf:
@@ -93,6 +97,7 @@ class Shelf:
     def __init__(self) -> None:
         self.sent: list[KeptSent] = []
         self.rules: dict[str, RuleSet] = {}
+        self.first_rules: dict[str, RuleSet] = {}
         self.read: set[int] = set()
         self.may_be_purged: dict[str, float] = {}
         """A message whose send began before this time."""
@@ -107,6 +112,7 @@ class Shelf:
             match each:
                 case RuleSet():
                     self.rules[each.topic] = each
+                    self.first_rules.setdefault(each.topic, each)
                 case KeptSent():
                     self.sent.append(each)
                 case KeptRead():
@@ -119,6 +125,10 @@ class Shelf:
                 case TopicListed():
                     self.purged = {topic: began for at, topic, began in confirmed if at <= each.began}
                     yield from ((each, sent) for sent in self.sent if sent.topic == each.topic and sent.at < each.began)
+
+    def is_left_over(self, listed: TopicListed, sent: KeptSent) -> bool:
+        """Each broker deletes its own files, and a master hides only messages that it has."""
+        return listed.by_slave and sent.log_offset < self.first_rules[sent.topic].log_start
 
     def is_unpurged(self, sent: KeptSent) -> bool:
         return sent.began > self.may_be_purged.get(sent.topic, -inf)
@@ -181,7 +191,8 @@ def purged_is_gone(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-4",
-    "A message that has expired while its broker group was whole is never delivered again, also not by a slave or after a failover.",
+    "A message that has expired while its broker group was whole is never delivered again, also not by a slave or after a failover. "
+    "Exception: a slave may show one whose file the master had deleted before the topic got its first rule, until it deletes its own.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_an_expiry",),
     upstream="only with the tiered store",
@@ -192,7 +203,7 @@ def expired_is_gone(history: History) -> Witnesses:
     model, gone_at = Shelf(), dict[int, float]()
     for listed, sent in model.pairs(history.events):
         if gone_at.get(sent.id, inf) <= listed.began:
-            yield (sent, listed.node, listed.at), sent.id not in listed.ids
+            yield (sent, listed.node, listed.at), sent.id not in listed.ids or model.is_left_over(listed, sent)
         elif listed.settled and sent.id not in listed.ids and listed.at > sent.at + model.rules[sent.topic].kept_s > sent.at:
             gone_at.setdefault(sent.id, listed.at)
 
@@ -201,7 +212,7 @@ def expired_is_gone(history: History) -> Witnesses:
     "P-KEEP-5",
     "Ten seconds after a topic without named groups gets a time, a whole group hides the messages that were older than that. Store times "
     "stand still after a clock is set back. So a message may count as a minute younger if most wall clocks of its group were wrong in the "
-    "95 s up to its send.",
+    "95 s up to its send. A slave has the exception of P-KEEP-4.",
     source=ATTRIBUTES,
     kind="eventually",
     mutants=("a_new_time_waits_for_the_next_step",),
@@ -217,4 +228,4 @@ def old_is_hidden(history: History) -> Witnesses:
         if listed.settled and not rule.until_read and listed.began >= rule.at + LOOK_S:
             ages_from = sent.at + faults.store_time_lead_s(listed.node, sent.at)
             if ages_from + rule.kept_s + 1 < rule.at:
-                yield (sent, listed.node, listed.at), sent.id not in listed.ids
+                yield (sent, listed.node, listed.at), sent.id not in listed.ids or model.is_left_over(listed, sent)

@@ -71,6 +71,16 @@ def no_pop_at_the_slave(away_s):
     return [pop.JobSent(0, 1, 0), pop.MasterWasAway(1 + away_s, 1, "g")]
 
 
+def left_over(*, log_start=1, by_slave=True):
+    """The message lies at log offset 0. Its topic gets a time of 10 s at 30 s."""
+    return [
+        keep.KeptSent(1, 1, 1, "T", 0),
+        keep.RuleSet(30, "T", 10, until_read=False, log_start=log_start),
+        keep.TopicListed(50, 50, "a0", "T", 1, frozenset(), settled=True),
+        keep.TopicListed(51, 51, "a1", "T", 0, frozenset({1}), settled=True, by_slave=by_slave),
+    ]
+
+
 def burst(count):
     return [rates.RateSet(0, "x", 10), *[rates.LimitedReceived(0, "x"), rates.LimitedSent(0, "x", 1)] * count]
 
@@ -177,6 +187,8 @@ EDGES = [
     Edge("P-KEEP-3", "an unconfirmed purge", kept(purge(11, confirmed=False), listed(20, 1)), kept(purge(11), listed(20, 1))),
     Edge("P-KEEP-4", "an unsettled group", kept(listed(80, settled=False), listed(90, 1)), kept(listed(80), listed(90, 1))),
     Edge("P-KEEP-5", "an unsettled group", shortened(listed(41, 1, settled=False)), shortened(listed(41, 1))),
+    *(Edge(id, "the master's file was gone", left_over(), left_over(log_start=0)) for id in ("P-KEEP-4", "P-KEEP-5")),
+    *(Edge(id, "only a slave", left_over(), left_over(by_slave=False)) for id in ("P-KEEP-4", "P-KEEP-5")),
     Edge("P-MOV-1", "a running group", added_at_an_offset(stopped="other"), added_at_an_offset(stopped="g")),
     Edge("P-MOV-2", "a dead letter", left_behind(dead_letter_of="g"), left_behind(dead_letter_of="other")),
 ]
