@@ -126,12 +126,14 @@ class Shelf:
                     self.purged = {topic: began for at, topic, began in confirmed if at <= each.began}
                     yield from ((each, sent) for sent in self.sent if sent.topic == each.topic and sent.at < each.began)
 
-    def is_left_over(self, listed: TopicListed, sent: KeptSent) -> bool:
-        """Each broker deletes its own files, and a master hides only messages that it has."""
-        return listed.by_slave and sent.log_offset < self.first_rules[sent.topic].log_start
-
     def is_unpurged(self, sent: KeptSent) -> bool:
         return sent.began > self.may_be_purged.get(sent.topic, -inf)
+
+
+def _is_gone(model: Shelf, listed: TopicListed, sent: KeptSent) -> bool:
+    """Each broker deletes its own files, and a master hides only messages that it has."""
+    is_left_over = listed.by_slave and sent.log_offset < model.first_rules[sent.topic].log_start
+    return sent.id not in listed.ids or is_left_over
 
 
 def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
@@ -203,7 +205,7 @@ def expired_is_gone(history: History) -> Witnesses:
     model, gone_at = Shelf(), dict[int, float]()
     for listed, sent in model.pairs(history.events):
         if gone_at.get(sent.id, inf) <= listed.began:
-            yield (sent, listed.node, listed.at), sent.id not in listed.ids or model.is_left_over(listed, sent)
+            yield (sent, listed.node, listed.at), _is_gone(model, listed, sent)
         elif listed.settled and sent.id not in listed.ids and listed.at > sent.at + model.rules[sent.topic].kept_s > sent.at:
             gone_at.setdefault(sent.id, listed.at)
 
@@ -228,4 +230,4 @@ def old_is_hidden(history: History) -> Witnesses:
         if listed.settled and not rule.until_read and listed.began >= rule.at + LOOK_S:
             ages_from = sent.at + faults.store_time_lead_s(listed.node, sent.at)
             if ages_from + rule.kept_s + 1 < rule.at:
-                yield (sent, listed.node, listed.at), sent.id not in listed.ids or model.is_left_over(listed, sent)
+                yield (sent, listed.node, listed.at), _is_gone(model, listed, sent)
