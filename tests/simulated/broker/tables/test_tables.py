@@ -319,3 +319,10 @@ def test_under_a_controller_an_adopted_topic_gets_no_queue_that_the_former_maste
     adopted = TopicTable(config, lambda: 0, lambda _: None).adopt("T", 4)
     assert adopted is not None
     assert (adopted.read_queue_nums, adopted.write_queue_nums) == (queues, queues)
+
+
+def test_a_slave_copies_many_rewinds_in_several_steps():
+    table, rewinds = OffsetTable(lambda: 7), {f"T@g{number}": 5 for number in range(200)}
+    steps = list(table.follow_rewinds(rewinds))
+    assert len(steps) > 1
+    assert table.rewound == rewinds

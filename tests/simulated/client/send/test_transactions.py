@@ -183,3 +183,16 @@ async def test_a_forwarded_message_has_only_the_applications_properties(autojump
             retried = await anext(consumer)
         passed = {name: value for name, value in retried.properties.items() if name not in ("UNIQ_KEY", "WAIT")}
         assert decode_properties(producer.prepare("U", b"y", properties=passed).properties).keys() == {"UNIQ_KEY", "WAIT", "tenant"}
+
+
+async def test_a_commit_without_a_master_is_not_confirmed_and_the_checker_decides(autojump_clock):
+    checker = Checker(True)
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer(checker=checker.check) as producer:
+        await mq.admin.create_topic("T", queues=1)
+        async with producer.transaction("T", b"x", queue=trmq.MessageQueue("T", "a", 0)) as transaction:
+            lab.crash("a")
+            await trio.sleep(35)  # the route loses the master
+            assert not await transaction.commit()
+        await lab.start_broker("a")
+        await trio.sleep(100)
+        assert delivered(lab) == [b"x"]
