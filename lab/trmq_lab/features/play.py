@@ -24,7 +24,7 @@ from trmq.wire.headers.admin import CreateTopic
 from trmq_lab.features.stage import Stage
 from trmq_lab.group_clients.official import POLL_S, LoneConsumer, keep_sending
 from trmq_lab.grpc_client import GrpcClient
-from trmq_lab.testbed.cluster import running
+from trmq_lab.testbed.cluster import Testbed, running
 from trmq_lab.testbed.plan import MODES, Plan
 from trmq_lab.testbed.settings import NAMES
 from trmq_specs import pages
@@ -217,6 +217,12 @@ class Run:
         return client
 
 
+class NeverWhole(AssertionError):
+    def __init__(self, bed: Testbed) -> None:
+        super().__init__(f"the cluster did not start: {bed.failures[:1]}")
+        self.bed = bed
+
+
 @asynccontextmanager
 async def started(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
     """A whole cluster with the keys that these stories need, and the topic "T". Its servers crash at the end."""
@@ -226,11 +232,13 @@ async def started(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[
         config |= feature.config_alone if len(features) == 1 else {}
     credentials = next((feature.credentials for feature in features.values() if feature.credentials), None)
     async with running(plan, **config) as bed:
-        assert await bed.whole(plan.patience_s), f"the cluster did not start: {bed.failures[:1]}"
-        stage = Stage(bed, features, credentials)
-        for clients in stage.clients.values():
-            await clients.create_topic()
-        yield stage
+        if await bed.whole(plan.patience_s):
+            stage = Stage(bed, features, credentials)
+            for clients in stage.clients.values():
+                await clients.create_topic()
+            yield stage
+            return
+    raise NeverWhole(bed)
 
 
 @asynccontextmanager
@@ -265,8 +273,11 @@ def play(feature: Feature, plan: Plan) -> Played:
 
     async def main() -> Played:
         if feature.directs:
-            async with started({"story": feature}, plan) as stage:
-                await feature.story(Run(stage, "story", [], stage.bed.nursery))
+            try:
+                async with started({"story": feature}, plan) as stage:
+                    await feature.story(Run(stage, "story", [], stage.bed.nursery))
+            except NeverWhole as error:  # P-EL-10 judges a group that never forms
+                return Played(error.bed.history(), error.bed.failures, +error.bed.sometimes)
         else:
             async with staged({"story": feature}, plan) as stage:
                 await stage.faults.run()
