@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 import trmq
 from trmq.common.record import decode_records
-from trmq.message import KEYS, encode_properties
+from trmq.message import KEYS, decode_message_id, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PullMessage, QueryMessage, UpdateConsumerOffset
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
@@ -62,7 +62,8 @@ class Keeper:
             fields = replace(SEND, topic=topic, properties=encode_properties({KEYS: KEY}).decode())
             answer = await self._run.clients.ask(master, RequestCode.SEND_MESSAGE_V2, fields, (b"%d" % id).ljust(size))
             if answer is not None and answer.code == ResponseCode.SUCCESS:
-                offset, log_offset = int(answer.ext["queueOffset"]), int(answer.ext["msgId"][-16:], 16)
+                offset = int(answer.ext["queueOffset"])
+                _, log_offset = decode_message_id(answer.ext["msgId"])
                 self._run.note(KeptSent(began, trio.current_time(), id, self.share(topic), offset, log_offset))
 
     async def _pull(self, node: str, topic: str, offset: int, most: int = 32) -> tuple[int, list[tuple[int, int]]] | None:
