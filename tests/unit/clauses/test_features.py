@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trmq_specs.features import access, moving, pop, rates, special_topics, timer, transactions
 from trmq_specs.features import topic_retention as keep
-from trmq_specs.history import NodeRestarted, NodeStopped
+from trmq_specs.history import MasterBegan, NodeRestarted, NodeStopped
 from unit.clauses.edges import Edge, cluster, delayed, delivered, each, fault, final_read, joined, pause, restart, timeline
 
 
@@ -90,6 +90,11 @@ def second_burst(count):
     return [*burst(20), NodeStopped("a0", "kill", 0.5), NodeRestarted("a0", 0.6), *used]
 
 
+def burst_after_a_hand_over(began_at):
+    used = [rates.LimitedReceived(500, "x"), rates.LimitedSent(500, "x", 1)] * 25
+    return [rates.RateSet(0, "x", 10), MasterBegan("a1", 2, 2, began_at), *used]
+
+
 def late_burst(healed_at):
     used = [rates.LimitedReceived(500, "x"), rates.LimitedSent(500, "x", 1)] * 25
     return timeline(rates.RateSet(0, "x", 10), fault("cut", 1, healed_at), used)
@@ -173,6 +178,7 @@ EDGES = [
     Edge("P-RATE-3", "a burst", burst(20), burst(21)),
     Edge("P-RATE-1", "a restart", second_burst(31), second_burst(32)),
     Edge("P-RATE-3", "a restart", second_burst(31), second_burst(32)),
+    *(Edge(id, "45 s after a new master", burst_after_a_hand_over(456), burst_after_a_hand_over(454)) for id in ("P-RATE-1", "P-RATE-3")),
     Edge("P-RATE-1", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
     Edge("P-RATE-3", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
     Edge("P-RATE-2", "between two pauses", paused_twice(received_at=3), paused_twice(received_at=5)),
