@@ -83,6 +83,19 @@ async def test_a_topic_whose_brokers_are_all_down_is_not_called_missing(autojump
             await client.send("Other", b"x")
 
 
+async def test_a_roster_from_just_before_an_outage_does_not_make_a_topic_missing(autojump_clock, seed, monkeypatch):
+    monkeypatch.setattr("trmq.client.core.name_servers.RECENT_S", 60)
+    async with running(seed) as rig:
+        await trio.sleep(5)  # the roster learns the topic
+        client = rig.client()
+        with refused("TOPIC_NOT_FOUND"):
+            await client.send("%Other", b"x")
+        await rig.cluster.kill("a-0")
+        await trio.sleep(1)
+        with refused("INTERNAL_SERVER_ERROR"):
+            await client.send("T", b"x")
+
+
 async def test_a_consumer_that_connects_in_an_outage_learns_that_its_group_is_orderly(autojump_clock, seed):
     async with running(seed) as rig:
         await rig.admin.create_group("g", consumeMessageOrderly=True)

@@ -194,9 +194,11 @@ class NameServers:
         return Roster([listings[address] for address in sorted(listings, key=lambda address: address != self._current)])
 
     async def recent_roster(self) -> Roster:
-        """A roster that is at most `RECENT_S` old. It is large, and an application may ask for a missing topic in a loop."""
+        """A roster with the present masters, and with entries that are at most `RECENT_S` old. They are large, and an application may
+        ask for a missing topic in a loop."""
+        masters = (await self.roster(with_entries=False)).with_master()
         async with self._reading_recent:
-            if self._recent is None or trio.current_time() >= self._recent_until:
+            if self._recent is None or trio.current_time() >= self._recent_until or self._recent.with_master() != masters:
                 self._recent = await self.roster()
                 self._recent_until = trio.current_time() + RECENT_S
             return self._recent

@@ -42,10 +42,12 @@ class Roster:
 
         return [name for name in self.masterless() if name in homes or may_have(name)]
 
+    def with_master(self) -> set[str]:
+        return {name for name, group in self._listings[0].groups.items() if MASTER in group.broker_addrs}
+
     def masterless(self) -> list[str]:
         """The groups whose master the routes lack."""
-        routed = {name for name, group in self._listings[0].groups.items() if MASTER in group.broker_addrs}
-        return sorted(self.groups.keys() - routed)
+        return sorted(self.groups.keys() - self.with_master())
 
     def homes(self, topic: str) -> set[str]:
         """The groups whose entries name the topic."""

@@ -16,11 +16,10 @@ import trio
 
 from trmq.client.core.instance import Instance
 from trmq.client.core.name_servers import REMEDY
-from trmq.client.core.parallel import NO_ANSWER
 from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Message
 from trmq.client.values.retry import shard
-from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
+from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 from trmq.message import MessageQueue, java_hash
 from trmq.remoting.connection import LATE
 from trmq.route.selection import QUEUES_MAX
@@ -31,6 +30,7 @@ POLL_S = 10.0
 """While a group is away, the roster is read this often, because a retirement does not change the route."""
 FIRST_ANSWER_S = 1.0
 """The pause between the questions until a name server has answered one."""
+LASTING_REFUSALS = ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.NO_PERMISSION
 
 
 class LiteHomes:
@@ -146,13 +146,12 @@ class _Parent:
         self.queues = sorted([*route.publish, *missing]) if missing else route.publish  # orderTopicConf lists all queues: keep its order
 
     async def _ask(self) -> bool:
-        """Whether a name server has answered. One that refuses the question has no roster to wait for."""
+        """Whether a name server has answered. One that refuses the question for good has no roster to wait for."""
         try:
             await self._read_roster()
-        except NO_ANSWER:
-            return False
         except TrmqError as error:
-            if isinstance(error, RemoteRefused) and error.code == ResponseCode.SYSTEM_BUSY:
+            has_no_roster = isinstance(error, ConfigError) or (isinstance(error, RemoteRefused) and error.code in LASTING_REFUSALS)
+            if not has_no_roster:
                 return False
             self._closed = self.route.read_only()
         return True

@@ -148,9 +148,10 @@ async def test_without_a_roster_a_group_keeps_its_lite_topics_only_for_a_while(a
         assert await homes(producer) == dict.fromkeys(NAMES, "a")
 
 
-async def test_a_new_producer_sends_nothing_before_it_has_read_the_roster(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("error", [trmq.ConnectionLost("", definite=True), trmq.RemoteRefused(ResponseCode.SYSTEM_ERROR, "")])
+async def test_a_new_producer_sends_nothing_before_it_has_read_the_roster(autojump_clock, monkeypatch, error):
     async def lose():
-        raise trmq.ConnectionLost("no answer", definite=True)
+        raise error
 
     async with two_groups() as (lab, _, at_a):
         lab.crash("b")
