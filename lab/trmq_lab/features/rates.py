@@ -14,6 +14,7 @@ import trmq
 from trmq.message import MessageQueue
 from trmq_lab.features.moving import NEW
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.testbed.servers import broker_nodes
 from trmq_specs.features import rates
 
 BACKLOG, FLOODED = "Backlog", "Flooded"
@@ -62,11 +63,13 @@ class Limits:
         for group in (*GROUPS, *PAUSED_LATER):
             await self._admin.create_group(group)
             await self._admin.limit_group(group, RATE)
-            for name in self.everywhere(group):
-                self._run.note(rates.RateSet(trio.current_time(), name, RATE))
+            self._note_limit(group, RATE, self._homes)
         await self._admin.limit_topic(FLOODED, SEND_RATE)
-        for name in (*self.everywhere(FLOODED), f"{FLOODED}@{NEW}"):  # a broker group that is added gets the limit too
-            self._run.note(rates.RateSet(trio.current_time(), name, SEND_RATE))
+        self._note_limit(FLOODED, SEND_RATE, [*self._homes, NEW])  # a broker group that is added gets the limit too
+
+    def _note_limit(self, name: str, rate: int, homes: list[str]) -> None:
+        for home in homes:
+            self._run.note(rates.RateSet(trio.current_time(), f"{name}@{home}", rate, broker_nodes(home, self._run.plan.brokers)))
 
     async def pause(self, group: str) -> None:
         await self._admin.pause_group(group)

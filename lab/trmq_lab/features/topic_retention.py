@@ -94,6 +94,7 @@ class Keeper:
         began, offset, ids = trio.current_time(), 0, set[int]()
         if (asked := node or self._master()) is None:
             return
+        log_start = broker.store.min_phy if (broker := self.servers.serving.get(asked)) else 0
         while (found := await self._pull(asked, topic, offset)) is not None and (found[1] or offset < found[0]):
             ids.update(id for _, id in found[1])
             offset = found[1][-1][0] + 1 if found[1] else found[0]
@@ -103,7 +104,7 @@ class Keeper:
             is_settled = node is not None
             by_slave = is_settled and node != self._master()
             self._run.note(
-                TopicListed(began, trio.current_time(), asked, self.share(topic), found[0], frozenset(ids), is_settled, by_slave)
+                TopicListed(began, trio.current_time(), asked, self.share(topic), found[0], frozenset(ids), is_settled, by_slave, log_start)
             )
 
     async def look_everywhere(self, topics: Sequence[str]) -> None:

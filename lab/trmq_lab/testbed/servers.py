@@ -85,6 +85,11 @@ class GroupEvents(list[Event]):
         super().append(event)
 
 
+def broker_nodes(group: str, count: int) -> tuple[str, ...]:
+    prefix = "" if group == GROUP else f"{group}-"
+    return tuple(f"{prefix}b{number}" for number in range(count))
+
+
 class Servers:
     """The brokers of one group, and the servers that it shares with the others.
 
@@ -97,8 +102,8 @@ class Servers:
         self.controllers, self.ips, self.entrance = bed.controllers, bed.ips, bed.entrance
         self.failures, self.sometimes = bed.failures, bed.sometimes
         self.crash, self.stop, self.start = bed.crash, bed.stop, bed.start
-        plan, prefix = bed.plan, "" if name == GROUP else f"{name}-"
-        self.brokers = tuple(f"{prefix}b{number}" for number in range(plan.brokers))
+        plan = bed.plan
+        self.brokers = broker_nodes(name, plan.brokers)
         self.nodes = (*self.brokers, *bed.shared)
         self.master = self.brokers[0]
         """In a manual group, the broker that starts as the master."""

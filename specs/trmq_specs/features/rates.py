@@ -35,6 +35,8 @@ class RateSet(FeatureEvent):
     at: float
     name: str
     rate: int
+    brokers: tuple[str, ...]
+    """Of the broker group that counts."""
 
 
 @event
@@ -82,16 +84,17 @@ class Budgets:
         self.limits = {each.name: each for each in history.events if isinstance(each, RateSet)}
         self.used = dict.fromkeys(self.limits, 0.0)
         self.faults = Faults.of(history)
-        self.starts = [each.at for each in history.events if isinstance(each, NodeRestarted | MasterBegan)]
+        self.starts = [each for each in history.events if isinstance(each, NodeRestarted | MasterBegan)]
         self.used_at = {name: limit.at for name, limit in self.limits.items()}
 
     def take(self, name: str, at: float, count: int = 1) -> bool:
         """Whether something was left. A batch may take more than that."""
         limit, before = self.limits[name], self.used[name]
+        starts = [each.at for each in self.starts if each.node in limit.brokers]
         earned = limit.rate * (1 + SLACK) * (at - limit.at)
-        before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in self.starts)  # the bucket is full again
+        before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in starts)  # the bucket is full again
         self.used_at[name] = at
-        follows_a_start = any(limit.at < start <= at <= start + LATE_S for start in self.starts)
+        follows_a_start = any(limit.at < start <= at <= start + LATE_S for start in starts)
         if not follows_a_start and not any(span.began <= at <= span.ended + LATE_S for span in self.faults.spans):
             before = max(before, earned)  # unused credit expires
         self.used[name] = before + count
@@ -105,8 +108,8 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
-    "A burst may take 2 s more, and each restart of a server or new master allows one more. Unused credit counts only during a fault, "
-    "and for 45 s after it or after such a start.",
+    "A burst may take 2 s more, and each restart or new master among its brokers allows one more. Unused credit counts only during a "
+    "fault, and for 45 s after it or after such a start.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no limits",

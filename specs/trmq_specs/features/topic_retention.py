@@ -89,6 +89,8 @@ class TopicListed(FeatureEvent):
     ids: frozenset[int]
     settled: bool
     by_slave: bool = False
+    log_start: int = 0
+    """Of this broker's log, when the listing began."""
 
 
 class Shelf:
@@ -132,7 +134,7 @@ class Shelf:
 
 def _is_gone(model: Shelf, listed: TopicListed, sent: KeptSent) -> bool:
     """Each broker deletes its own files, and a master hides only messages that it has."""
-    is_left_over = listed.by_slave and sent.log_offset < model.first_rules[sent.topic].log_start
+    is_left_over = listed.by_slave and listed.log_start <= sent.log_offset < model.first_rules[sent.topic].log_start
     return sent.id not in listed.ids or is_left_over
 
 

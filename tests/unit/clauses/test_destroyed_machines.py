@@ -19,7 +19,7 @@ def replaced(at):
 
 def late_burst(promoted_at):
     used = [rates.LimitedReceived(500, "x")] * 25
-    return timeline(cluster(), rates.RateSet(0, "x", 10), stop("machine", 1), master("a1", promoted_at), used)
+    return timeline(cluster(), rates.RateSet(0, "x", 10, ("a0", "a1")), stop("machine", 1), master("a1", promoted_at), used)
 
 
 def unserved(node):

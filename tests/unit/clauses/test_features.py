@@ -71,33 +71,33 @@ def no_pop_at_the_slave(away_s):
     return [pop.JobSent(0, 1, 0), pop.MasterWasAway(1 + away_s, 1, "g")]
 
 
-def left_over(*, log_start=1, by_slave=True):
+def left_over(*, log_start=1, by_slave=True, slaves_log_start=0):
     """The message lies at log offset 0. Its topic gets a time of 10 s at 30 s."""
     return [
         keep.KeptSent(1, 1, 1, "T", 0),
         keep.RuleSet(30, "T", 10, until_read=False, log_start=log_start),
         keep.TopicListed(50, 50, "a0", "T", 1, frozenset(), settled=True),
-        keep.TopicListed(51, 51, "a1", "T", 0, frozenset({1}), settled=True, by_slave=by_slave),
+        keep.TopicListed(51, 51, "a1", "T", 0, frozenset({1}), settled=True, by_slave=by_slave, log_start=slaves_log_start),
     ]
 
 
 def burst(count):
-    return [rates.RateSet(0, "x", 10), *[rates.LimitedReceived(0, "x"), rates.LimitedSent(0, "x", 1)] * count]
+    return [rates.RateSet(0, "x", 10, ("a0", "a1")), *[rates.LimitedReceived(0, "x"), rates.LimitedSent(0, "x", 1)] * count]
 
 
-def second_burst(count):
+def second_burst(count, node="a0"):
     used = [rates.LimitedReceived(1, "x"), rates.LimitedSent(1, "x", 1)] * count
-    return [*burst(20), NodeStopped("a0", "kill", 0.5), NodeRestarted("a0", 0.6), *used]
+    return [*burst(20), NodeStopped(node, "kill", 0.5), NodeRestarted(node, 0.6), *used]
 
 
 def burst_after_a_hand_over(began_at):
     used = [rates.LimitedReceived(500, "x"), rates.LimitedSent(500, "x", 1)] * 25
-    return [rates.RateSet(0, "x", 10), MasterBegan("a1", 2, 2, began_at), *used]
+    return [rates.RateSet(0, "x", 10, ("a0", "a1")), MasterBegan("a1", 2, 2, began_at), *used]
 
 
 def late_burst(healed_at):
     used = [rates.LimitedReceived(500, "x"), rates.LimitedSent(500, "x", 1)] * 25
-    return timeline(rates.RateSet(0, "x", 10), fault("cut", 1, healed_at), used)
+    return timeline(rates.RateSet(0, "x", 10, ("a0", "a1")), fault("cut", 1, healed_at), used)
 
 
 def paused_twice(received_at):
@@ -177,6 +177,7 @@ EDGES = [
     Edge("P-RATE-1", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a burst", burst(20), burst(21)),
     Edge("P-RATE-1", "a restart", second_burst(31), second_burst(32)),
+    Edge("P-RATE-1", "a restart in the same broker group", second_burst(31), second_burst(31, "b0")),
     Edge("P-RATE-3", "a restart", second_burst(31), second_burst(32)),
     *(Edge(id, "45 s after a new master", burst_after_a_hand_over(456), burst_after_a_hand_over(454)) for id in ("P-RATE-1", "P-RATE-3")),
     Edge("P-RATE-1", "unused credit", late_burst(healed_at=456), late_burst(healed_at=454)),
@@ -194,6 +195,7 @@ EDGES = [
     Edge("P-KEEP-4", "an unsettled group", kept(listed(80, settled=False), listed(90, 1)), kept(listed(80), listed(90, 1))),
     Edge("P-KEEP-5", "an unsettled group", shortened(listed(41, 1, settled=False)), shortened(listed(41, 1))),
     *(Edge(id, "the master's file was gone", left_over(), left_over(log_start=0)) for id in ("P-KEEP-4", "P-KEEP-5")),
+    *(Edge(id, "the slave still has the file", left_over(), left_over(slaves_log_start=1)) for id in ("P-KEEP-4", "P-KEEP-5")),
     *(Edge(id, "only a slave", left_over(), left_over(by_slave=False)) for id in ("P-KEEP-4", "P-KEEP-5")),
     Edge("P-MOV-1", "a running group", added_at_an_offset(stopped="other"), added_at_an_offset(stopped="g")),
     Edge("P-MOV-2", "a dead letter", left_behind(dead_letter_of="g"), left_behind(dead_letter_of="other")),
