@@ -262,6 +262,14 @@ def _binary_header(code: int, opaque: int, flag: int, language: str, version: in
     return b"".join((head, note, _VALUE.pack(len(fields)), fields))
 
 
+def encode_command(command: Command) -> bytes:
+    """The frame of a decoded command. Its signature stays valid. Raises `RemoteProtocolError` if its fields cannot be read."""
+    make = _json_header if command.serialize == JSON else _binary_header
+    language = command.language if command.language in LANGUAGES else "OTHER"
+    header = make(command.code, command.opaque, command.flag, language, command.version, command.remark, command.ext)
+    return _frame(header, command.serialize, command.body)
+
+
 def encode_request(
     code: int,
     opaque: int,
