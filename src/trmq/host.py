@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio.abc
 
@@ -247,6 +247,31 @@ class Host(Protocol):
     def local_ip(self) -> str:
         """The best guess of this host's address, as other machines see it."""
         ...
+
+
+class Receiver(NamedTuple):
+    """The functions that a `Channel` calls."""
+
+    wanted: Callable[[], int]
+    """The most bytes for the next read. After 0, the channel is paused until `resume`."""
+    received: Callable[[bytes], None]
+    """No bytes mean that the peer sends no more."""
+    sent: Callable[[], None]
+    """`unsent` has become less."""
+
+
+class Channel(Protocol):
+    """A connection whose user never waits. A stream that has a cheap one offers it as `channel()`."""
+
+    unsent: int
+    """The written bytes that the transport has not taken yet."""
+    is_paused: bool
+
+    def write(self, data: bytes) -> None: ...
+    def resume(self) -> None: ...
+
+    async def run(self, receiver: Receiver) -> None:
+        """Returns when the connection breaks. Raises the receiver's errors."""
 
 
 def address_text(ip: str, port: int) -> str:

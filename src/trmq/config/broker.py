@@ -74,6 +74,7 @@ class BrokerConfig(ServerConfig):
     # --- the proxy for remoting clients
     remoting_listen_port: int = f.whole(-1, "port that remoting clients take for their name server; -1: none", -1, 65535)
     remoting_access_addr: str = f.text("", "host or host:port at which clients reach that port; empty: its own address")
+    remoting_tls_ends_at_proxy: bool = f.flag(False, "the proxy decrypts TLS, so these connections outlive a master too")
     send_proxy_protocol: bool = f.flag(False, "tell the brokers each client's address; they need proxyProtocolTrustedAddresses")
     proxy_protocol_trusted_addresses: str = f.networks("addresses and networks of proxies and balancers that may name a client's address")
     # --- store

@@ -3,11 +3,11 @@
 A feature that a platform lacks (directory sync and POSIX locks on Windows) is left out there.
 """
 
+from .channels import give_copying_priority
 from .cores import usable_cores
 from .disk import RealDisk
 from .environment import environment_credentials, environment_name_servers
 from .file import RealFile
-from .joining import give_copying_priority
 from .limits import raise_file_limit
 from .locks import claim_folder
 from .machine import RealHost, SteadyClock

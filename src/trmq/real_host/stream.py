@@ -7,7 +7,7 @@ import os
 import select
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
 
@@ -15,7 +15,7 @@ import trio
 
 from trmq.host import Buffer
 
-from .joining import current_copier
+from .channels import SocketChannel
 from .poller import BUSY_S, current_poller
 
 READ_SIZE_MIN, READ_SIZE_MAX = 16 * 1024, 256 * 1024
@@ -127,9 +127,8 @@ class RealStream(trio.abc.HalfCloseableStream):
 
     if hasattr(select, "epoll"):
 
-        async def join(self, broker: RealStream, on_answers: Callable[[bytes], None] | None) -> None:
-            """See `relay.copying.copy_both_ways`."""
-            await current_copier().join(self.socket, broker.socket, on_answers)
+        def channel(self) -> SocketChannel:
+            return SocketChannel(self.socket)
 
     def mark_closed(self) -> None:
         """Call this after closing `socket` directly: the system may reuse its descriptor."""

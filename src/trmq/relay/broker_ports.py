@@ -15,9 +15,9 @@ from trmq.host import Address, Host
 from trmq.route.views import MASTER_ID
 from trmq.runtime.signals import paced
 
+from .destination import Destination
 from .directory import Directory, Patience
-from .links import Destination
-from .ports import VIP_STEP, port_step
+from .ports import MEMBER_STEPS, VIP_STEP, port_step
 
 log = logging.getLogger("trmq.relay")
 
@@ -41,6 +41,8 @@ class BrokerPorts:
         self._ports: dict[int, _Port] = {}
         self._steps: dict[str, dict[int, int]] = {}
         self._failed: set[int] = set()
+        self._down: set[str] = set()
+        """The groups whose ports are closed, because no name server lists them, and their last broker cannot be reached."""
         self._following = trio.Lock()
         self._draining = False
 
@@ -57,13 +59,14 @@ class BrokerPorts:
         """Whether there are groups, and other programs have the ports of all their masters."""
         return bool(self._steps) and not any(MASTER_ID in steps for steps in self._steps.values())
 
-    async def drain(self) -> None:
-        """Close the listeners for good, and end each link as after a change of its master. Returns when all have ended."""
+    async def drain(self, end_links: Callable[[], None]) -> None:
+        """Close the listeners for good, and call `end_links`. Returns when all links have ended."""
         async with self._following:
             self._draining = True
             for port in self._ports.values():
                 port.accepting.cancel()
-                port.destination.lead_to("", Patience.NONE)
+                port.destination.end_copying()
+        end_links()
         for port in self._ports.values():
             await port.closed.wait()
 
@@ -88,13 +91,31 @@ class BrokerPorts:
 
     async def _follow_group(self, directory: Directory, name: str, number: int) -> None:
         group, now = directory.groups[name], trio.current_time()
+        ports = {step: self._ports[step] for step in (port_step(number, id) for id in range(len(MEMBER_STEPS))) if step in self._ports}
+        of_master = ports.get(port_step(number, MASTER_ID))
+        if group.is_gone(now) and (name in self._down or (of_master is not None and of_master.destination.is_unreachable)):
+            self._close(name, ports)
+            return
+        self._down.discard(name)
         steps: dict[int, int] = {}
         for broker_id, address in group.addresses(now).items():
             step = port_step(number, broker_id)
             if step not in steps.values() and (port := self._ports.get(step) or await self._open(name, broker_id, step)):
                 port.destination.lead_to("" if directory.is_of_another_group(name, address) else address, group.patience(broker_id, now))
-                steps[broker_id] = step
+                steps[broker_id], ports[step] = step, port
         self._steps[name] = steps
+        at_master_port = group.addresses(now)[MASTER_ID]
+        for destination in (port.destination for port in ports.values()):  # also the port that a promoted slave had
+            destination.set_shadow(destination.broker_id != MASTER_ID and destination.address == at_master_port)
+
+    def _close(self, name: str, ports: Mapping[int, _Port]) -> None:
+        """After a refused connection, each client tries another group at once. After an error answer, many do not."""
+        self._down.add(name)
+        self._steps.pop(name, None)
+        for step, port in ports.items():
+            del self._ports[step]
+            port.accepting.cancel()
+            port.destination.lead_to("", Patience.NONE)
 
     async def _open(self, name: str, broker_id: int, step: int) -> _Port | None:
         """None if a port is busy. No route may name it then: it belongs to another program."""

@@ -1,45 +1,72 @@
-"""Copies the bytes between a client and a broker."""
+"""Copies the bytes between a client and a broker, for TLS that passes through the proxy."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import trio
 
-from .java_ending import FrameEnds
+from trmq.host import Channel, Host, Receiver
 
-READ_BYTES = 64 * 1024
+from .channel import channel_of, run_to_end
+from .room import READ_BYTES, Room
 
-
-async def copy_both_ways(client: trio.abc.Stream, broker: trio.abc.Stream, answers: FrameEnds | None) -> None:
-    """Returns when the broker has ended, or when a connection breaks. The client's end is passed on to the broker, after its last
-    requests. A side that does not read stops the reading from the other. `answers` is fed what the client is sent.
-
-    A stream of the real host does all this without a task for each direction (`real_host/joining.py`).
-    """
-    if (join := getattr(client, "join", None)) is not None:
-        await join(broker, None if answers is None else answers.feed)
-        return
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_copy_requests, client, broker, nursery.cancel_scope)
-        with suppress(trio.BrokenResourceError):
-            await _copy_answers(broker, client, answers or FrameEnds())
-        nursery.cancel_scope.cancel()
+SMALL_READ_BYTES = 4 * 1024
 
 
-async def _copy_requests(client: trio.abc.Stream, broker: trio.abc.Stream, link: trio.CancelScope) -> None:
+class _Direction:
+    def __init__(self, source: Channel, sink: Channel, room: Room) -> None:
+        self._source, self._sink, self._room = source, sink, room
+        self._counted = 0
+        self.ended = trio.Event()
+
+    def wanted(self) -> int:
+        if self._sink.unsent:
+            return 0
+        return SMALL_READ_BYTES if self._room.is_tight else READ_BYTES
+
+    def received(self, data: bytes) -> None:
+        if not data:
+            self.ended.set()
+            return
+        self._sink.write(data)
+        if self._sink.unsent:
+            self.count(self._sink.unsent)
+
+    def sent(self) -> None:
+        self.count(self._sink.unsent)
+        self._source.resume()
+
+    def count(self, size: int) -> None:
+        self._room.used += size - self._counted
+        self._counted = size
+        self._room.on_space()
+
+
+async def copy_both_ways(host: Host, client: trio.abc.Stream, broker: trio.abc.Stream, room: Room) -> bool:
+    """Returns when the broker has ended, or when a connection breaks; True if that was the broker's doing. The client's end is passed on
+    to the broker, after its last requests. A side that does not read stops the reading from the other."""
     assert isinstance(broker, trio.abc.HalfCloseableStream)
+    to_client, to_broker = channel_of(host, client), channel_of(host, broker)
+    requests, answers = _Direction(to_client, to_broker, room), _Direction(to_broker, to_client, room)
+
+    async def hear_client() -> None:
+        await run_to_end(to_client, Receiver(requests.wanted, requests.received, answers.sent), nursery.cancel_scope)
+        requests.ended.set()
+
+    async def pass_end_on() -> None:
+        await requests.ended.wait()
+        try:
+            await broker.send_eof()
+        except trio.BrokenResourceError:
+            nursery.cancel_scope.cancel()
+
     try:
-        while data := await client.receive_some(READ_BYTES):
-            await broker.send_all(data)
-        await broker.send_eof()
-    except trio.BrokenResourceError:
-        link.cancel()
-
-
-async def _copy_answers(broker: trio.abc.Stream, client: trio.abc.Stream, answers: FrameEnds) -> None:
-    while data := await broker.receive_some(READ_BYTES):
-        answers.uncertain = True
-        await client.send_all(data)
-        answers.uncertain = False
-        answers.feed(bytes(data))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hear_client)
+            nursery.start_soon(pass_end_on)
+            nursery.start_soon(run_to_end, to_broker, Receiver(answers.wanted, answers.received, requests.sent), nursery.cancel_scope)
+            await answers.ended.wait()
+            nursery.cancel_scope.cancel()
+    finally:
+        requests.count(0)
+        answers.count(0)
+    return not requests.ended.is_set()

@@ -63,6 +63,15 @@ class Group:
         stand_in = self.slaves[min(self.slaves)] if self.slaves and not self.takes_sends(now) else ""
         return {MASTER_ID: stand_in or self.master, **self.slaves}
 
+    def shadows(self, now: float) -> frozenset[int]:
+        """The ids of the slaves to which the master's port leads."""
+        at_master_port = self.addresses(now)[MASTER_ID]
+        return frozenset(id for id, address in self.slaves.items() if address == at_master_port)
+
+    def is_gone(self, now: float) -> bool:
+        """Whether the name servers have removed all its brokers."""
+        return self.unlisted_at is not None and not self.takes_sends(now)
+
 
 @attrs.define
 class Directory:

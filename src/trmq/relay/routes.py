@@ -17,12 +17,17 @@ class Served(NamedTuple):
 
     addresses: Mapping[int, str]
     takes_sends: bool
+    shadows: frozenset[int] = frozenset()
+    """The slaves to which the master's port leads too."""
+
+    def distinct(self) -> dict[int, str]:
+        return {id: address for id, address in self.addresses.items() if id not in self.shadows}
 
 
 def route_for_client(route: TopicRouteData, served: Mapping[str, Served]) -> TopicRouteData:
     """A route always names a master. A producer that polls during an election would else fail until its next poll, and a pop consumer asks
     nobody else. A group without a master has no write permission instead, as with Apache's acting master."""
-    brokers = [_at(one, served[one.broker_name].addresses) for one in route.broker_datas if one.broker_name in served]
+    brokers = [_at(one, served[one.broker_name].distinct()) for one in route.broker_datas if one.broker_name in served]
     queues = [
         one if served[one.broker_name].takes_sends else replace(one, perm=one.perm & ~WRITE)
         for one in route.queue_datas
@@ -41,7 +46,7 @@ def members_for_client(name: str, members: Mapping[int, str], served: Mapping[st
     """A master appears only when the routes have its queues too. Else its group would seem to be read-only on purpose."""
     if name not in served:
         return {}
-    addresses, takes_sends = served[name]
+    addresses, takes_sends = served[name].addresses, served[name].takes_sends
     return {id: address for id, address in addresses.items() if id in members and (takes_sends or id != MASTER_ID)}
 
 

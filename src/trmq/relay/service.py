@@ -21,14 +21,15 @@ from trmq.wire.command import Command
 
 from .advertised import Advertised
 from .broker_ports import BrokerPorts
+from .destination import Dialler
 from .directory import ELECTION_S, Directory
-from .links import Links
+from .links import Links, check_tls
 from .name_port import NamePort
 from .numbering import Numbering
 from .routes import Served
 from .watch import Watch
 
-DRAIN_S = 1.0
+DRAIN_S = 3.5
 
 
 class Relay:
@@ -38,6 +39,7 @@ class Relay:
         if not config.namesrv_addr:
             raise ConfigError("the remoting port finds the brokers through their name servers: give --namesrv")
         self.host = server_host(host, config)
+        check_tls(config)
         self._config = config
         self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
         self._stopping = False
@@ -65,8 +67,9 @@ class Relay:
             name_port = NamePort(remoting, names, self._served, config)
             serve = partial(serve_remoting, key="remotingListenPort")
             self._address = await nursery.start(serve, host, name_port, (config.bind_address, config.remoting_listen_port), limits, budget)
-            links = Links(plain_host, config, budget, self._address[1], self._dial_failed, self._watch.hurry)
+            self.links = links = Links(host, config, budget, self._address[1], Dialler(host, self._dial_failed, self._watch.hurry))
             self._ports = BrokerPorts(plain_host, (config.bind_address, self._address[1]), links.serve, nursery)
+            nursery.start_soon(links.run)
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self._numbering.run)
             task_status.started(self._address)
@@ -80,10 +83,12 @@ class Relay:
         return self._watch.problem()
 
     async def drain(self) -> None:
-        """Call this before `run` is cancelled, so that the clients retry at another proxy at once."""
+        """Call this before `run` is cancelled, so that the open requests get their answers."""
         self._stopping = True
+        if not self._address[1]:  # it has not started
+            return
         with trio.move_on_after(DRAIN_S):
-            await self._ports.drain()
+            await self._ports.drain(self.links.drain)
 
     def _notified(self, conn: Connection, command: Command) -> None:
         """A name server's only request is the notice of a new master."""
@@ -114,5 +119,5 @@ class Relay:
         for name in names:
             if MASTER_ID in (steps := self._ports.steps(name)) and name in groups:
                 addresses = {id: self._advertised.address(dialled, step) for id, step in steps.items()}
-                served[name] = Served(addresses, groups[name].takes_sends(now))
+                served[name] = Served(addresses, groups[name].takes_sends(now), groups[name].shadows(now))
         return served

@@ -34,7 +34,10 @@ class TlsHost:
 
     async def connect(self, address: Address) -> trio.abc.Stream:
         """Raises `OSError`, also if the handshake fails. The caller limits the time."""
-        below = await self.below.connect(address)
+        return await self.secure(await self.below.connect(address), address)
+
+    async def secure(self, below: trio.abc.Stream, address: Address) -> trio.abc.Stream:
+        """The rest of `connect`, for a connection that is open. A failure closes it."""
         if self._dialling is None:
             return below
         stream = TlsStream(self.below, below)

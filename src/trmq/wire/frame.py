@@ -10,8 +10,9 @@ Source: ref:protocol#1; `NettyDecoder`, `RemotingCommand#decode`.
 from __future__ import annotations
 
 import struct
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
@@ -23,6 +24,7 @@ from .proxy_protocol import NOT_TRUSTED, begins_header
 if TYPE_CHECKING:
     from trmq._kernel import Pulls, SendAnswers, Sends
 
+T = TypeVar("T")
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 """Largest value of the length field, i.e. without its own four bytes; as in Java."""
 HEADER_BYTES_MAX = 256 * 1024
@@ -41,8 +43,8 @@ _START = struct.Struct(">II").unpack_from
 """Reads two numbers: the frame length, and the serialize type combined with the header length."""
 
 
-class FrameDecoder:
-    """Decodes bytes into commands. `failed` is None while the stream is valid."""
+class FrameBuffer(ABC, Generic[T]):
+    """Keeps the incomplete frame. A subclass makes something of the complete ones. `failed` is None while the stream is valid."""
 
     def __init__(
         self, frame_bytes_max: int = FRAME_BYTES_MAX, header_bytes_max: int = ANSWER_HEADER_BYTES_MAX, commands_max: int = 1 << 62
@@ -52,8 +54,6 @@ class FrameDecoder:
         """The last call stopped at `commands_max`. The next call returns more commands, even without new data."""
         self.frame_bytes_max = frame_bytes_max
         self.header_bytes_max = header_bytes_max
-        self.cut_run: Callable[[bytes, int], Sends | Pulls | SendAnswers | None] | None = None
-        """If this is set, plain requests or answers come as a `FrameRun`."""
         self.failed: RemoteProtocolError | None = None
         self.pending = 0
         """The received bytes of the incomplete frame."""
@@ -79,7 +79,7 @@ class FrameDecoder:
         self._blocks = []
         self._tail = bytearray()
 
-    def feed(self, data: bytes) -> list[Command]:
+    def feed(self, data: bytes) -> list[T]:
         """Every command that `data` completes, in order. Never raises; see `failed`."""
         if self.failed is not None:
             return []
@@ -89,7 +89,7 @@ class FrameDecoder:
                 return []
             data = b"".join((*self._blocks, self._tail, data))
             self._drop()
-        commands: list[Command] = []
+        commands: list[T] = []
         try:
             at = self._cut(data, commands)
         except RemoteProtocolError as error:
@@ -108,8 +108,43 @@ class FrameDecoder:
             at, room = at + room, BLOCK_BYTES
         self._tail += memoryview(data)[at:]
 
-    def _cut(self, data: bytes, commands: list[Command]) -> int:
+    @abstractmethod
+    def _cut(self, data: bytes, found: list[T], /) -> int:
         """Append the complete frames of `data`; return where the rest begins and set `size` for it."""
+
+    def _refusal(self, start: bytes) -> RemoteProtocolError:
+        """The error for a frame with this `start`. It names the first rule that the frame breaks."""
+        length = int.from_bytes(start[:4], "big", signed=True)
+        header_size = int.from_bytes(start[5:8], "big")
+        if start[:2] == b"\x16\x03":
+            text = "this is a TLS handshake on a plain-text port: switch TLS off in the client, or set tls.server.certPath"
+            text += f"; {TO_GRPC}"
+        elif begins_header(start):
+            text = NOT_TRUSTED
+        elif start[:4] == b"PRI ":
+            text = f"this is HTTP/2: {TO_GRPC}"
+        elif start[:2] == b"\x15\x03":
+            text = "the server accepts only TLS: use tls= in trmq.connect, TRMQ_TLS_ENABLE for commands, or tls.enable in a server"
+        elif length < 4:
+            text = f"frame length {length} is below 4, the size of the header length field"
+        elif length > self.frame_bytes_max:
+            text = f"frame length {length} exceeds the limit of {self.frame_bytes_max} bytes (is the peer speaking RocketMQ?)"
+        elif start[4] > ROCKETMQ:
+            text = f"serialize type {start[4]} is neither 0 (JSON) nor 1 (ROCKETMQ)"
+        elif header_size > length - 4:
+            text = f"header length {header_size} reaches beyond the frame of {length} bytes"
+        else:
+            text = f"header length {header_size} exceeds the limit of {self.header_bytes_max} bytes"
+        return RemoteProtocolError(text, ResponseCode.SYSTEM_ERROR, fatal=True)
+
+
+class FrameDecoder(FrameBuffer[Command]):
+    """Decodes bytes into commands."""
+
+    cut_run: Callable[[bytes, int], Sends | Pulls | SendAnswers | None] | None = None
+    """If this is set, plain requests or answers come as a `FrameRun`."""
+
+    def _cut(self, data: bytes, commands: list[Command]) -> int:
         at, size, room = 0, len(data), self.commands_max
         self.more = False
         while size - at >= 8:
@@ -149,31 +184,6 @@ class FrameDecoder:
             raise self._refusal(data[at : at + 4])
         self.size = 8
         return at
-
-    def _refusal(self, start: bytes) -> RemoteProtocolError:
-        """The error for a frame with this `start`. It names the first rule that the frame breaks."""
-        length = int.from_bytes(start[:4], "big", signed=True)
-        header_size = int.from_bytes(start[5:8], "big")
-        if start[:2] == b"\x16\x03":
-            text = "this is a TLS handshake on a plain-text port: switch TLS off in the client, or set tls.server.certPath"
-            text += f"; {TO_GRPC}"
-        elif begins_header(start):
-            text = NOT_TRUSTED
-        elif start[:4] == b"PRI ":
-            text = f"this is HTTP/2: {TO_GRPC}"
-        elif start[:2] == b"\x15\x03":
-            text = "the server accepts only TLS: use tls= in trmq.connect, TRMQ_TLS_ENABLE for commands, or tls.enable in a server"
-        elif length < 4:
-            text = f"frame length {length} is below 4, the size of the header length field"
-        elif length > self.frame_bytes_max:
-            text = f"frame length {length} exceeds the limit of {self.frame_bytes_max} bytes (is the peer speaking RocketMQ?)"
-        elif start[4] > ROCKETMQ:
-            text = f"serialize type {start[4]} is neither 0 (JSON) nor 1 (ROCKETMQ)"
-        elif header_size > length - 4:
-            text = f"header length {header_size} reaches beyond the frame of {length} bytes"
-        else:
-            text = f"header length {header_size} exceeds the limit of {self.header_bytes_max} bytes"
-        return RemoteProtocolError(text, ResponseCode.SYSTEM_ERROR, fatal=True)
 
 
 class FrameRun(Command, gc=False):

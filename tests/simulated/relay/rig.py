@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 import trmq
-from simulated.broker.harness import Client
+from simulated.broker.harness import Client, send_header
 from simulated.client.lab import NAMES, ClusterRig
 from trmq.config import BrokerConfig
 from trmq.errors import TrmqError
@@ -19,6 +19,9 @@ from trmq.sim.world import World
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.codes import RequestCode
+from trmq.wire.command import encode_request
+from trmq.wire.frame import FrameDecoder
+from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.route import GetRouteInfo
 
 PORT = 8080
@@ -79,3 +82,27 @@ async def cluster(*groups: str, seed: int = 1, **names: Any) -> AsyncIterator[Pr
             await lab.start_broker(name)
         yield lab
         nursery.cancel_scope.cancel()
+
+
+async def raw(lab, *requests: bytes, port: int = MASTER_PORT, host: Any = None):
+    stream = await (host or lab.world.host("client")).connect((lab.ip("proxy"), port))
+    await stream.send_all(b"".join(requests))
+    return stream
+
+
+async def answers(stream, count: int):
+    decoder, found = FrameDecoder(), []
+    while len(found) < count:
+        found += decoder.feed(await stream.receive_some())
+    return found
+
+
+def send(opaque: int, body: bytes = b"x", language: str = "JAVA", **more) -> bytes:
+    header = send_header("T", f"UNIQ_KEY\x01{opaque:032X}\x02")
+    return encode_request(RequestCode.SEND_MESSAGE_V2, opaque, header, body, language=language, **more)
+
+
+def pull(opaque: int = 1, language: str = "PYTHON", **fields) -> bytes:
+    usual = {"sys_flag": 4, "subscription": "*", "sub_version": 0, "expression_type": "TAG", "suspend_timeout_millis": 0, "queue_offset": 0}
+    header = PullMessage(consumer_group="g", topic="T", queue_id=0, max_msg_nums=32, commit_offset=0, **usual | fields)
+    return encode_request(RequestCode.PULL_MESSAGE, opaque, header, language=language)

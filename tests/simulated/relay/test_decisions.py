@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import accumulate, pairwise
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,11 +9,9 @@ from hypothesis import strategies as st
 from trmq.errors import ConfigError
 from trmq.message import READ, WRITE
 from trmq.relay.advertised import Advertised
-from trmq.relay.java_ending import FrameEnds, is_java
 from trmq.relay.ports import VIP_STEP, assign, own_number, port_step, recorded_numbers
 from trmq.relay.routes import Served, any_master, cluster_for_client, route_for_client
 from trmq.wire.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
-from trmq.wire.command import JSON, ROCKETMQ, encode_request
 
 NAMES = st.sampled_from(["broker-a", "broker-b", "broker-0", "other-b", "orders", "billing", "audit"])
 RECORDS = st.lists(st.dictionaries(NAMES, st.sampled_from(["0", "1", "2", "3", "-1", "x", ""])), max_size=3)
@@ -109,29 +105,3 @@ def test_tools_see_only_the_brokers_that_run_and_none_of_their_addresses() -> No
     shown = cluster_for_client(ClusterInfo({one.broker_name: one for one in GROUPS}, {"C": ["a", "b", "busy"]}), SERVED)
     assert {name: one.broker_addrs for name, one in shown.broker_addr_table.items()} == {"a": {1: "p:11"}, "b": {0: "p:30"}, "busy": {}}
     assert (any_master(SERVED), any_master({"a": SERVED["a"]})) == ("p:30", None)
-
-
-# --- the end of a Java client's link
-
-
-@pytest.mark.parametrize("serialize", [JSON, ROCKETMQ])
-@pytest.mark.parametrize("language", ["JAVA", "GO", "PYTHON"])
-def test_java_is_known_by_the_first_header_without_its_body(serialize: int, language: str) -> None:
-    frame = encode_request(310, 1, {"a": "JAVA"}, b"x" * 1000, serialize=serialize, language=language)
-    assert [is_java(frame[:size]) for size in (3, 12, -1000, -1)] == [False, False, *2 * [language == "JAVA"]]
-
-
-@given(st.binary(min_size=1, max_size=64))
-def test_tls_and_other_bytes_are_not_java(data: bytes) -> None:
-    assert not is_java(b"\x16\x03\x01\x02\x00\x01\x00\x01" + data)
-
-
-@given(st.lists(st.binary(max_size=9), min_size=1, max_size=5), st.sets(st.integers(0, 65)))
-def test_the_ends_of_frames_are_found_however_the_bytes_are_cut(bodies: list[bytes], cuts: set[int]) -> None:
-    frames = [len(body).to_bytes(4, "big") + body for body in bodies]
-    data, ends, follower = b"".join(frames), {0, *accumulate(map(len, frames))}, FrameEnds()
-    for start, end in pairwise(sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})):
-        follower.feed(data[start:end])
-        assert follower.between_frames == (end in ends)
-    follower.uncertain = True
-    assert not follower.between_frames

@@ -13,18 +13,15 @@ from simulated.broker.harness import bodies, send_header
 from simulated.client.lab import NAMES, take
 from simulated.failover.group import Group
 from simulated.grpc_proxy.secured import ANN, INNER, ROOT
-from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
+from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, answers, cluster, pull, raw
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import Balancer, is_closed
 from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
 from trmq.relay import Relay
-from trmq.relay.java_ending import EMPTY_FRAME
-from trmq.relay.links import DOUBT_S
+from trmq.relay.destination import DOUBT_S
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_request
-from trmq.wire.frame import FrameDecoder
-from trmq.wire.headers.pull import PullMessage
 from trmq.wire.proxy_protocol import encode_header
 
 BALANCER, FAR_CLIENT = "10.7.0.5", ("10.200.0.1", 50000)
@@ -34,25 +31,6 @@ SEND = send_header("T", "")
 
 def warnings(caplog, logger: str = "trmq") -> list[str]:
     return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING and one.name.startswith(logger)]
-
-
-async def raw(lab, *requests: bytes):
-    stream = await lab.world.host("client").connect((lab.ip("proxy"), MASTER_PORT))
-    await stream.send_all(b"".join(requests))
-    return stream
-
-
-async def answers(stream, count: int):
-    decoder, found = FrameDecoder(), []
-    while len(found) < count:
-        found += decoder.feed(await stream.receive_some())
-    return found
-
-
-def pull(opaque: int = 1, language: str = "PYTHON", **fields) -> bytes:
-    usual = {"sys_flag": 4, "subscription": "*", "sub_version": 0, "expression_type": "TAG", "suspend_timeout_millis": 0}
-    header = PullMessage(consumer_group="g", topic="T", queue_id=0, queue_offset=0, max_msg_nums=32, commit_offset=0, **usual | fields)
-    return encode_request(RequestCode.PULL_MESSAGE, opaque, header, language=language)
 
 
 # --- groups and their masters
@@ -147,18 +125,6 @@ async def test_a_master_that_is_reached_again_is_used_only_after_the_name_server
         assert DOUBT_S < trio.current_time() - reached_at < 3 * DOUBT_S
 
 
-@pytest.mark.parametrize(("language", "last"), [("JAVA", EMPTY_FRAME), ("GO", b"")])
-async def test_only_java_gets_an_empty_frame_before_its_link_is_reset(autojump_clock, language, last):
-    async with cluster("a") as lab:
-        await lab.start_proxy()
-        await answers(stream := await raw(lab, encode_request(310, 1, SEND, b"x", language=language)), 1)
-        lab.crash()
-        if last:
-            assert await stream.receive_some() == last
-        with pytest.raises(trio.BrokenResourceError):
-            await stream.receive_some()
-
-
 @pytest.mark.parametrize(
     ("language", "kind", "served"), [("JAVA", "TAG", True), ("JAVA", "SQL92", False), ("GO", "TAG", False), ("PYTHON", "TAG", False)]
 )
@@ -221,20 +187,6 @@ async def test_an_admin_command_does_not_reach_another_broker_on_the_proxys_mach
             with pytest.raises(trmq.TrmqError, match="not the admin listener"):
                 await mq.admin.update_broker_config(f"{lab.ip('broker-a')}:{PORT + 30}", {"fileReservedTime": "1"})
         assert lab.brokers["a"].config.file_reserved_time == 72
-
-
-async def test_a_stop_closes_the_ports_and_makes_java_retry(autojump_clock):
-    async with cluster("a") as lab:
-        proxy = await lab.start_proxy()
-        await answers(stream := await raw(lab, encode_request(310, 1, SEND, b"x", language="JAVA")), 1)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(proxy.drain)
-            assert await stream.receive_some() == EMPTY_FRAME
-        assert proxy.problem() == "the proxy is stopping"
-        assert await lab.reached() == {}
-        assert not lab.world.host("proxy").listeners.keys() - {PORT}
-        with pytest.raises(trio.BrokenResourceError):
-            await stream.send_all(b"more")
 
 
 async def test_many_route_requests_at_once_wait_instead_of_failing(autojump_clock):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -39,6 +39,7 @@ from .server_options import WITH_NAMESRV
 if TYPE_CHECKING:
     from trmq.cli.definitions.at_start import StartFile
     from trmq.grpc.proxy import Proxy
+    from trmq.relay import Relay
 
 REGISTERED_S = 2.0
 """How long "boot success" waits for the first answer of a name server."""
@@ -60,11 +61,14 @@ def serve(options: Namespace) -> int:
     return run_until_signal(partial(run, None, None, drains=drains, console=console), options)
 
 
-async def _end_with(stop: trio.Event, scope: trio.CancelScope, broker: Broker, proxy: Proxy | None, drains: bool) -> None:
+async def _end_with(
+    stop: trio.Event, scope: trio.CancelScope, broker: Broker, proxies: Sequence[Proxy | Relay | None], drains: bool
+) -> None:
     await stop.wait()
     if drains:
-        if proxy is not None:  # its calls need the broker
-            await proxy.drain()
+        async with trio.open_nursery() as nursery:  # their requests need the broker
+            for proxy in filter(None, proxies):
+                nursery.start_soon(proxy.drain)
         await drain(broker)
     scope.cancel()
 
@@ -101,7 +105,7 @@ async def _serve(
         async with trio.open_nursery() as inner:
             proxy = _proxy_of(broker)
             relay = own_relay(RealHost(folder), broker.config, budget, with_own_name_server=broker.registration.with_own_name_server)
-            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, proxy, drains)
+            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, (proxy, relay), drains)
             if beside is not None:
                 inner.start_soon(beside, broker)
             _, port = await inner.start(broker.run)

@@ -1,0 +1,159 @@
+"""`Destination`: the broker that a port leads to. `Dialler` connects to it, and waits during an election."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+
+import attrs
+import trio
+
+from trmq.errors import ConfigError
+from trmq.host import Address, Host
+from trmq.remoting import parse_address
+
+from .directory import ELECTION_S, Patience
+
+log = logging.getLogger("trmq.relay")
+
+DIAL_AGAIN_S = 0.25
+LAST_ANSWERS_S = 0.1
+"""A master that has handed over passes the waiting sends on to its successor. With their answers, they need no repeat."""
+DOUBT_S = 0.25
+"""A master that is reached again after it was lost may be a slave by now. New connections wait this long for the name servers to tell of
+it. Otherwise that slave's refusals would use up all tries of a send."""
+WARN_EVERY_S = 60.0
+Connect = Callable[[Address], Awaitable[trio.abc.Stream]]
+"""Takes the address of a broker's main port. Raises `OSError`."""
+
+
+@attrs.define(eq=False)
+class Destination:
+    """`address` is "" while none is known."""
+
+    group: str
+    broker_id: int
+    port: int
+    address: str = ""
+    patience: Patience = Patience.NONE
+    is_shadow: bool = False
+    """This is a slave's port, and the master's port leads to the same broker."""
+    doubted_until: float = -math.inf
+    was_lost: bool = False
+    """The master has ended a connection, or a dial has failed."""
+    is_unreachable: bool = False
+    """The last dial has failed."""
+    _dialling: dict[trio.CancelScope, None] = attrs.Factory(dict)
+    _kept: dict[trio.CancelScope, None] = attrs.Factory(dict)
+    _copying: dict[trio.CancelScope, None] = attrs.Factory(dict)
+    _warned_at: dict[str, float] = attrs.Factory(dict)
+
+    def lead_to(self, address: str, patience: Patience) -> None:
+        if (address, patience) == (self.address, self.patience):
+            return
+        moved = address != self.address
+        self.address, self.patience = address, patience
+        self.doubted_until, self.was_lost = -math.inf, False
+        for scope in self._dialling:
+            scope.cancel()
+        if moved:
+            self.is_unreachable = False
+            self._move_kept_links()
+            self.end_copying()
+            log.info("port %d leads to %s, broker %d of %s", self.port, address or "nobody", self.broker_id, self.group)
+
+    def set_shadow(self, is_shadow: bool) -> None:
+        if is_shadow != self.is_shadow:
+            self.is_shadow = is_shadow
+            self._move_kept_links()  # only a closed connection makes the broker forget its heartbeats
+
+    def _move_kept_links(self) -> None:
+        for scope in self._kept:
+            scope.cancel()
+
+    def end_copying(self) -> None:
+        for scope in self._copying:
+            scope.deadline = min(scope.deadline, trio.current_time() + LAST_ANSWERS_S)
+
+    def lost(self, address: str) -> None:
+        """The broker at this address has ended a connection, or has refused to be the master."""
+        self.was_lost |= (self.address, self.patience) == (address, Patience.AFTER_FAILURE)
+
+    def until_changed(self) -> AbstractContextManager[trio.CancelScope]:
+        """For a wait or a dial."""
+        return _scope_in(self._dialling)
+
+    def until_moved(self) -> AbstractContextManager[trio.CancelScope]:
+        """For a kept link. An election alone does not end this: a master that hands over still serves."""
+        return _scope_in(self._kept)
+
+    def while_copying(self) -> AbstractContextManager[trio.CancelScope]:
+        """For a link whose frames the proxy cannot read."""
+        return _scope_in(self._copying)
+
+    def warn(self, kind: str, cause: str) -> None:
+        if (now := trio.current_time()) >= self._warned_at.get(kind, -math.inf) + WARN_EVERY_S:
+            self._warned_at[kind] = now
+            log.warning("port %d closes a connection, because %s", self.port, cause)
+
+
+@contextmanager
+def _scope_in(scopes: dict[trio.CancelScope, None]) -> Iterator[trio.CancelScope]:
+    with trio.CancelScope() as scope:
+        scopes[scope] = None
+        try:
+            yield scope
+        finally:
+            del scopes[scope]
+
+
+class Dialler:
+    """`failed(group, address)` is told of each dial that fails. `hurry(seconds)` asks for quick polls."""
+
+    def __init__(self, host: Host, failed: Callable[[str, str], None], hurry: Callable[[float], None]) -> None:
+        self._host, self._failed, self._hurry = host, failed, hurry
+
+    async def reach(self, destination: Destination, connect: Connect) -> trio.abc.Stream | None:
+        """A connection to the destination's present address, or None."""
+        deadline = trio.current_time() + ELECTION_S
+        if destination.was_lost:
+            self._hurry(DOUBT_S)
+        while True:
+            with destination.until_changed():
+                if destination.patience is Patience.FOR_ELECTION:
+                    await trio.sleep_forever()  # the directory limits this wait
+                if (doubted_until := destination.doubted_until) > trio.current_time():
+                    await trio.sleep_until(doubted_until)
+                address = destination.address
+                try:
+                    stream = await _dial(address, connect)
+                except (OSError, ConfigError) as error:
+                    self._failed(destination.group, address)
+                    destination.was_lost = destination.patience is Patience.AFTER_FAILURE
+                    destination.is_unreachable = True
+                    if destination.patience is Patience.NONE or trio.current_time() >= deadline:
+                        destination.warn("dial", f"{address or 'its broker'} of {destination.group} cannot be reached: {error}")
+                        return None
+                    await trio.sleep(DIAL_AGAIN_S)
+                    continue
+                destination.is_unreachable = False
+                if destination.was_lost:
+                    self._doubt(destination)
+                is_doubted_anew = destination.doubted_until > doubted_until and trio.current_time() < deadline
+                if address == destination.address and not is_doubted_anew:
+                    return stream
+                self._host.reset(stream)
+
+    def _doubt(self, destination: Destination) -> None:
+        destination.doubted_until, destination.was_lost = trio.current_time() + DOUBT_S, False
+        self._hurry(DOUBT_S)
+
+
+async def _dial(address: str, connect: Connect) -> trio.abc.Stream:
+    if not address:
+        raise OSError("no name server lists one")
+    with trio.move_on_after(ELECTION_S):
+        return await connect(parse_address(address))
+    raise OSError(f"no connection within {ELECTION_S:g} s")

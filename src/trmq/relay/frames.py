@@ -1,0 +1,85 @@
+"""Cuts a stream into frames, and reads only what the proxy needs of each: code, opaque and flag. The bytes stay as they are."""
+
+from __future__ import annotations
+
+import struct
+
+import msgspec
+
+from trmq.errors import RemoteProtocolError
+from trmq.wire.codes import JSON, ROCKETMQ
+from trmq.wire.command import Command
+from trmq.wire.frame import FrameBuffer, FrameDecoder
+from trmq.wire.headers import Int32
+
+BINARY_FIXED_BYTES = 21
+
+
+class Frame(msgspec.Struct, gc=False, eq=False):
+    code: int
+    opaque: int
+    flag: int
+    data: bytes
+    """The whole frame, with its length."""
+    number: int = 0
+    """A request's place among those of its link."""
+    came_at: float = 0.0
+    was_passed_on: bool = False
+
+    def command(self) -> Command:
+        """Raises `RemoteProtocolError`."""
+        return _decoded(self.data)
+
+
+class _Head(msgspec.Struct, gc=False):
+    code: Int32
+    opaque: Int32
+    flag: Int32 = 0
+
+
+_start = struct.Struct(">II").unpack_from
+_binary_head = struct.Struct(">h3xii").unpack_from
+_json_head = msgspec.json.Decoder(_Head).decode
+
+
+def _decoded(data: bytes) -> Command:
+    decoder = FrameDecoder(len(data))
+    for command in decoder.feed(data):
+        return command
+    raise decoder.failed or RemoteProtocolError("the frame is incomplete", fatal=True)
+
+
+def _odd_frame(data: bytes) -> Frame:
+    """Brokers also take a header with a null, or with a number in quotes."""
+    command = _decoded(data)
+    return Frame(command.code, command.opaque, command.flag, data)
+
+
+class FrameCutter(FrameBuffer[Frame]):
+    def _cut(self, data: bytes, frames: list[Frame]) -> int:
+        at, size = 0, len(data)
+        while size - at >= 8:
+            length, mark = _start(data, at)
+            kind, header_size = mark >> 24, mark & 0xFFFFFF
+            if length > self.frame_bytes_max or header_size > length - 4 or header_size > self.header_bytes_max or kind > ROCKETMQ:
+                raise self._refusal(data[at : at + 8])
+            end = at + 4 + length
+            if end > size:
+                self.size = 4 + length
+                return at
+            whole, at = data[at:end], end
+            if kind == JSON:
+                try:
+                    head = _json_head(whole[8 : 8 + header_size])
+                    frames.append(Frame(head.code, head.opaque, head.flag, whole))
+                except (ValueError, RecursionError):
+                    frames.append(_odd_frame(whole))
+            elif header_size >= BINARY_FIXED_BYTES:
+                code, opaque, flag = _binary_head(whole, 8)
+                frames.append(Frame(code, opaque, flag, whole))
+            else:
+                frames.append(_odd_frame(whole))
+        if size - at >= 4 and not 4 <= int.from_bytes(data[at : at + 4]) <= self.frame_bytes_max:
+            raise self._refusal(data[at : at + 4])
+        self.size = 8
+        return at

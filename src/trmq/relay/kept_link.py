@@ -1,0 +1,284 @@
+"""`KeptLink`: drives a `Session` between a client's connection and one broker after another.
+
+A broker's connection ends with a reset, so that a former master does not get its last bytes when a partition heals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from trmq.config import BrokerConfig
+from trmq.errors import RemoteProtocolError
+from trmq.host import Channel, Host, Receiver, layers_of
+from trmq.runtime.signals import Broadcast, Signal
+from trmq.wire.frame import FRAME_BYTES_MAX, HEADER_BYTES_MAX
+
+from .channel import channel_of, run_to_end
+from .destination import DIAL_AGAIN_S, LAST_ANSWERS_S, Destination
+from .directory import ELECTION_S, Patience
+from .frames import FrameCutter
+from .room import READ_BYTES, Intake, Rooms
+from .session import BROKER_LOST, GIVEN_UP_S, Session
+
+LINK_BYTES_MAX = 32 << 20
+"""Of one link's requests. This also bounds the step that puts them back into the line."""
+ANSWER_BYTES_MAX = 8 * FRAME_BYTES_MAX
+UNHEARD_BROKERS_MAX = 10
+"""A broker at its limit of connections, for example, closes each one at once."""
+LULL_S, LAST_WORDS_S, BROKER_CLOSES_S = 0.5, 0.5, 30.0
+READ_S = 0.01
+"""The client's time for its last answers. The reset may discard them."""
+STOPPING, UNREACHABLE = "the proxy is stopping", "the proxy cannot reach a broker of this group: see `trmq ha status`"
+
+
+class KeptLink:
+    """`host` knows the layers of the streams. `reach` connects to the destination's broker, or returns None."""
+
+    def __init__(
+        self,
+        host: Host,
+        config: BrokerConfig,
+        rooms: Rooms,
+        destination: Destination,
+        client: trio.abc.Stream,
+        reach: Callable[[], Awaitable[trio.abc.Stream | None]],
+    ) -> None:
+        self._host, self._config, self._rooms, self._destination, self._reach = host, config, rooms, destination, reach
+        self._session = Session()
+        self._client = channel_of(host, client)
+        self._broker: Channel | None = None
+        self._broker_stream: trio.abc.Stream | None = None
+        self._requests = Intake(rooms.requests, FrameCutter(config.frame_bytes_max, HEADER_BYTES_MAX), self._client.resume)
+        self._answers = Intake(rooms.answers, FrameCutter(ANSWER_BYTES_MAX), self._resume_broker)
+        self._following, self._connected, self._trusted = trio.CancelScope(), trio.CancelScope(), trio.CancelScope()
+        self._has_work, self._changed, self._is_over = Signal(), Broadcast(), trio.Event()
+        self._now = trio.lowlevel.current_clock().current_time
+        self._heard_at = self._wrote_at = self._now()
+        self._heartbeat_bytes = self._unheard_brokers = self._moved_bytes = 0
+        self._moved_at_last_look: int | None = None
+        self._problem = ""
+
+    async def run(self, first: bytes) -> str:
+        """`first` was read from the client already. Returns a problem for the log, or "". The caller resets the client's connection."""
+        try:
+            async with trio.open_nursery() as nursery:
+                receiver = Receiver(self._wanted_of_client, self._from_client, self._flush)
+                if first:
+                    self._from_client(first)
+                nursery.start_soon(run_to_end, self._client, receiver, nursery.cancel_scope)
+                nursery.start_soon(self._work)
+                nursery.start_soon(self._wind_down)
+                cause = STOPPING
+                with self._following:
+                    cause = await self._follow()
+                await self._dismiss_client(self._problem or cause)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._requests.close()
+            self._answers.close()
+            self._rooms.heartbeats.used -= self._heartbeat_bytes
+        return self._problem
+
+    def drain(self) -> None:
+        """End the link when its open requests are answered."""
+        self._is_over.set()
+
+    def look(self, now: float) -> None:
+        """Call this every few seconds. It ends a link whose client is gone, or holds memory that others wait for."""
+        self._session.forget_unanswered(now)
+        self._flush()
+        moved, before = self._moved_bytes - self._client.unsent, self._moved_at_last_look
+        waits_for_client = self._client.unsent or self._requests.is_reserved
+        self._moved_at_last_look = moved if waits_for_client else None
+        is_stalled = waits_for_client and before is not None and moved - before < READ_BYTES
+        if is_stalled and (self._rooms.requests.is_tight or self._rooms.answers.is_tight):
+            self._fail("the client has stalled within a frame, and others wait for memory (bufferBytesMax)")
+        elif now > max(self._heard_at, self._wrote_at) + self._config.server_channel_max_idle_time_seconds:
+            self._following.cancel()
+
+    def _fail(self, problem: str) -> None:
+        self._problem = self._problem or problem
+        self._following.cancel()
+
+    # --- bytes
+
+    def _wanted_of_client(self) -> int:
+        broker = self._broker
+        # Without a broker, the proxy's own answers would pile up for a client that does not read.
+        is_held_up = self._client.unsent if broker is None or self._destination.is_shadow else 0
+        if is_held_up or (broker is not None and broker.unsent) or self._session.size > LINK_BYTES_MAX:
+            return self._requests.wanted() if self._requests.is_reserved else 0
+        return self._requests.wanted()
+
+    def _wanted_of_broker(self) -> int:
+        return 0 if self._client.unsent else self._answers.wanted()
+
+    def _resume_broker(self) -> None:
+        if self._broker is not None:
+            self._broker.resume()
+
+    def _from_client(self, data: bytes) -> None:
+        if not data:
+            self._session.client_has_left = True
+            self._is_over.set()
+            return
+        cutter = self._requests.cutter
+        self._heard_at = now = self._now()
+        self._moved_bytes += len(data)
+        try:
+            self._session.from_client(cutter.feed(data), now)
+        except RemoteProtocolError as error:
+            cutter.give_up(str(error))
+        if cutter.failed is not None:
+            self._problem = f"the client's frame is invalid: {cutter.failed}"
+            self._is_over.set()
+        self._flush()
+
+    def _from_broker(self, data: bytes) -> None:
+        if not data:
+            self._connected.cancel()
+            return
+        cutter, session = self._answers.cutter, self._session
+        try:
+            session.from_broker(cutter.feed(data), expects_master=self._destination.patience is not Patience.NONE)
+        except RemoteProtocolError as error:
+            cutter.give_up(str(error))
+        if cutter.failed is not None:
+            self._fail(f"the broker's frame is invalid: {cutter.failed}")
+        if session.was_refused:
+            self._trusted.cancel()
+        self._unheard_brokers = 0
+        self._flush()
+
+    def _flush(self) -> None:
+        """Send what the session has written, count the memory, and wake whoever can go on."""
+        session, client, broker = self._session, self._client, self._broker
+        if session.to_client:
+            client.write(data := b"".join(session.to_client))
+            session.to_client.clear()
+            self._moved_bytes += len(data)
+            self._wrote_at = self._now()
+        if broker is not None:
+            if session.to_broker:
+                broker.write(b"".join(session.to_broker))
+                session.to_broker.clear()
+            if broker.is_paused and not client.unsent:
+                broker.resume()
+        self._requests.count(session.size + (0 if broker is None else broker.unsent))
+        self._answers.count(client.unsent)
+        if session.memberships.size != self._heartbeat_bytes:
+            self._count_heartbeats()
+        if client.is_paused and self._wanted_of_client():
+            client.resume()
+        if session.line:
+            self._has_work.set()
+        self._changed.notify_all()
+
+    def _count_heartbeats(self) -> None:
+        room, memberships = self._rooms.heartbeats, self._session.memberships
+        room.used -= self._heartbeat_bytes
+        if room.used + memberships.size > room.size:
+            memberships.give_up()
+        self._heartbeat_bytes = memberships.size
+        room.used += memberships.size
+
+    async def _work(self) -> None:
+        while True:
+            due = self._session.next_step_at(broker_reads=self._broker is not None and not self._broker.unsent)
+            if due <= self._now():
+                try:
+                    self._session.step(self._now())
+                except RemoteProtocolError as error:
+                    self._fail(f"the client's frame is invalid: {error}")
+                self._flush()
+            with trio.move_on_at(due):
+                await self._has_work.wait()
+
+    async def _until(self, condition: Callable[[], bool], seconds: float) -> None:
+        with trio.move_on_after(seconds):
+            while not condition():
+                await self._changed.wait()
+
+    # --- brokers
+
+    async def _follow(self) -> str:
+        """Returns why no further broker comes."""
+        session, destination = self._session, self._destination
+        while self._unheard_brokers < UNHEARD_BROKERS_MAX and (stream := await self._reach()) is not None:
+            address, began = destination.address, self._now()
+            self._unheard_brokers += 1
+            try:
+                await self._use(stream)
+            finally:
+                self._host.reset(stream)
+                self._broker = self._broker_stream = None
+                self._answers.cutter = FrameCutter(ANSWER_BYTES_MAX)
+                session.disconnected()
+            self._flush()
+            if not session.client_has_left:
+                destination.lost(address)
+            if not session.is_portable or (self._is_over.is_set() and not session.line):
+                return BROKER_LOST
+            if self._now() > began + ELECTION_S:
+                self._unheard_brokers = 0
+            if destination.address == address and destination.patience is Patience.NONE:  # at a master, `reach` waits by itself
+                with destination.until_changed():
+                    await trio.sleep(DIAL_AGAIN_S)
+        return UNREACHABLE
+
+    async def _use(self, stream: trio.abc.Stream) -> None:
+        session = self._session
+        async with trio.open_nursery() as nursery:
+            self._broker, self._broker_stream = channel_of(self._host, stream), stream
+            self._connected = nursery.cancel_scope
+            nursery.start_soon(run_to_end, self._broker, Receiver(self._wanted_of_broker, self._from_broker, self._flush), self._connected)
+            with self._destination.until_moved() as self._trusted:
+                session.connected(self._now(), is_shadow=self._destination.is_shadow)
+                self._flush()
+                await trio.sleep_forever()
+            session.pause()
+            await self._until(lambda: not session.awaits_answers, LAST_ANSWERS_S)
+            nursery.cancel_scope.cancel()
+
+    # --- the end
+
+    def _is_settled(self) -> bool:
+        return not (self._session.line or self._session.awaits_answers or (self._broker is not None and self._broker.unsent))
+
+    async def _wind_down(self) -> None:
+        await self._is_over.wait()
+        if self._session.client_has_left:
+            await self._until(self._is_settled, GIVEN_UP_S)
+            await self._pass_end_on()
+        else:
+            await self._wait_for_lull()
+            self._session.pause()
+            await self._until(lambda: not self._session.awaits_answers, GIVEN_UP_S - LULL_S)
+        self._following.cancel()
+
+    async def _pass_end_on(self) -> None:
+        """A reset would discard the last one-way requests, such as a consumer's commits."""
+        with trio.move_on_after(BROKER_CLOSES_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            await self._until(lambda: self._broker is None or not (self._broker.unsent or self._session.line), BROKER_CLOSES_S)
+            if self._broker_stream is not None:
+                *_, lowest = layers_of(self._broker_stream)
+                assert isinstance(lowest, trio.abc.HalfCloseableStream)
+                await lowest.send_eof()
+                await trio.sleep_forever()
+
+    async def _wait_for_lull(self) -> None:
+        """A reset between two requests fails none. A busy client has no such moment."""
+        with trio.move_on_after(LULL_S):
+            while not (self._is_settled() and self._now() >= self._wrote_at + READ_S):
+                await self._until(self._is_settled, LULL_S)
+                await trio.sleep_until(self._wrote_at + READ_S)
+
+    async def _dismiss_client(self, cause: str) -> None:
+        """Go and old Java do not notice a closed connection, so each open request gets an answer."""
+        self._session.end(cause)
+        self._flush()
+        await self._until(lambda: not (self._session.line or self._client.unsent), LAST_WORDS_S)
+        await trio.sleep_until(self._wrote_at + READ_S)

@@ -1,0 +1,109 @@
+"""`Memberships`: what a broker knows of one client, as the requests that tell it to the next broker.
+
+A signature covers the body, so the proxy cannot write a heartbeat. It keeps the client's own: for each group the last one with
+subscriptions. If that also names a group which the client has left since, the unregistration follows it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import msgspec
+
+from trmq.errors import RemoteProtocolError
+from trmq.wire.codes import RequestCode
+from trmq.wire.command import Command
+from trmq.wire.headers.pull import UnregisterClient
+
+from .frames import Frame
+
+CODES = frozenset({int(RequestCode.HEART_BEAT), int(RequestCode.UNREGISTER_CLIENT)})
+EXPIRES_S = 120.0
+"""A broker forgets a member after this time without a heartbeat."""
+GROUPS_MAX, BYTES_MAX = 2000, 1 << 20
+GROUP_BYTES = 400
+"""The memory for one group, beside its heartbeat."""
+Key = tuple[str, str]
+"""A role, and the name of a group."""
+UNREADABLE: Key = ("", "")
+"""Stands for the groups of a heartbeat that is not standard JSON. A broker may still read it."""
+
+
+class _Named(msgspec.Struct, rename="camel"):
+    group_name: str = ""
+
+
+class _Heartbeat(msgspec.Struct, rename="camel"):
+    producer_data_set: list[_Named] | None = None
+    consumer_data_set: list[_Named] | None = None
+    heartbeat_fingerprint: int = 0
+    without_sub: bool = False
+
+
+@attrs.define
+class _Member:
+    heartbeat: Frame
+    heard_at: float
+    unregistration: Frame | None = None
+
+
+class Memberships:
+    def __init__(self) -> None:
+        self.size = 0
+        """In bytes."""
+        self.are_known = True
+        """False if they were too large to keep."""
+        self._members: dict[Key, _Member] = {}
+
+    def note(self, request: Frame) -> None:
+        """Take a request of `CODES`. Apache's broker may answer them in another order than they came."""
+        if len(request.data) > BYTES_MAX:
+            self.give_up()
+        if not self.are_known:
+            return
+        with suppress(RemoteProtocolError):  # no broker accepts it either
+            note = self._note_heartbeat if request.code == RequestCode.HEART_BEAT else self._note_unregistration
+            note(request, request.command())
+        self.size = sum(len(frame.data) for frame in self.requests(request.came_at)) + GROUP_BYTES * len(self._members)
+        if len(self._members) > GROUPS_MAX:
+            self.give_up()
+
+    def give_up(self) -> None:
+        self.size, self.are_known, self._members = 0, False, {}
+
+    def requests(self, now: float) -> list[Frame]:
+        """What the next broker must get, in this order."""
+        recent = {key: member for key, member in self._members.items() if now < member.heard_at + EXPIRES_S}
+        heartbeats = {member.heartbeat for member in recent.values() if member.unregistration is None}
+        oldest = min((frame.number for frame in heartbeats), default=float("inf"))
+        left = {key: one for key, one in self._members.items() if one.unregistration is not None and one.heartbeat.number >= oldest}
+        self._members = {key: member for key, member in recent.items() if member.unregistration is None} | left
+        unregistrations = {member.unregistration for member in left.values() if member.unregistration is not None}
+        return sorted(heartbeats | unregistrations, key=lambda frame: frame.number)
+
+    def _note_heartbeat(self, request: Frame, command: Command) -> None:
+        keys, is_short = _groups_of(command.body)
+        for key in keys:
+            known = self._members.get(key)
+            if known is not None and request.number < (known.unregistration or known.heartbeat).number:
+                continue
+            self._members[key] = _Member(known.heartbeat if known is not None and is_short else request, request.came_at)
+
+    def _note_unregistration(self, request: Frame, command: Command) -> None:
+        header = command.header(UnregisterClient)
+        for key in ("producer", header.producer_group or ""), ("consumer", header.consumer_group or ""):
+            known = self._members.get(key) or (self._members.get(UNREADABLE) if key[1] else None)
+            if known is not None and known.heartbeat.number < request.number:
+                self._members[key] = attrs.evolve(known, unregistration=request)
+
+
+def _groups_of(body: bytes) -> tuple[list[Key], bool]:
+    """Also whether the heartbeat is a short one, which has only the fingerprint of the subscriptions."""
+    try:
+        data = msgspec.json.decode(body, type=_Heartbeat)
+    except (ValueError, RecursionError):
+        return [UNREADABLE], False
+    roles = {"producer": data.producer_data_set or [], "consumer": data.consumer_data_set or []}
+    keys = [(role, one.group_name) for role, groups in roles.items() for one in groups[: GROUPS_MAX + 1]]
+    return keys, bool(data.heartbeat_fingerprint and data.without_sub)

@@ -1,0 +1,274 @@
+"""`Session`: carries one client's requests from broker to broker. No Trio and no I/O: `kept_link` drives it.
+
+A request waits in the *line* until a broker is ready, and is then *open* until its answer. When the broker is lost, the open requests go
+back to the head of the line. The next broker first gets the *greeting*, which is the client's `memberships`. Apache's broker handles
+heartbeats in other threads than pulls, so each request of the greeting must be answered before the next one goes.
+
+trmq's own client is not carried over. It retries by itself, its signatures are valid on one connection only, and a closed connection tells
+it to check its offsets.
+
+Source: ref:design#D20.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import suppress
+from itertools import islice
+from math import inf
+
+from msgspec.structs import replace
+
+from trmq.errors import RemoteProtocolError
+from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
+from trmq.wire.command import encode_command, encode_response
+from trmq.wire.hand_over import OWN_LANGUAGE, NotTheMaster, refusal_of
+from trmq.wire.repeat import repeat_mark
+
+from . import memberships
+from .frames import Frame
+from .treatments import CONFIRMED, POLLS, SENDS, Treatment, can_go_away, empty_answer, error_answer, treatment_of
+
+GIVEN_UP_S = 2.8
+"""No request tells its timeout. That of the official clients is 3 s, so the answer to an older request would come too late."""
+FORGOTTEN_S = 120.0
+"""A broker leaves some requests unanswered on purpose (`wire.misread`)."""
+REQUEST_BYTES = 300
+"""The memory for a request, beside its frame."""
+STEP_REQUESTS, STEP_BYTES = 64, 64 << 10
+QUESTIONS_MAX = 4096
+NO_BROKER = f"the proxy has found no broker of this group within {GIVEN_UP_S:g} s: see `trmq ha status`"
+BROKER_LOST = "the proxy has lost its connection to the broker"
+
+
+class Session:
+    """After each call, the driver sends and empties `to_client` and `to_broker`. `RemoteProtocolError` must end the link."""
+
+    def __init__(self) -> None:
+        self.to_client: list[bytes] = []
+        self.to_broker: list[bytes] = []
+        self.size = 0
+        """The bytes of the waiting and the open requests."""
+        self.memberships = memberships.Memberships()
+        self.line: deque[Frame] = deque()
+        self.was_refused = False
+        """The broker has said that it is not the master. The driver must look for that."""
+        self.client_has_left = False
+        self._open: dict[int, Frame] = {}
+        self._polls: dict[int, Frame] = {}
+        """The open requests that a broker may hold for long. They are not in `_open`."""
+        self._greeting: deque[Frame] = deque()
+        self._is_ready = self._is_shadow = self._is_own = self._is_bound = False
+        self._count = self._question_count = 0
+        self._questions: dict[int, int] = {}
+        """The broker's own open requests: its opaque by the one that the client got. Two brokers may use the same."""
+        self._last_stored: tuple[int, Frame] | None = None
+        """The number of the send that was answered last, and that answer."""
+        self._ending = ""
+        self._last_before_ending = 0
+
+    @property
+    def is_portable(self) -> bool:
+        """Whether another connection to a broker can take the place of this one."""
+        return not (self._is_own or self._is_bound) and self.memberships.are_known
+
+    @property
+    def awaits_answers(self) -> bool:
+        """Those to polls aside."""
+        return bool(self._open)
+
+    # --- the broker's connection
+
+    def connected(self, now: float, *, is_shadow: bool) -> None:
+        """`is_shadow`: another port leads to the same broker. Apache's would count the client twice, so it gets no heartbeats here."""
+        self._is_shadow = is_shadow
+        self._greeting = deque(() if is_shadow else self.memberships.requests(now))
+        self._greet()
+
+    def _greet(self) -> None:
+        self._is_ready = not self._greeting
+        if self._greeting:
+            request = self._greeting[0]
+            self.to_broker.append(_two_way(request) if request.flag & FLAG_ONEWAY else request.data)
+
+    def pause(self) -> None:
+        """Pass no more requests to this broker. Its answers still count."""
+        self._is_ready = False
+        self._greeting.clear()
+
+    def disconnected(self) -> None:
+        self.pause()
+        self.line.extendleft(reversed(self._polls.values()))
+        self.line.extendleft(reversed(self._open.values()))
+        self._open, self._polls, self._questions = {}, {}, {}
+        self.to_broker.clear()
+        self.was_refused = False
+
+    def end(self, cause: str) -> None:
+        """No further broker will come. The next steps refuse all requests."""
+        self.disconnected()
+        self._ending, self._last_before_ending = cause, self._count
+
+    # --- requests
+
+    def from_client(self, frames: list[Frame], now: float) -> None:
+        if frames and not self._count:
+            self._is_own = frames[0].command().language == OWN_LANGUAGE
+        passes = self._is_ready and not self.line
+        for frame in frames:
+            if frame.flag & FLAG_RESPONSE:
+                if (opaque := self._questions.pop(frame.opaque, None)) is not None:
+                    self.to_broker.append(_with_opaque(frame, opaque))
+                continue
+            frame.number = self._count = self._count + 1
+            frame.came_at = now
+            self.size += len(frame.data) + REQUEST_BYTES
+            if passes:
+                self._pass_on(frame, frame.data)
+            else:
+                self.line.append(frame)
+
+    def _pass_on(self, request: Frame, data: bytes) -> None:
+        code = request.code
+        table = self._polls if code in POLLS else self._open
+        if table is self._open and code not in SENDS:
+            self._is_bound |= treatment_of(code) is Treatment.BIND
+            if self._is_shadow and code == RequestCode.HEART_BEAT:
+                self._answer(request, encode_response(request.command(), ResponseCode.SUCCESS))
+                return
+        is_kept = request.opaque not in table
+        if request.flag & FLAG_ONEWAY:
+            is_kept = is_kept and code in CONFIRMED and not self._is_own
+            if is_kept and not request.was_passed_on:
+                data = _two_way(request)
+        elif not is_kept:  # the client uses an opaque twice, so no answer tells which request is still open
+            self._is_bound = True
+        self.to_broker.append(data)
+        if is_kept:
+            request.was_passed_on = True
+            table[request.opaque] = request
+        else:
+            self._release(request)
+
+    def next_step_at(self, *, broker_reads: bool) -> float:
+        """When `step` has something to do."""
+        if not self.line:
+            return inf
+        if self._ending or (self._is_ready and broker_reads):
+            return -inf
+        return inf if self._is_own or self._is_ready else self.line[0].came_at + GIVEN_UP_S
+
+    def step(self, now: float) -> None:
+        """Handle some requests from the head of the line."""
+        handled_bytes = 0
+        for _ in range(STEP_REQUESTS):
+            if handled_bytes > STEP_BYTES or now < self.next_step_at(broker_reads=True):
+                return
+            request = self.line.popleft()
+            handled_bytes += len(request.data)
+            if self._ending:
+                self._dismiss(request)
+            else:
+                self._take_turn(request, now)
+
+    def _take_turn(self, request: Frame, now: float) -> None:
+        is_given_up = now >= request.came_at + GIVEN_UP_S and not self._is_own
+        if not request.was_passed_on and not is_given_up:
+            self._pass_on(request, request.data)
+            return
+        treatment, command = treatment_of(request.code), request.command()
+        if treatment is Treatment.POLL:
+            with suppress(RemoteProtocolError):  # a broker will say what is wrong with its fields
+                if (answer := empty_answer(command)) is not None:
+                    self._answer(request, answer)
+                    return
+        if is_given_up or treatment is Treatment.FAIL or (self.client_has_left and not command.is_oneway):
+            cause = BROKER_LOST if self._is_ready and request.was_passed_on else NO_BROKER
+            self._answer(request, error_answer(command, cause, was_passed_on=request.was_passed_on, link_ends=False))
+            return
+        remark = self._mark(request) if treatment is Treatment.STORE_ONCE else command.remark
+        self._pass_on(request, encode_command(replace(command, remark=remark, flag=command.flag & ~FLAG_ONEWAY)))
+
+    def _mark(self, send: Frame) -> str:
+        if self._last_stored is None or self._last_stored[0] > send.number:
+            return repeat_mark("")
+        ids = self._last_stored[1].command().ext.get("msgId", "")
+        return repeat_mark(ids.rpartition(",")[2])  # a batch has several
+
+    def _dismiss(self, request: Frame) -> None:
+        command = request.command()
+        # A later request may be the retry after such an error. More errors would use up its tries; the reset makes it reconnect.
+        gets_error = not self._is_own and (request.number <= self._last_before_ending or request.code in POLLS or can_go_away(command))
+        answer = error_answer(command, self._ending, was_passed_on=request.was_passed_on, link_ends=True)
+        self._answer(request, answer if gets_error else b"")
+
+    def _answer(self, request: Frame, answer: bytes) -> None:
+        if answer and not request.flag & FLAG_ONEWAY:
+            self.to_client.append(answer)
+        self._release(request)
+
+    def _release(self, request: Frame, *, is_forbidden: bool = False) -> None:
+        self.size -= len(request.data) + REQUEST_BYTES
+        if request.code in memberships.CODES and not (is_forbidden or self._is_own):
+            self.memberships.note(request)
+
+    def forget_unanswered(self, now: float) -> None:
+        for table in self._open, self._polls:
+            for request in [one for one in islice(table.values(), 16 * STEP_REQUESTS) if now > one.came_at + FORGOTTEN_S]:
+                self._release(table.pop(request.opaque))
+
+    # --- answers
+
+    def from_broker(self, frames: list[Frame], *, expects_master: bool) -> None:
+        for frame in frames:
+            if not frame.flag & FLAG_RESPONSE:
+                self._ask_client(frame)
+                continue
+            table = self._open if frame.opaque in self._open else self._polls
+            request = table.get(frame.opaque)
+            if request is None:
+                self._take_other_answer(frame)
+            elif frame.code and expects_master and self._is_for_the_next_master(request, frame):
+                self.was_refused = True
+                self.pause()
+            else:
+                del table[frame.opaque]
+                if not frame.code and request.code in SENDS:
+                    self._last_stored = request.number, frame
+                if not request.flag & FLAG_ONEWAY:
+                    self.to_client.append(frame.data)
+                self._release(request, is_forbidden=frame.code == _NO_PERMISSION)
+
+    def _is_for_the_next_master(self, request: Frame, refusal: Frame) -> bool:
+        can_wait = self.is_portable and treatment_of(request.code) is not Treatment.FAIL
+        return can_wait and isinstance(refusal_of(refusal.command()), NotTheMaster)
+
+    def _take_other_answer(self, answer: Frame) -> None:
+        if not self._greeting or self._greeting[0].opaque != answer.opaque:
+            self.to_client.append(answer.data)
+        elif answer.code and self._is_for_the_next_master(self._greeting[0], answer):  # the broker is between two roles
+            self.was_refused = True
+            self.pause()
+        else:
+            self._greeting.popleft()
+            self._greet()
+
+    def _ask_client(self, question: Frame) -> None:
+        if question.flag & FLAG_ONEWAY:
+            self.to_client.append(question.data)
+            return
+        self._question_count = (self._question_count + 1) % (1 << 31)
+        self._questions[self._question_count] = question.opaque
+        self._questions.pop(self._question_count - QUESTIONS_MAX, None)  # a client need not answer
+        self.to_client.append(_with_opaque(question, self._question_count))
+
+
+_NO_PERMISSION = int(ResponseCode.NO_PERMISSION)
+
+
+def _two_way(request: Frame) -> bytes:
+    return encode_command(replace(request.command(), flag=request.flag & ~FLAG_ONEWAY))
+
+
+def _with_opaque(frame: Frame, opaque: int) -> bytes:
+    return frame.data if frame.opaque == opaque else encode_command(replace(frame.command(), opaque=opaque))

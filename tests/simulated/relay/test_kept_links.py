@@ -1,0 +1,156 @@
+"""A client's connection at a simulated proxy: when its broker is lost, when the proxy stops, and when memory is short."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from simulated.client.lab import NAMES
+from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, pull, raw, send
+from simulated.tls.certificates import Authority
+from simulated.tls.peers import is_closed
+from trmq.errors import ConfigError
+from trmq.relay.room import READ_BYTES
+from trmq.tls import client_host
+from trmq.wire.codes import ResponseCode
+
+HELD = {"sys_flag": 6, "suspend_timeout_millis": 15_000, "queue_offset": 1}
+
+
+async def served(lab, **where):
+    """A connection that has stored the first message of the topic."""
+    await answers(stream := await raw(lab, send(1), **where), 1)
+    return stream
+
+
+async def test_a_connection_outlives_a_restart_of_its_broker(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        stream = await served(lab)
+        lab.crash()
+        await stream.send_all(send(2) + send(3))
+        await lab.start_broker()
+        assert [one.ext["queueOffset"] for one in await answers(stream, 2)] == ["1", "2"]
+
+
+async def test_a_group_that_is_down_answers_its_open_requests_and_refuses_connections_until_it_returns(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        stream = await served(lab)
+        await stream.send_all(pull(2, "GO", **HELD))
+        await trio.sleep(0.01)
+        lab.crash()
+        assert (await answers(stream, 1))[0].code == ResponseCode.SYSTEM_ERROR
+        assert await is_closed(stream, 1)
+        await trio.sleep(0.1)
+        with pytest.raises(ConnectionRefusedError):
+            await raw(lab)
+        await lab.start_broker()
+        assert await lab.ports() == {("a", 0): MASTER_PORT}
+        assert await lab.reached()
+
+
+async def test_a_client_is_one_member_at_a_slave_to_which_two_ports_lead(autojump_clock):
+    async with cluster() as lab:
+        await lab.start_master()
+        slave = await lab.start_slave()
+        await lab.start_proxy()
+        await (await lab.client()).heartbeat("g", {"T": "*"})
+        await trio.sleep(1)
+        await (await lab.client(MASTER_PORT + 1)).heartbeat("g", {"T": "*"})
+        lab.crash()
+        await trio.sleep(3)
+        for port in MASTER_PORT, MASTER_PORT + 1:
+            await (await lab.client(port)).heartbeat("g", {"T": "*"})
+        assert len(slave.clients.consumers["g"].members) == 1
+        assert await lab.ports() == {("a", 0): MASTER_PORT}
+
+
+async def test_one_way_sends_before_a_close_are_stored(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        await (await raw(lab, *(send(opaque, oneway=True) for opaque in range(200)))).aclose()
+        await trio.sleep(1)
+        assert (await (await lab.client()).send()).ext["queueOffset"] == "200"
+
+
+async def test_a_stop_closes_the_ports_and_answers_each_open_request(autojump_clock):
+    async with cluster("a") as lab:
+        proxy = await lab.start_proxy()
+        stream = await served(lab)
+        await stream.send_all(pull(2, "JAVA", **HELD | {"subscription": "none"}) + send(3))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(proxy.drain)
+            assert [one.code for one in await answers(stream, 2)] == [ResponseCode.SUCCESS, ResponseCode.GO_AWAY]
+        assert proxy.problem()
+        assert lab.world.host("proxy").listeners.keys() == {PORT}
+        assert await is_closed(stream, 1)
+
+
+@pytest.mark.parametrize("frame", [bytes(4), b"\x7f" * 8, b"\0\0\0\x06\0\0\0\x02{]"], ids=["empty", "oversized", "malformed"])
+async def test_an_invalid_frame_ends_only_its_link(autojump_clock, frame):
+    async with cluster("a") as lab:
+        proxy = await lab.start_proxy()
+        other, stream = await served(lab), await raw(lab, send(1), frame)
+        assert (await answers(stream, 1))[0].code == ResponseCode.SUCCESS
+        assert await is_closed(stream, 1)
+        await other.send_all(send(2))
+        assert (await answers(other, 1))[0].code == ResponseCode.SUCCESS
+        assert proxy.links.rooms.requests.used == 0
+
+
+async def test_a_full_budget_slows_the_senders_of_a_group_without_a_master_and_no_others(autojump_clock):
+    async def flood():
+        stream = await raw(lab, *(send(opaque, bytes(20_000)) for opaque in range(10)))
+        codes.extend(one.code for one in await answers(stream, 10))
+
+    async with cluster("a", "b") as lab:
+        room, codes = (await lab.start_proxy(buffer_bytes_max=1 << 20)).links.rooms.requests, []
+        lab.crash("a")
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(flood)
+            await trio.sleep(0.5)
+            assert room.is_tight
+            assert room.used <= room.size + READ_BYTES
+            with trio.fail_after(0.1):
+                await served(lab, port=MASTER_PORT + 20)
+            await lab.start_broker("a")
+        assert codes == [ResponseCode.SUCCESS] * 200
+        assert room.used == 0
+
+
+async def test_a_client_that_stalls_within_a_large_frame_makes_room_for_others(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy(buffer_bytes_max=1 << 20)
+        large = send(1, bytes(400_000))
+        stalled = await raw(lab, large[:1000])
+        await trio.sleep(1)
+        with trio.fail_after(15):
+            assert (await answers(await raw(lab, large), 1))[0].code == ResponseCode.SUCCESS
+        assert await is_closed(stalled, 1)
+
+
+async def test_tls_that_ends_at_the_proxy_goes_on_to_the_next_broker_and_only_for_tls_clients(autojump_clock, tmp_path):
+    """The broker's certificate names only the broker, and the PROXY header precedes the handshake."""
+    ca = Authority(tmp_path / "ca")
+    async with cluster(**ca.mutual(NAMES)) as lab:
+        keys = ca.mutual(lab.ip("broker-a")) | {"proxy_protocol_trusted_addresses": lab.ip("proxy")}
+        await lab.start_broker(**keys)
+        permissive = ca.mutual(lab.ip("proxy")) | {"tls_mode": "permissive", "tls_enable": True}
+        await lab.start_proxy(**permissive, remoting_tls_ends_at_proxy=True, send_proxy_protocol=True)
+        stream = await served(lab, host=client_host(lab.world.host("client"), ca.client()))
+        with suppress(trio.BrokenResourceError):
+            await answers(await raw(lab, send(7)), 1)
+        lab.crash()
+        await stream.send_all(send(2, bytes(200_000)))
+        await lab.start_broker(**keys)
+        assert (await answers(stream, 1))[0].ext["queueOffset"] == "1"
+
+
+async def test_tls_cannot_end_at_a_proxy_without_a_certificate(autojump_clock):
+    async with cluster() as lab:
+        with pytest.raises(ConfigError, match="certPath"):
+            await lab.start_proxy(remoting_tls_ends_at_proxy=True)
