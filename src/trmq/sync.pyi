@@ -212,8 +212,11 @@ class Admin:
 
     access: Access
 
-    def cluster(self) -> list[BrokerInfo]:
-        """All brokers, sorted by cluster, name and id."""
+    def cluster(self, *, own_addresses: bool = False) -> list[BrokerInfo]:
+        """All brokers, sorted by cluster, name and id.
+
+        Behind the proxy, the addresses are its ports, and each leads to another broker after a failover. With `own_addresses`, they are
+        those that the brokers have registered. This client's admin calls then reach exactly that broker, through the proxy."""
 
     def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
         """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""

@@ -11,12 +11,12 @@ from trmq.client.core.name_servers import NameServers
 from trmq.client.core.parallel import ask_each
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
-from trmq.host import Address, WouldBlock
+from trmq.host import Address, WouldBlock, address_text
 from trmq.remoting import Answer, Connection, Job, RemotingClient
 from trmq.route.answers import encode_route
 from trmq.route.views import keep_zone
 from trmq.wire.bodies import decode_body, encode_body
-from trmq.wire.bodies.route import BrokerMemberGroup, ClusterInfo, TopicList
+from trmq.wire.bodies.route import WITH_DOWN, WITH_SILENT, BrokerMemberGroup, ClusterInfo, ProxiedClusterInfo, ProxyFacts, TopicList
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.route import GetRouteInfo
@@ -47,6 +47,8 @@ CHANGES = (
 """A tool sends these to each name server that it knows. It knows only the proxy, so the proxy sends them to all."""
 OF_BROKERS = frozenset({RequestCode.REGISTER_BROKER, RequestCode.QUERY_DATA_VERSION, RequestCode.BROKER_HEARTBEAT})
 NOT_FOR_BROKERS = "this is the port of `trmq proxy`, which serves only clients: give the broker the addresses of the name servers"
+SILENT_S = 2.0
+"""A name server counts as silent after this time. The client waits a second longer."""
 
 Handler = Callable[[Connection, Command], Awaitable[bytes]]
 ServedGroups = Callable[[Address, Collection[str]], Awaitable[Mapping[str, Served]]]
@@ -94,7 +96,19 @@ class NamePort:
     async def _cluster(self, conn: Connection, command: Command) -> bytes:
         cluster = decode_body((await self._names.ask(command.code, command.ext)).body, ClusterInfo)
         served = await self._served(conn.local, [name for name, group in cluster.broker_addr_table.items() if group.broker_addrs])
-        return _ok(command, encode_body(cluster_for_client(cluster, served), quoted_keys=_reads_standard_json(command)))
+        shown = cluster_for_client(cluster, served)
+        if WITH_DOWN in command.ext:
+            silent = await self._silent_name_servers() if WITH_SILENT in command.ext else {}
+            facts = ProxyFacts(_own_addresses(shown, cluster), silent)
+            shown = ProxiedClusterInfo(shown.broker_addr_table, shown.cluster_addr_table, facts)
+        return _ok(command, encode_body(shown, quoted_keys=_reads_standard_json(command)))
+
+    async def _silent_name_servers(self) -> dict[str, str]:
+        async def ask(server: Address) -> Command:
+            return await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, None, b"", SILENT_S)
+
+        _, failures = await ask_each(await self._names.present(), ask)
+        return {address_text(*server): str(error) for server, error in failures.items()}
 
     async def _members(self, conn: Connection, command: Command) -> bytes:
         found = decode_body((await self._names.ask(command.code, command.ext)).body, BrokerMemberGroup)
@@ -130,6 +144,14 @@ class NamePort:
 
     def opened(self, conn: Connection) -> None: ...
     def closed(self, conn: Connection) -> None: ...
+
+
+def _own_addresses(shown: ClusterInfo, cluster: ClusterInfo) -> dict[str, str]:
+    return {
+        address: cluster.broker_addr_table[name].broker_addrs[broker_id]
+        for name, group in shown.broker_addr_table.items()
+        for broker_id, address in group.broker_addrs.items()
+    }
 
 
 def _reads_standard_json(command: Command) -> bool:

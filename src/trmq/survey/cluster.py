@@ -17,7 +17,7 @@ from .reports import ask_all, members_of
 async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     """One group, or all, as `describe` has them. A name server that is down is a problem of each."""
     known, errors = await mq.admin.name_servers.groups()
-    members = [info for info in await mq.admin.cluster() if broker in (None, info.broker_name)]
+    members = [info for info in await mq.admin.cluster(own_addresses=True) if broker in (None, info.broker_name)]
     unasked = known.keys() - {info.broker_name for info in members}
     down = down_groups({name: BrokerData(name, {}, known[name].cluster) for name in unasked}, broker)
     reports = await ask_all(mq, members if members or down else await members_of(mq, broker))  # which refuses an unknown name

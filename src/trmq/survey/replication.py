@@ -37,8 +37,11 @@ def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str
         missed = [report.runtime["haMissedMaster"] for report in mine if "haMissedMaster" in report.runtime]
         if warnings := missed + setup_warnings(mine):
             group["warnings"] = warnings
-        if controllers and name in controllers:
-            group["controller"] = describe_controller(name, controllers[name])
+        controller = (controllers or {}).get(name)
+        if controller is not None and controller.is_hidden:
+            group["warnings"] = [*warnings, f"the SyncStateSet is not checked, because {controller.error}"]
+        elif controller is not None:
+            group["controller"] = describe_controller(name, controller)
             problems += controller_problems(name, group["controller"], {report.info.address: report.config for report in mine})
         groups.append(group)
     return groups

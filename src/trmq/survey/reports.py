@@ -33,7 +33,7 @@ class BrokerReport:
 
 async def members_of(mq: Client, broker: str | None) -> list[BrokerInfo]:
     """The registered brokers of one group, or of all. Raises `ConfigError` for an unknown group."""
-    infos = await mq.admin.cluster()
+    infos = await mq.admin.cluster(own_addresses=True)
     if broker is not None and broker not in {info.broker_name for info in infos}:
         known = ", ".join(sorted({info.broker_name for info in infos})) or "none"
         raise ConfigError(f"no broker group {broker} is registered at the name server; registered: {known}")

@@ -50,7 +50,8 @@ def status_ha(
     check
         Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk.
     strict
-        Like --check, and a warning gives exit code 1 too: keys that differ within a group, or voters that share one zone.
+        Like --check, and a warning gives exit code 1 too: keys that differ within a group, voters that share one zone, or a controller
+        that the proxy hides.
     """
 
     async def work(mq: Client) -> int:
@@ -107,12 +108,13 @@ def transfer_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     """
 
     async def work(mq: Client) -> int:
-        group = (await mq.admin.broker_config(address)).get("brokerName", "")
+        slave = await _own_address(mq, address)
+        group = (await mq.admin.broker_config(slave)).get("brokerName", "")
         masters = [info.address for info in await members_of(mq, group) if info.broker_id == 0]
         if not masters:
             raise ConfigError(f"no master of {group} is registered, so none can hand over: `trmq ha status` says why")
-        await mq.admin.elections.transfer(masters[0], address)
-        print(f"the broker at {address} is the master of {group}")
+        await mq.admin.elections.transfer(masters[0], slave)
+        print(f"the broker at {slave} is the master of {group}")
         return 0
 
     return with_client(work, namesrv)
@@ -130,8 +132,9 @@ def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
     """
 
     async def work(mq: Client) -> int:
-        await mq.admin.elections.elect(address)
-        print(f"the broker at {address} is the master of its group")
+        slave = await _own_address(mq, address)
+        await mq.admin.elections.elect(slave)
+        print(f"the broker at {slave} is the master of its group")
         return 0
 
     return with_client(work, namesrv)
@@ -213,7 +216,13 @@ def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Ou
     return with_client(work, namesrv)
 
 
+async def _own_address(mq: Client, address: str) -> str:
+    """An operator may name a port of the proxy, which leads elsewhere after the command."""
+    return await mq.admin._instance.proxied.own_address(address)
+
+
 async def change_role(mq: Client, address: str, role: str, broker_id: int) -> int:
+    address = await _own_address(mq, address)
     await mq.admin.change_role(address, role, broker_id)
     print(f"the broker at {address} now has brokerRole={role} and brokerId={broker_id}, also after a restart")
     return 0

@@ -27,7 +27,8 @@ def voters_ha(broker: str, peers: str | None = None, /, *, namesrv: NameServer =
     """
 
     async def work(mq: Client) -> int:
-        master = next((info.address for info in await mq.admin.cluster() if (info.broker_name, info.broker_id) == (broker, 0)), None)
+        brokers = await mq.admin.cluster(own_addresses=True)
+        master = next((info.address for info in brokers if (info.broker_name, info.broker_id) == (broker, 0)), None)
         if master is None:
             raise ConfigError(f"no master of a group {broker} is registered: `trmq ha status` shows the groups and their problems")
         if (config := await mq.admin.broker_config(master)).get("enableDLegerCommitLog") != "true":

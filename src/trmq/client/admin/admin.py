@@ -21,6 +21,7 @@ from typing import Any
 import trio
 
 from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses, no_route, without_master
+from trmq.client.core.calls import properties_of
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.core.routes import MASTER, TopicRoute
@@ -95,8 +96,11 @@ class Admin:
 
     # --- the cluster and its brokers
 
-    async def cluster(self) -> list[BrokerInfo]:
+    async def cluster(self, *, own_addresses: bool = False) -> list[BrokerInfo]:
         """All brokers, sorted by cluster, name and id.
+
+        Behind the proxy, the addresses are its ports, and each leads to another broker after a failover. With `own_addresses`, they are
+        those that the brokers have registered. This client's admin calls then reach exactly that broker, through the proxy.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq:
@@ -111,9 +115,10 @@ class Admin:
         50 SYNC_MASTER 0
         """
         roster = await self._instance.name_servers.roster(with_entries=False)
+        own = self._instance.proxied.learn(roster) if own_addresses else {}
         return sorted(
             (
-                BrokerInfo(group.cluster, name, member, address)
+                BrokerInfo(group.cluster, name, member, own.get(address, address))
                 for name, group in roster.groups.items()
                 for member, address in group.broker_addrs.items()
             ),
@@ -168,7 +173,7 @@ class Admin:
 
     async def broker_config(self, address: str) -> dict[str, str]:
         """A broker's configuration, as text by key."""
-        return _properties((await self._instance.ask(address, RequestCode.GET_BROKER_CONFIG)).body)
+        return properties_of(await self._instance.ask(address, RequestCode.GET_BROKER_CONFIG))
 
     async def change_role(self, address: str, role: str, broker_id: int = 0) -> None:
         """Make a running trmq broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role."""
@@ -835,11 +840,6 @@ def _includes(known: Any, wanted: Any) -> bool:
         table = known if isinstance(known, Mapping) else {}
         return all(_includes(table.get(name), value) for name, value in wanted.items())
     return bool(known == wanted)
-
-
-def _properties(text: bytes) -> dict[str, str]:
-    pairs = (line.partition("=") for line in text.decode("utf-8", "replace").splitlines() if line and not line.startswith("#"))
-    return dict(sorted((name.strip(), value.strip()) for name, _, value in pairs))
 
 
 def _check_settings(settings: Mapping[str, Any]) -> None:

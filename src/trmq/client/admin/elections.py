@@ -12,6 +12,7 @@ import attrs
 import trio
 
 from trmq.client.core.instance import Instance
+from trmq.client.core.proxied import FROM_INSIDE
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 from trmq.route.controller_client import ASK_S, ControllerClient
 from trmq.runtime.nursery import first_cause
@@ -27,17 +28,25 @@ R = TypeVar("R")
 
 @attrs.frozen
 class ControllerReport:
-    """`nodes` maps each node's address to "leader", "follower" or "no answer". `error` tells why `groups` could not be read."""
+    """`nodes` maps each node's address to "leader", "follower" or "no answer". `error` tells why `groups` could not be read.
+
+    `is_hidden`: no node answers a client that uses the proxy. That does not show that they are down.
+    """
 
     nodes: dict[str, str]
     groups: dict[str, ReplicasInfo] = attrs.field(factory=dict)
     error: str = ""
+    is_hidden: bool = False
 
 
 def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
     """The controller of the broker with this configuration. Empty if it has none."""
     text = config.get("controllerAddr", "") if config.get("enableControllerMode") == "true" else ""
     return tuple(text.replace(";", " ").split())
+
+
+def _not_forwarded(addresses: Sequence[str]) -> str:
+    return f"the controller at {';'.join(addresses)} does not answer from here, and the proxy does not forward it: {FROM_INSIDE}"
 
 
 class Elections:
@@ -72,6 +81,8 @@ class Elections:
         >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
         True
         """
+        master = await self._instance.proxied.own_address(master)
+        slave = await self._instance.proxied.own_address(slave)
         broker_id = (await self._slave(slave))["brokerId"]
         try:
             with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
@@ -95,6 +106,7 @@ class Elections:
         >>> trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
         SYNC_MASTER
         """
+        slave = await self._instance.proxied.own_address(slave)
         config = await self._slave(slave)
         if not controller_addresses(config):
             raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
@@ -154,6 +166,8 @@ class Elections:
         ['leader'] True
         """
         told = await self._nodes(addresses)
+        if not told and self._instance.proxied.has_proxy:
+            return ControllerReport({}, error=_not_forwarded(addresses), is_hidden=True)
         listed = [one for node in told.values() if node.is_leader for one in re.findall(r"(?:^|;)[^;:]+:([^;]+:\d+)", node.peers or "")]
         told |= await self._nodes([address for address in listed if address not in addresses])
         nodes = dict.fromkeys(listed or addresses, "no answer")
@@ -199,6 +213,8 @@ class Elections:
         return told
 
     async def _at_controller(self, addresses: Sequence[str], work: Callable[[ControllerClient], Awaitable[R]]) -> R:
+        if self._instance.proxied.has_proxy and not await self._nodes(addresses):
+            raise ConnectionLost(_not_forwarded(addresses), definite=True)
         try:
             async with trio.open_nursery() as nursery:
                 result = await work(

@@ -17,6 +17,7 @@ ASK_AGAIN_S = 0.05
 
 
 async def change_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
+    address = await instance.proxied.own_address(address)
     answer = await instance.ask(address, RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": role, "brokerId": str(broker_id)}, timeout=CHANGE_S)
     if answer.remark:  # what the promoted slave lacks
         logger.warning("%s: %s", address, answer.remark)

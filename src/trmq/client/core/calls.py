@@ -30,6 +30,12 @@ async def call(
     return answer
 
 
+def properties_of(answer: Command) -> dict[str, str]:
+    """The `key=value` lines of an answer's body."""
+    pairs = (line.partition("=") for line in answer.body.decode("utf-8", "replace").splitlines() if line and not line.startswith("#"))
+    return dict(sorted((name.strip(), value.strip()) for name, _, value in pairs))
+
+
 def offset_of(answer: Command, code: int) -> int:
     """The offset in the answer to a request with this `code`."""
     try:

@@ -27,6 +27,7 @@ from .calls import API_TIMEOUT, SOON, call, offset_of
 from .heartbeats import Heartbeats, RegisteredConsumer, heartbeat_bodies
 from .name_servers import NameServers
 from .new_masters import NewMasters
+from .proxied import ProxiedBrokers
 from .route_table import RouteTable
 from .routes import MASTER, TopicRoute
 from .window import Windows
@@ -66,6 +67,7 @@ class Instance:
         self.windows = Windows()
         first = host.random.randrange(len(name_servers))
         self.name_servers = NameServers(host, self.remoting, name_servers, first, lambda: bool(self.table.routes))
+        self.proxied = ProxiedBrokers(self.remoting, self.name_servers)
         self.consumers: dict[str, RegisteredConsumer] = {}
         self.producers: dict[str, int] = {}
         table = RouteTable(
@@ -97,6 +99,8 @@ class Instance:
         timeout: float = API_TIMEOUT,
     ) -> Command:
         """The answer with code 0. Raises `RemoteRefused` for any other, `ConnectionLost`, `RequestTimeout`."""
+        if isinstance(address, str) and address in self.proxied:
+            return await self.proxied.ask(address, code, fields, body, timeout)
         return await call(self.remoting, address, code, fields, body, timeout)
 
     async def ask_offset(self, address: Address | str, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> int:

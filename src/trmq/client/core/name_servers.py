@@ -18,7 +18,7 @@ from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
 from trmq.remoting.lookup import LOOK_AGAIN_S, ServerNames, has_names
 from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import WITH_DOWN, BrokerData, ClusterInfo, KVTable, TopicRouteData
+from trmq.wire.bodies.route import WITH_DOWN, WITH_SILENT, BrokerData, KVTable, ProxiedClusterInfo, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.route import TELL_NEW_MASTERS
@@ -153,18 +153,20 @@ class NameServers:
             return {}
         return {name: RosterEntry.decode(text) for name, text in decode_body(answer.body, KVTable).table.items()}
 
-    async def _listing(self, address: Address, *, with_entries: bool = True) -> Listing:
+    async def _listing(self, address: Address, *, with_entries: bool = True, with_silent: bool = False) -> Listing:
         """The roster is read first. Else a group that starts between the two requests would seem to be down."""
         entries = await self._entries(address) if with_entries else {}
-        answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
+        fields = {WITH_DOWN: "true"} | ({WITH_SILENT: "true"} if with_silent else {})
+        answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, fields, b"", API_TIMEOUT)
+        cluster = decode_body(answer.body, ProxiedClusterInfo)
         enrolled = {name: BrokerData(name, {}, entry.cluster) for name, entry in entries.items()}
-        groups = enrolled | decode_body(answer.body, ClusterInfo).broker_addr_table
+        groups = enrolled | cluster.broker_addr_table
         for name, entry in entries.items():
             # A move from Apache ends by stopping its drained brokers. Only a command has entered them, so nobody has to retire them.
             is_only_enrolled = entry == RosterEntry(entry.cluster)
             if is_only_enrolled and not groups[name].broker_addrs and await self._is_drained(address, name):
                 del groups[name]
-        return Listing(address, groups, entries)
+        return Listing(address, groups, entries, cluster.proxy)
 
     async def _is_drained(self, address: Address, name: str) -> bool:
         try:
@@ -232,8 +234,9 @@ class NameServers:
     async def listings(self) -> tuple[list[Listing], dict[str, str]]:
         """Wait for every name server. Returns what each knows, and the errors by address."""
         await self._look_up()
-        answers, failures = await ask_each(self.addresses, self._listing)
-        return list(answers.values()), {f"{ip}:{port}": str(error) for (ip, port), error in failures.items()}
+        answers, failures = await ask_each(self.addresses, lambda address: self._listing(address, with_silent=True))
+        behind_proxies = {at: error for one in answers.values() if one.proxy for at, error in one.proxy.silent_name_servers.items()}
+        return list(answers.values()), behind_proxies | {f"{ip}:{port}": str(error) for (ip, port), error in failures.items()}
 
     async def groups(self) -> tuple[dict[str, BrokerData], dict[str, str]]:
         """For monitoring: wait for every name server. Returns the broker groups by name, and the errors by address. A group has no

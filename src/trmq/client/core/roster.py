@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from trmq.host import Address
-from trmq.wire.bodies.route import BrokerData
+from trmq.wire.bodies.route import BrokerData, ProxyFacts
 from trmq.wire.roster import RosterEntry
 
 from .routes import MASTER, TopicRoute
@@ -18,6 +18,7 @@ class Listing(NamedTuple):
     address: Address
     groups: Mapping[str, BrokerData]
     entries: Mapping[str, RosterEntry]
+    proxy: ProxyFacts | None = None
 
 
 class Roster:
@@ -30,6 +31,12 @@ class Roster:
             for name, group in listing.groups.items():
                 if name not in self.groups or not self.groups[name].broker_addrs:
                     self.groups[name] = group
+
+    def own_addresses(self) -> dict[str, str] | None:
+        """For each address at a proxy: the address that its broker has registered. None unless a proxy gives the routes."""
+        if self._listings[0].proxy is None:
+            return None
+        return {shown: own for one in reversed(self._listings) if one.proxy for shown, own in one.proxy.own_addresses.items()}
 
     def unrouted(self, route: TopicRoute) -> list[str]:
         """The groups that have the route's topic, or may have it, and whose master the routes lack."""

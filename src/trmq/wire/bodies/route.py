@@ -63,6 +63,8 @@ class TopicRouteData(Body):
 
 WITH_DOWN = "withDownGroups"
 """A field of 106, trmq only: the answer also lists, without addresses, the groups whose last broker has left."""
+WITH_SILENT = "withSilentNameServers"
+"""A field of 106, trmq only: a proxy also tells which of its name servers do not answer."""
 
 
 class ClusterInfo(Body):
@@ -70,6 +72,21 @@ class ClusterInfo(Body):
 
     broker_addr_table: dict[str, BrokerData] = field(default_factory=dict)
     cluster_addr_table: dict[str, list[str]] = field(default_factory=dict)
+
+
+class ProxyFacts(Body):
+    """What a proxy hides from other clients than trmq's."""
+
+    own_addresses: dict[str, str] = field(default_factory=dict)
+    """For each of its addresses in the answer: the address that the broker has registered."""
+    silent_name_servers: dict[str, str] = field(default_factory=dict)
+    """The errors, by address."""
+
+
+class ProxiedClusterInfo(ClusterInfo):
+    """Body of 106 with `WITH_DOWN`. Only a proxy adds its facts."""
+
+    proxy: ProxyFacts | None = None
 
 
 class MemberGroup(Body):

@@ -43,6 +43,8 @@ CORES = "clientCallbackExecutorThreads=1\n"
 def get_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     voters = broker.failover and broker.failover.voters
     config = attrs.evolve(broker.config, dleger_peers=voters) if voters else broker.config
+    if not config.listen_port:  # a tool behind the proxy recognises the broker by the port that it has got
+        config = attrs.evolve(config, listen_port=broker.address[1])
     version, text = encode_body(broker.config_version).decode(), properties_text(config) + CORES
     return encode_response(command, ResponseCode.SUCCESS, GetBrokerConfigResponse(version), body=text.encode())
 
