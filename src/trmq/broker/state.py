@@ -75,6 +75,7 @@ from .cluster.replication import Replication
 from .cluster.routes import Routes
 from .compaction.service import Compaction
 from .dedup.duplicates import Duplicates
+from .dedup.first_copies import FirstCopies
 from .delay.service import DelayService
 from .feature import Features
 from .kernel_writer import KernelWriter
@@ -290,6 +291,7 @@ class BrokerState:
         """An elected master writes the changes of its tables into the log."""
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
         """A slave removes unused topics with this, since only its master knows which they are."""
+        self.first_copies = FirstCopies(self.store)
         self.registration.begin_round(self.config)
         self.clock_keeper.begin_round(self.replication)
         if self.is_slave:

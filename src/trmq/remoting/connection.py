@@ -247,19 +247,22 @@ class Connection:
 
     # --- outgoing requests
 
-    async def request(self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"", *, timeout: float) -> Command:
-        """Send a request and wait for its answer, with any code. `timeout` in seconds.
+    async def request(
+        self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"", *, timeout: float, mark: str | None = None
+    ) -> Command:
+        """Send a request and wait for its answer, with any code. `timeout` in seconds. `mark` is one of `wire.repeat`.
 
         Raises `RequestTimeout` or `ConnectionLost`, definite if no byte of the request left this host.
         """
         pending: Pending | None = None
         opaque = self._opaque()
-        frame = encode_request(code, opaque, fields if self.signer is None else self.signer.sign(code, fields_of(fields), body), body)
+        signed = fields if self.signer is None else self.signer.sign(code, fields_of(fields), body)
+        frame = encode_request(code, opaque, signed, body, mark=mark)
         with trio.move_on_after(timeout) as limit:
             if self._line or self._outbox_bytes > self._limits.outbox_bytes_high:  # else no checkpoint is needed here
                 await self._room()
                 if self.signer is not None:  # other requests may have passed this one
-                    frame = encode_request(code, opaque, self.signer.sign(code, fields_of(fields), body), body)
+                    frame = encode_request(code, opaque, self.signer.sign(code, fields_of(fields), body), body, mark=mark)
             if not self.closed:
                 self.post(frame)
                 pending = self._requests[opaque] = Pending(self._posted)
@@ -280,14 +283,20 @@ class Connection:
         raise RequestTimeout(f"no answer from {self._peer_text} to request {code} within {timeout:g} s", definite=pending is None)
 
     def request_then(
-        self, code: int, fields: Header | None, body: Buffer, then: Callable[[Command | ConnectionLost], None], language: str = OWN_LANGUAGE
+        self,
+        code: int,
+        fields: Header | None,
+        body: Buffer,
+        then: Callable[[Command | ConnectionLost], None],
+        language: str = OWN_LANGUAGE,
+        mark: str | None = None,
     ) -> None:
         """A request without a task and without a timeout. The reader calls `then` with the answer, or with the connection's end."""
         if self.closed:
             then(self._lost(self._posted + 1))
             return
         opaque, signed = self._opaque(), fields if self.signer is None else self.signer.sign(code, fields_of(fields), body)
-        self.post(encode_request(code, opaque, signed, body, language=language))
+        self.post(encode_request(code, opaque, signed, body, language=language, mark=mark))
         self._callbacks[opaque] = then, self._posted
 
     def requests_then(self, count: int, encode: Callable[[int], bytes], then: Callable[[Command | ConnectionLost], None]) -> int:

@@ -27,6 +27,7 @@ from .codes import FLAG_ONEWAY, FLAG_RESPONSE, JSON, LANGUAGES, ROCKETMQ, VERSIO
 from .headers import Header, Int32, header_decoder, header_fields
 from .headers.base import EnumName
 from .misread import UNKNOWN_OFFSET, safe_refusal
+from .repeat import FLAG_MARKED, MARKS
 
 Buffer = bytes | bytearray | memoryview
 H = TypeVar("H", bound=Header)
@@ -266,7 +267,8 @@ def encode_command(command: Command) -> bytes:
     """The frame of a decoded command. Its signature stays valid. Raises `RemoteProtocolError` if its fields cannot be read."""
     make = _json_header if command.serialize == JSON else _binary_header
     language = command.language if command.language in LANGUAGES else "OTHER"
-    header = make(command.code, command.opaque, command.flag, language, command.version, command.remark, command.ext)
+    flag = command.flag | FLAG_MARKED if (command.remark or "").startswith(MARKS) else command.flag
+    header = make(command.code, command.opaque, flag, language, command.version, command.remark, command.ext)
     return _frame(header, command.serialize, command.body)
 
 
@@ -280,15 +282,18 @@ def encode_request(
     serialize: int = JSON,
     language: str = "PYTHON",
     version: int = VERSION,
+    mark: str | None = None,
 ) -> bytes:
     """A request frame. extFields are always present: brokers do not check for null. Raises `LocalProtocolError` for a code that
-    a binary header cannot carry."""
+    a binary header cannot carry. `mark` is one of `repeat`."""
     flag = FLAG_ONEWAY if oneway else 0
+    if mark is not None:
+        flag |= FLAG_MARKED
     if serialize == JSON:
-        return _frame(_json_header(code, opaque, flag, language, version, None, fields_of(fields)), JSON, body)
+        return _frame(_json_header(code, opaque, flag, language, version, mark, fields_of(fields)), JSON, body)
     if code > 32767:
         raise LocalProtocolError(f"request code {code} does not fit a binary header (at most 32767); use the JSON form")
-    return _frame(_binary_header(code, opaque, flag, language, version, None, fields_of(fields)), ROCKETMQ, body)
+    return _frame(_binary_header(code, opaque, flag, language, version, mark, fields_of(fields)), ROCKETMQ, body)
 
 
 def encode_response(

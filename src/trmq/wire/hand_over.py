@@ -13,6 +13,8 @@ OWN_LANGUAGE = "PYTHON"
 """In the requests of trmq's client. Apache's client for Python says CPP."""
 FORWARDED_FOR = "trmqForwardedFor"
 """A field of a send that a former master passes on: the language of its client."""
+FORWARDED_FROM = "trmqForwardedFrom"
+"""Another: a number that tells the connections of its clients apart."""
 NOT_MASTER = "trmqNotMaster"
 """A field of a refusal. The broker has done nothing, because it is giving up the master's role or does not have it."""
 NOT_THE_MASTER = ("is handing over", "is no longer the master", "is stopping or changing its role", "is a slave", "was replaced")

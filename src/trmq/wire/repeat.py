@@ -1,11 +1,18 @@
-"""The mark of a send that a proxy repeats, because the broker that had it gave no answer.
+"""The marks of a send that may reach a broker group twice: a proxy repeats it, or a former master forwards it.
 
-The mark is the request's remark. No signature covers that, and Apache's brokers and older ones of trmq ignore it.
+A mark is the request's remark, with a bit in its flag. No signature covers these, and Apache's brokers and older ones of trmq ignore them.
 """
 
 from __future__ import annotations
 
 REPEATED = "trmq:repeated:"
+FORWARDED_MARK = "trmq:forwarded"
+"""A former master has not stored this send, and passes it on. A proxy's repeat may have overtaken it."""
+MARKS = REPEATED, FORWARDED_MARK
+FLAG_MARKED = 1 << 8
+"""The kernel reads no remark, but it leaves a request with an unknown flag to its handler."""
+REPEAT_WITHIN_S = 4.0
+"""A broker finds the first copy of a send that is repeated within this time."""
 
 
 def repeat_mark(after: str) -> str:

@@ -43,7 +43,7 @@ def a_retry_is_answered_at_once(patch: Patch) -> None:
     def answer(original: Any, *arguments: Any, waits: bool) -> Any:
         return original(*arguments, waits=False)
 
-    wrap(patch, repeats, "_answer", answer)
+    wrap(patch, repeats, "first_answer", answer)
 
 
 @bug("P-ONCE-3", stories=STAYS)

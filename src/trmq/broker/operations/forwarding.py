@@ -3,6 +3,7 @@
 No answer makes Apache's producers ask for their route, and a send to a chosen queue has one try. So their sends wait here during the
 hand-over, and go to the successor until the producers' next poll of the route. trmq's client is refused instead, and follows the route.
 A forwarded send looks like one of that client, so no broker forwards it again.
+A proxy may repeat the same send at the successor. Both have a mark (`wire.repeat`), so only the one that comes first is stored.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from trmq.remoting.service import failure
 from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.hand_over import FORWARDED_FOR, OWN_LANGUAGE, master_is_changing
+from trmq.wire.hand_over import FORWARDED_FOR, FORWARDED_FROM, OWN_LANGUAGE, master_is_changing, not_master_answer
 from trmq.wire.limits import SENDER
 from trmq.wire.names import INNER_PRODUCER_GROUP
+from trmq.wire.repeat import FORWARDED_MARK, REPEATED
 
 FORWARDED = frozenset({RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE, RequestCode.END_TRANSACTION})
 WAIT_S, AGAIN_S = 2.5, 0.02
@@ -49,6 +51,12 @@ def producers(broker: BrokerState) -> set[Connection]:
     """The connections that have sent a message, or have announced a producer. Each Java client announces the inner group."""
     groups = broker.clients.producers
     return set(broker.rounds.senders).union(*(members for group, members in groups.items() if group != INNER_PRODUCER_GROUP))
+
+
+class Origin(NamedTuple):
+    """The state of a connection whose sends are forwarded."""
+
+    number: int
 
 
 class Waiting(NamedTuple):
@@ -89,6 +97,9 @@ class Forwarder:
         sender = self._broker.send_limits.limited_sender(command)  # the successor sees only this broker's user
         command.fields = {name: value for name, value in command.ext.items() if name[:1].islower() and name != SENDER}
         command.fields[FORWARDED_FOR] = command.language
+        if Origin not in conn.states:
+            conn.states[Origin] = Origin(next(self._numbers))
+        command.fields[FORWARDED_FROM] = str(conn.states[Origin].number)
         if sender is not None:
             command.fields[SENDER] = sender
         size = command.keep() + TASK_BYTES
@@ -113,7 +124,7 @@ class Forwarder:
         while self._line:
             if trio.current_time() >= self._line[0].deadline:
                 send = heapq.heappop(self._line)
-                self._answer(send, encode_response(send.command, ResponseCode.SERVICE_NOT_AVAILABLE, remark=NO_MASTER))
+                self._answer(send, not_master_answer(send.command, ResponseCode.SERVICE_NOT_AVAILABLE, NO_MASTER))
                 await trio.lowlevel.checkpoint()
             elif self._master is not None and not self._master.reason:
                 await self._nursery.start(self._ask, self._master, heapq.heappop(self._line))
@@ -136,11 +147,12 @@ class Forwarder:
         """A send returns to the line only if it has certainly stored nothing."""
         config, command = self._broker.config, send.command
         answer_s = WAIT_S + max(config.slave_timeout, config.sync_flush_timeout) / 1000
+        mark = command.remark if (command.remark or "").startswith(REPEATED) else FORWARDED_MARK
         self._asked += 1
         task_status.started()
         frame: bytes | None
         try:
-            answer = await master.request(command.code, dict(command.ext), command.body, timeout=answer_s)
+            answer = await master.request(command.code, dict(command.ext), command.body, timeout=answer_s, mark=mark)
             frame = encode_response(command, answer.code, answer.ext, remark=answer.remark, body=answer.body)
             again = lost = master_is_changing(answer.code, answer.remark, answer.ext)
         except (ConnectionLost, RequestTimeout) as error:

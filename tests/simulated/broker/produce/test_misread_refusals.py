@@ -24,7 +24,7 @@ async def ask_as(kind, client, code, fields, body=b""):
     """The answer to a request of this kind of client, or None for silence."""
     language, version = kind
 
-    def encode_once(*request):
+    def encode_once(*request, **_options):
         patched.stop()  # the brokers' own requests keep their language
         return encode_request(*request, language=language, version=version)
 

@@ -80,17 +80,19 @@ def repeated(broker: BrokerState, duplicates: Duplicates, command: Command, requ
 
     Raises `WouldBlock` while the first copy is not committed or not in memory, and the errors of a put hook.
     """
-    first = _read(broker, request, _candidate(duplicates, hashed))
-    if first is None or not _same(first, _as_stored(broker, request, first)) or _is_dropped(broker, first):
+    first = read_copy(broker, request, _candidate(duplicates, hashed))
+    if first is None or not _same(first, _as_stored(broker, request, first)) or is_dropped(broker, first):
         duplicates.window.remove(hashed)
         return None
     if first.topic == HALF_TOPIC:
         broker.transactions.sent_again(first)
     duplicates.answered += 1
-    return _answer(broker, command, first, _id(first), request.properties[UNIQ_KEY], waits=request.properties.get(WAIT) != "false")
+    return first_answer(
+        broker, command, first, first_id(first), request.properties[UNIQ_KEY], waits=request.properties.get(WAIT) != "false"
+    )
 
 
-def _is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
+def is_dropped(broker: BrokerState, first: StoredMessage) -> bool:
     """After a rollback, a producer may try its work again with the same message. That needs a new transaction."""
     return first.topic == HALF_TOPIC and not broker.transactions.may_deliver(first)
 
@@ -146,18 +148,18 @@ def _compare_batch(
         if stored is None:
             return None
         first, last = first or stored, stored
-        ids.append(_id(stored))
+        ids.append(first_id(stored))
         phy, size = stored.phy_offset + stored.size, size + stored.size
         if not len(ids) % PARTS_A_STEP or size > BYTES_A_STEP:
             size = 0
             yield
     assert first is not None
-    return _answer(broker, command, first, ",".join(ids), "", waits=decode_properties(common).get(WAIT) != "false")
+    return first_answer(broker, command, first, ",".join(ids), "", waits=decode_properties(common).get(WAIT) != "false")
 
 
 def _next_part(broker: BrokerState, last: StoredMessage | None, request: PutRequest, phy: int) -> StoredMessage | None:
     """The record at `phy`, if it is `request` and continues the batch after `last`."""
-    stored = _read(broker, request, phy)
+    stored = read_copy(broker, request, phy)
     if stored is None or not _same(stored, request):
         return None
     return stored if last is None or (stored.queue_id == last.queue_id and _continues(broker, last, stored.queue_offset)) else None
@@ -191,13 +193,13 @@ def _candidate(duplicates: Duplicates, hashed: int) -> int:
     return duplicates.window.find(hashed)
 
 
-def _read(broker: BrokerState, request: PutRequest, phy: int) -> StoredMessage | None:
+def read_copy(broker: BrokerState, request: PutRequest, phy: int) -> StoredMessage | None:
     """The record at `phy`, if it may be a copy of `request`. None if it is damaged, if a slave skipped it, or if its topic was deleted."""
     log = broker.store.log
     if phy == ABSENT or broker.deleted.covers(request.topic, phy) or not broker.replication.can_vouch_for(phy):
         return None
     if log.max_phy <= phy < log.next_phy:
-        raise WouldBlock(partial(_commit, broker))
+        raise WouldBlock(partial(commit_appended, broker))
 
     def record() -> StoredMessage | None:
         front = log.read(phy, FRONT_SIZE)
@@ -222,7 +224,7 @@ def _is_queued(store: Store, stored: StoredMessage) -> bool:
     return unit is not None and unit[0] == stored.phy_offset
 
 
-async def _commit(broker: BrokerState) -> None:
+async def commit_appended(broker: BrokerState) -> None:
     try:
         await broker.commit()
     except DiskFull:
@@ -240,7 +242,7 @@ def _same(stored: StoredMessage, request: PutRequest) -> bool:
     return first == content(request.topic, request.body, request.flag, request.sys_flag, request.properties)
 
 
-def _id(stored: StoredMessage) -> str:
+def first_id(stored: StoredMessage) -> str:
     """The offset message id that the first answer had. It names the master of that time."""
     return message_id(encode_host(stored.store_host), stored.phy_offset)
 
@@ -252,7 +254,7 @@ def answer_fields(broker: BrokerState, topic: str, properties: Mapping[str, str]
     return recall_field(broker.config.broker_name, topic, properties)
 
 
-def _answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
+def first_answer(broker: BrokerState, command: Command, first: StoredMessage, ids: str, unique: str, *, waits: bool) -> SendAnswer:
     queue_id = int(first.properties.get(REAL_QID, 0)) if first.topic in WAITING_TOPICS else first.queue_id
     more = answer_fields(broker, first.topic, first.properties)
     answer = None if command.is_oneway else broker.send_ok(command, 0, ids, queue_id, first.queue_offset, unique, more=more)

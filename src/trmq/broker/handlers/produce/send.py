@@ -22,6 +22,7 @@ A message is stored as it was sent, plus MSG_REGION, TRACE_ON, CLUSTER and, if i
 
 With duplicateWindowKeys, sends are idempotent. The *window* maps the hash of each recent topic and UNIQ_KEY to the log offset (`phy`) of
 its record. A producer that has missed an answer sends again; it gets the place of the first copy, and nothing is stored (`repeats`).
+A send that a proxy repeats has a mark, and needs no window for that (`marked`).
 
 Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#msgCheck`,
 `SendMessageProcessor#sendMessage`.
@@ -30,7 +31,7 @@ Source: ref:protocol#7, #8, #11.2, ref:client#6; `AbstractSendMessageProcessor#m
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -38,6 +39,7 @@ import msgspec
 from trmq.broker.compaction.writer import check_fits_a_snapshot
 from trmq.broker.dedup.recent_keys import has_window, key_hash
 from trmq.broker.handlers.produce.fast_paths import FastPath, fast_path_for
+from trmq.broker.handlers.produce.marked import MarkedSend
 from trmq.broker.handlers.produce.moved_timers import check_sent_recall
 from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.produce.static_send import send_logical
@@ -86,7 +88,7 @@ from trmq.message import (
     tags_code,
 )
 from trmq.remoting import Answer, Connection, HandlerSteps
-from trmq.wire.batch import batch_parts
+from trmq.wire.batch import PARTS_MAX, batch_parts
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
 from trmq.wire.command import Command
@@ -95,6 +97,7 @@ from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.names import INNER_PRODUCER_GROUP, check_topic
 from trmq.wire.recall import MOVED_TIMERS
+from trmq.wire.repeat import MARKS
 
 NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
 """Like the rare ones, these properties of a batch are not copied to its messages. Java gives the batch a UNIQ_KEY too."""
@@ -207,6 +210,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     topic = header.topic
     if topic in broker.topics.mappings and not physical:
         return send_logical(broker, header, partial(_send, broker, conn, command, physical=True))
+    if command.remark and command.remark.startswith(MARKS):
+        return _send_marked(broker, conn, command, header)
     config = broker.topics.table.get(topic)
     if config is None or not config.perm & WRITE or not broker.writable or topic in broker.not_sendable:
         config = admit(broker, header)
@@ -273,6 +278,28 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     queue_offset, end = put.queue_offset, put.phy_offset + put.size
     answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique, more=more)
     return SendAnswer(command, answer, end, summary.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more)
+
+
+def _send_marked(broker: BrokerState, conn: Connection, command: Command, header: SendMessage) -> Answer:
+    """The search comes before the rate limits and the topic's permission, because a first copy has passed them."""
+    if len(text := header.properties or "") > PROPERTIES_BYTES_MAX:
+        raise too_long(text.encode())
+    marked = MarkedSend(broker, conn, command, header, partial(check_replicas, broker))
+    return _begun(marked.steps(_records_of(broker, command, header), partial(_send, broker, conn, physical=True)))
+
+
+def _records_of(broker: BrokerState, command: Command, header: SendMessage) -> Iterator[PutRequest]:
+    """The content of each record that this send stores, without what the broker adds."""
+    record = partial(PutRequest, header.topic, header.queue_id, sys_flag=header.sys_flag, reconsume_times=header.reconsume_times or 0)
+    properties, config = decode_properties(header.properties or ""), broker.topics.get(header.topic)
+    if not header.batch and command.code != SEND_BATCH_MESSAGE:
+        yield record(command.body, properties, header.flag)
+    elif config is not None and config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker, header):
+        yield record(command.body, {name: value for name, value in properties.items() if name not in broker.put_hooks.rare}, header.flag)
+    else:
+        common = decode_properties(_common_properties(broker, header)[0])
+        for flag, body, own in batch_parts(command.body, PARTS_MAX):
+            yield record(body, decode_properties(own) | common, flag)
 
 
 def _no_such_queue(topic: str, config: TopicConfig, queue_id: int) -> RemoteProtocolError:
@@ -396,8 +423,11 @@ def _send_batch(broker: BrokerState, conn: Connection, command: Command, header:
     if header.sys_flag & INNER_BATCH:
         raise _forged_inner_batch()
     inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker, header)
-    steps = (_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id)
-    # Most batches need only the first step. They are answered like a single send, without a turn of the event loop.
+    return _begun((_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id))
+
+
+def _begun(steps: HandlerSteps) -> Answer:
+    """Most sends need only the first step. They are answered without a turn of the event loop."""
     try:
         next(steps)
     except StopIteration as end:

@@ -1,0 +1,178 @@
+"""A send with the mark of a repeat is stored once, also without the window."""
+
+from __future__ import annotations
+
+import zlib
+
+import pytest
+import trio
+
+from simulated.broker.harness import bodies, running
+from simulated.broker.pair import LATE, OK, pair
+from simulated.broker.produce.batching import create
+from simulated.broker.produce.keyed import ON
+from simulated.broker.produce.marking import AGAIN, ask, many, offsets, one
+from trmq.broker.dedup import first_copies
+from trmq.broker.dedup.first_copies import FirstCopies
+from trmq.message import LITE_TOPIC, PRIORITY
+from trmq.sim.world import World
+from trmq.wire.codes import JSON, ROCKETMQ, ResponseCode
+from trmq.wire.command import Command, encode_command, fields_of
+from trmq.wire.limits import SEND_RATE
+from trmq.wire.repeat import FORWARDED_MARK, repeat_mark
+
+HALF = {"TRAN_MSG": "true", "PGROUP": "p"}
+KINDS = {
+    "plain": one("k", {"TAGS": "t", "KEYS": "a b", "own": "é"}),
+    "without a key": one(""),
+    "any queue": one(queue_id=-1),
+    "compressed": one(body=zlib.compress(bytes(5000)), sys_flag=0x301),
+    "delayed": one("k", {"DELAY": "1"}),
+    "beyond the last level": one("k", {"DELAY": "99"}),
+    "timer": one("k", {"TIMER_DELAY_MS": "500"}),
+    "half": one("k", HALF, sys_flag=4),
+    "delayed half": one("k", HALF | {"DELAY": "2"}, sys_flag=4),
+    "lite": one("k", {LITE_TOPIC: "l"}),
+    "priority": one("k", {PRIORITY: "2"}),
+    "retry": one("k", {"DELAY": "1"}, "%RETRY%g", reconsume_times=1, producer_group="CLIENT_INNER_PRODUCER"),
+    "dead letter": one("k", {"DELAY": "1"}, "%RETRY%g", reconsume_times=99, max_reconsume_times=2),
+    "reply": one(topic="C_REPLY_TOPIC", code=325),
+    "batch": many("a", "b"),
+    "Go's batch": many("", "", ""),
+    "inner batch": many("a", "b", topic="Batches"),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_record_stands_for_one_repeat_of_a_connection(autojump_clock, kind):
+    async with running() as lab:
+        client, request = await lab.client(), KINDS[kind]
+        await create(client, topic="Batches")
+        (first,) = await ask(client, request)
+        await trio.sleep(2)  # delayed messages get their second record
+        end = lab.broker.store.max_phy
+        again, second = await ask(await lab.client(), request, request, mark=AGAIN)
+        assert (again.code, again.ext) == (first.code, first.ext)
+        assert int(second.ext["msgId"][16:32], 16) >= end
+        assert [answer.ext for answer in await ask(await lab.client(), request, request, mark=AGAIN)] == [first.ext, second.ext]
+
+
+async def test_a_repeat_that_differs_in_anything_is_stored(autojump_clock):
+    others = [one(born_timestamp=5), one(queue_id=1), one(topic="U"), one(body=b"other"), one(flag=1), one("other", body=b"k")]
+    others += [one("k", {"own": "1"}), one("k", {"DELAY": "3"}), one("k", {"DELAY": "4"}), one(reconsume_times=1), one(sys_flag=1)]
+    async with running() as lab:
+        answers = [(await ask(await lab.client(), request, mark=AGAIN))[0] for request in (one(), *others)]
+        assert len({answer.ext["msgId"] for answer in answers}) == len(answers)
+
+
+async def test_the_first_copy_lies_behind_the_record_in_the_mark(autojump_clock):
+    async with running() as lab:
+        answered, _ = await ask(await lab.client(), one(), one())
+        assert offsets(await ask(await lab.client(), one(), one(), mark=repeat_mark(answered.ext["msgId"]))) == [1, 2]
+
+
+@pytest.mark.parametrize("after", ["0", "no id", "F" * 32, "7F00000900002A9F" + "0" * 16])
+async def test_a_mark_that_names_no_record_of_this_log_excludes_none(autojump_clock, after):
+    async with running() as lab:
+        await ask(await lab.client(), one())
+        assert offsets(await ask(await lab.client(), one(), mark=repeat_mark(after))) == [0]
+
+
+async def test_an_equal_message_without_a_key_from_another_producer_is_no_first_copy(autojump_clock):
+    async with running() as lab:
+        (answered,) = await ask(await lab.client(), one())
+        await ask(await lab.client("other"), many(""))
+        assert offsets(await ask(await lab.client(), many(""), mark=repeat_mark(answered.ext["msgId"]))) == [2]
+
+
+@pytest.mark.parametrize("window", [{}, ON])
+async def test_a_cut_batch_is_completed_once_and_before_the_next_send(autojump_clock, window):
+    async with running(**window) as lab:
+        client = await lab.client()
+        await ask(client, many("a", "b"), one("between"))
+        whole, _ = await ask(await lab.client(), many("a", "b", "c"), one("next"), mark=AGAIN)
+        (again,) = await ask(await lab.client(), many("a", "b", "c"), mark=AGAIN)
+        assert again.ext == whole.ext
+        assert bodies(await client.pull()) == [b"a", b"b", b"between", b"c", b"next"]
+
+
+@pytest.mark.parametrize("form", [JSON, ROCKETMQ])
+async def test_a_one_way_repeat_in_either_header_form_is_found(autojump_clock, form):
+    async with running() as lab:
+        client, (code, header, body) = await lab.client(), one()
+        await ask(client, one())
+        client.conn.post(encode_command(Command(code, 99, 2, remark=AGAIN, fields=fields_of(header), body=body, serialize=form)))
+        assert offsets(await ask(client, one("next"))) == [1]
+
+
+async def test_a_rate_limit_refuses_only_a_repeat_that_is_new(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await create(client, f"+{SEND_RATE}=1")
+        await ask(client, many(*"abcdef"))
+        answers = await ask(await lab.client(), many(*"abcdef"), one(), mark=AGAIN)
+        assert [answer.code for answer in answers] == [OK, ResponseCode.FLOW_CONTROL]
+
+
+async def test_a_repeat_waits_for_the_slave(autojump_clock):
+    async with pair() as two:
+        client, slave = await two.client(), two.lab.world.host("broker-a1")
+        slave.pause()
+        await ask(client, one())
+        (late,) = await ask(await two.client(), one(), mark=AGAIN)
+        slave.resume()
+        assert late.code == LATE
+        assert offsets(await ask(await two.client(), one(), mark=AGAIN)) == [0]
+
+
+async def test_a_restarted_broker_finds_records_across_blocks_and_segments(autojump_clock, monkeypatch):
+    monkeypatch.setattr(first_copies, "BLOCK_BYTES", 512)
+    world, requests = World(1), [one(f"k{number}", body=first_copies.MAGIC_START * (1 + 7 * number)) for number in range(60)]
+    async with running(world, mapped_file_size_commit_log=8192) as lab:
+        await ask(await lab.client(), *requests[:30])
+        await trio.sleep(60)  # as a jump of the clock
+        await ask(await lab.client(), *requests[30:])
+    async with running(world, mapped_file_size_commit_log=8192) as lab:
+        assert offsets(await ask(await lab.client(), *requests, mark=AGAIN)) == list(range(60))
+
+
+async def test_a_client_that_marks_everything_has_only_the_last_seconds_read_and_kept(autojump_clock, monkeypatch):
+    sizes, read = [], FirstCopies._read_heads
+    monkeypatch.setattr(first_copies, "BLOCK_BYTES", 1024)
+    monkeypatch.setattr(FirstCopies, "_read_heads", lambda self, low, high: sizes.append(high - low) or read(self, low, high))
+    async with running() as lab:
+        client = await lab.client()
+        for number in range(60):
+            await ask(client, one(f"k{number}", body=bytes(850)), mark=AGAIN if number >= 30 else None)
+            await trio.sleep(1)
+        assert sum(sizes) < lab.broker.store.max_phy * 40 // 60
+        assert len(lab.broker.first_copies._blocks) < 10
+
+
+@pytest.mark.parametrize("marks", [(AGAIN, FORWARDED_MARK), (FORWARDED_MARK, AGAIN)])
+async def test_of_a_forwarded_send_and_its_repeat_only_the_first_is_stored(autojump_clock, marks):
+    async with running() as lab:
+        requests = one(), one(), many("a", "b"), one("last")
+        early, late = await lab.client(), await lab.client()
+        await ask(early, *requests[:3], mark=marks[0])
+        assert offsets(await ask(late, *requests, mark=marks[1])) == [0, 1, 2, 4]
+        assert offsets(await ask(early, requests[3], mark=marks[0])) == [4]
+
+
+async def test_a_forwarded_send_does_not_repeat_an_equal_one_before_it(autojump_clock):
+    async with running() as lab:
+        answers = [(await ask(await lab.client(), one(), mark=mark))[0] for mark in (None, AGAIN, FORWARDED_MARK, FORWARDED_MARK)]
+        assert offsets(answers) == [0, 0, 1, 2]
+
+
+@pytest.mark.slow
+async def test_twins_of_a_large_batch_that_take_their_steps_together_are_stored_once(autojump_clock):
+    async with running() as lab:
+        request, clients = many(*map(str, range(4100))), [await lab.client(), await lab.client()]
+        lab.world.host("broker").pause()
+        async with trio.open_nursery() as nursery:
+            for client in clients:
+                nursery.start_soon(lambda client=client: ask(client, request, mark=AGAIN))
+            await trio.sleep(1)
+            lab.world.host("broker").resume()
+        assert offsets(await ask(clients[0], one())) == [4100]
