@@ -106,6 +106,31 @@ async def test_a_heartbeat_subscription_is_used_when_the_pull_has_none(autojump_
         assert answer.code == ResponseCode.SUBSCRIPTION_NOT_LATEST
 
 
+@pytest.mark.parametrize(
+    ("language", "kind", "code", "served"),
+    [
+        ("JAVA", "TAG", ResponseCode.SUCCESS, [b"a", b"b"]),
+        ("JAVA", "SQL92", ResponseCode.SUBSCRIPTION_NOT_LATEST, []),
+        ("GO", "TAG", ResponseCode.SUBSCRIPTION_NOT_LATEST, []),
+    ],
+)
+async def test_a_consumer_that_filters_by_itself_gets_all_tags_while_its_heartbeat_is_outdated(
+    autojump_clock: MockClock, language: str, kind: str, code: int, served: list[bytes]
+) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T", b"a", {"TAGS": "A"})
+        await client.send("T", b"b", {"TAGS": "B"})
+        await client.heartbeat("g", {"T": "B"}, version=5)
+        (member,) = lab.broker.clients.consumers["g"].members
+        member.language = language
+        answer = await client.pull(sys_flag=0, subscription=None, sub_version=6, expression_type=kind)
+        assert answer.code == code
+        assert bodies(answer) == served
+        await client.heartbeat("g", {"T": "A"}, version=6)
+        assert bodies(await client.pull(sys_flag=0, subscription=None, sub_version=6)) == [b"a"]
+
+
 async def test_refusals_by_the_first_rule_that_fails(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await filled(lab, 1)

@@ -299,9 +299,14 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
         found = known.subscriptions.get(topic)
         if found is None:
             raise RemoteProtocolError("the consumer's subscription not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
-        if found.version < header.sub_version:
+        if found.version >= header.sub_version:
+            subscription = found
+        elif _filters_by_itself(header, language):
+            # Java renews the version at a rebalance, and skips the heartbeat that tells so if another is under way. The next comes after
+            # 30 s. The tags may have changed too, so the known ones could skip messages.
+            subscription = parse(topic, ALL_TAGS, TAG)
+        else:
             raise RemoteProtocolError("the consumer's subscription not latest", ResponseCode.SUBSCRIPTION_NOT_LATEST)
-        subscription = found
     if subscription.kind != TAG and not broker.config.enable_property_filter:
         raise switched_off(subscription.kind)
     return subscription
