@@ -1,10 +1,11 @@
 """What `trmq proxy --remoting-port` costs, and what it saves in a failover.
 
-    python benchmarks/remoting_proxy.py [--only delay,cpu,idle,failover] [--turns 10] [--kills 5]
+    python benchmarks/remoting_proxy.py [--only delay,cpu,idle,memory,failover] [--turns 10] [--kills 5]
 
 delay      one Java thread sends 1 KiB, in turns to the broker and through the proxy
 cpu        the CPU time of proxy and broker under `Shop.java`: producers beside two groups of push consumers
 idle       the proxy's CPU time with 2,000 connections that are joined and silent
+memory     the proxy's largest memory while 1,000 clients send as fast as they can to a group whose only broker is frozen, and then killed
 failover   the failed sends of a default Java producer when the master of three voters is killed: trmq and Apache, each also with the proxy
 """
 
@@ -12,6 +13,9 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
+import selectors
+import signal
 import socket
 import subprocess
 import time
@@ -35,10 +39,14 @@ from process.rig.processes import ServerProcess
 from process.rig.rounds import Rounds
 from process.rig.stage import Stage
 from support.waiting import now_ms, wait_until
+from trmq.config import BrokerConfig
 from trmq.real_host import raise_file_limit
 from trmq.relay.ports import port_step
+from trmq.wire.codes import RequestCode
+from trmq.wire.command import encode_request
 
 IDLE_CONNECTIONS, IDLE_S = 2000, 20
+FLOODERS, FLOOD_S = 1000, 10
 POLL_MS = 30_000
 
 
@@ -109,6 +117,46 @@ def idle(options: argparse.Namespace) -> None:
     print(f"{IDLE_CONNECTIONS:,} idle connections: {share:.2%} of a core, {megabytes:.0f} MB")
 
 
+def memory(options: argparse.Namespace) -> None:
+    raise_file_limit()
+    for body_bytes in 100, 16 << 10, 4 << 20:
+        fields = {"a": "flood", "b": "T", "c": "TBW102", "d": "1", "e": "0", "f": "0", "g": "0", "h": "0"}
+        opaques = range((16 << 20) // (body_bytes + 200))
+        sends = b"".join(encode_request(RequestCode.SEND_MESSAGE_V2, one, fields, bytes(body_bytes), language="JAVA") for one in opaques)
+        with behind_proxy() as (cluster, proxy, address), ExitStack() as stack, selectors.DefaultSelector() as clients:
+            assert proxy.process is not None
+            assert cluster.broker.process is not None
+            before, port = peak_mib(proxy.process.pid), int(address.rpartition(":")[2]) + port_step(0, 0)
+            for _ in range(FLOODERS):
+                connection = stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=30))
+                connection.sendall(encode_request(RequestCode.GET_MAX_OFFSET, -1, {"topic": "TBW102", "queueId": "0"}, language="JAVA"))
+                assert read_answer(connection)[0] == 0
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32 << 10)
+                connection.setblocking(False)
+                clients.register(connection, selectors.EVENT_WRITE, memoryview(sends))
+            for fault in signal.SIGSTOP, signal.SIGKILL:
+                cluster.broker.process.send_signal(fault)
+                flood(clients)
+            grown, budget = peak_mib(proxy.process.pid) - before, BrokerConfig().buffer_bytes_max >> 20
+        print(f"{FLOODERS:,} clients, bodies of {body_bytes:,} bytes: {before} MiB grow by {grown} MiB, with a budget of {budget} MiB")
+
+
+def flood(clients: selectors.BaseSelector) -> None:
+    until = time.monotonic() + FLOOD_S
+    while time.monotonic() < until:
+        for key, events in clients.select(0.1):
+            try:
+                clients.modify(key.fileobj, events, key.data[os.write(key.fd, key.data) :])
+            except BlockingIOError:
+                continue
+            except OSError:  # the proxy has given the group up
+                clients.unregister(key.fileobj)
+
+
+def peak_mib(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) >> 10
+
+
 def failover(options: argparse.Namespace) -> None:
     """The kills are spread evenly over the time between two route polls."""
     for system in ("trmq", "apache"):
@@ -137,7 +185,7 @@ def failover(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (delay, cpu, idle, failover)}
+    parts = {part.__name__: part for part in (delay, cpu, idle, memory, failover)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(parts))
     parser.add_argument("--turns", type=int, default=10, help="of each side, for the delay")

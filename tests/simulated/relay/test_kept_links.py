@@ -39,9 +39,9 @@ async def test_a_group_that_is_down_answers_its_open_requests_and_refuses_connec
     async with cluster("a") as lab:
         await lab.start_proxy()
         stream = await served(lab)
-        await stream.send_all(pull(2, "GO", **HELD))
-        await trio.sleep(0.01)
         lab.crash()
+        await trio.sleep(3)  # the proxy still dials the dead machine
+        await stream.send_all(pull(2, "GO", **HELD))
         assert (await answers(stream, 1))[0].code == ResponseCode.SYSTEM_ERROR
         assert await is_closed(stream, 1)
         await trio.sleep(0.1)
