@@ -25,6 +25,7 @@ class Frame(msgspec.Struct, gc=False, eq=False):
     """A request's place among those of its link."""
     came_at: float = 0.0
     was_passed_on: bool = False
+    was_refused: bool = False
 
     def command(self) -> Command:
         """Raises `RemoteProtocolError`."""

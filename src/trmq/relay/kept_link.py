@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from math import inf
 
 import trio
 
@@ -28,6 +29,8 @@ LINK_BYTES_MAX = 32 << 20
 ANSWER_BYTES_MAX = 8 * FRAME_BYTES_MAX
 UNHEARD_BROKERS_MAX = 10
 """A broker at its limit of connections, for example, closes each one at once."""
+SILENT_S = 25.0
+"""A live consumer is never silent for so long. A frozen one that its broker has expelled must not be announced again."""
 LULL_S, LAST_WORDS_S, BROKER_CLOSES_S = 0.5, 0.5, 30.0
 READ_S = 0.01
 """The client's time for its last answers. The reset may discard them."""
@@ -51,7 +54,7 @@ class KeptLink:
         self._client = channel_of(host, client)
         self._broker: Channel | None = None
         self._broker_stream: trio.abc.Stream | None = None
-        self._requests = Intake(rooms.requests, FrameCutter(config.frame_bytes_max, HEADER_BYTES_MAX), self._client.resume)
+        self._requests = Intake(rooms.requests, FrameCutter(config.frame_bytes_max, HEADER_BYTES_MAX), self._resume_client)
         self._answers = Intake(rooms.answers, FrameCutter(ANSWER_BYTES_MAX), self._resume_broker)
         self._following, self._connected, self._trusted = trio.CancelScope(), trio.CancelScope(), trio.CancelScope()
         self._has_work, self._changed, self._is_over = Signal(), Broadcast(), trio.Event()
@@ -91,7 +94,7 @@ class KeptLink:
         self._session.forget_unanswered(now)
         self._flush()
         moved, before = self._moved_bytes - self._client.unsent, self._moved_at_last_look
-        waits_for_client = self._client.unsent or self._requests.is_reserved
+        waits_for_client = self._client.unsent or (self._requests.cutter.pending and not self._client.is_paused)
         self._moved_at_last_look = moved if waits_for_client else None
         is_stalled = waits_for_client and before is not None and moved - before < READ_BYTES
         if is_stalled and (self._rooms.requests.is_tight or self._rooms.answers.is_tight):
@@ -115,6 +118,11 @@ class KeptLink:
 
     def _wanted_of_broker(self) -> int:
         return 0 if self._client.unsent else self._answers.wanted()
+
+    def _resume_client(self) -> None:
+        if not self._client.unsent:
+            self._moved_at_last_look = None  # the pause was not its fault
+        self._client.resume()
 
     def _resume_broker(self) -> None:
         if self._broker is not None:
@@ -172,7 +180,7 @@ class KeptLink:
         if session.memberships.size != self._heartbeat_bytes:
             self._count_heartbeats()
         if client.is_paused and self._wanted_of_client():
-            client.resume()
+            self._resume_client()
         if session.line:
             self._has_work.set()
         self._changed.notify_all()
@@ -182,6 +190,7 @@ class KeptLink:
         room.used -= self._heartbeat_bytes
         if room.used + memberships.size > room.size:
             memberships.give_up()
+            self._destination.warn("heartbeats", "its heartbeats find no room; that happens at the next failover: raise bufferBytesMax")
         self._heartbeat_bytes = memberships.size
         room.used += memberships.size
 
@@ -220,8 +229,9 @@ class KeptLink:
             self._flush()
             if not session.client_has_left:
                 destination.lost(address)
-            if not session.is_portable or (self._is_over.is_set() and not session.line):
+            if not session.is_portable or (self._is_over.is_set() and not session.owes_writes):
                 return BROKER_LOST
+            await self._until(lambda: self._now() < self._heard_at + SILENT_S, inf)
             if self._now() > began + ELECTION_S:
                 self._unheard_brokers = 0
             if destination.address == address and destination.patience is Patience.NONE:  # at a master, `reach` waits by itself

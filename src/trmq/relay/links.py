@@ -53,8 +53,9 @@ def check_tls(config: BrokerConfig) -> None:
         raise ConfigError("remotingTlsEndsAtProxy needs a certificate for the clients: set tls.server.certPath and tls.server.keyPath")
     if not config.dials_tls:
         log.warning("TLS ends at this proxy, and the requests go on to the brokers in plain text: set tls.enable=true to encrypt them")
-    elif config.tls_client_cert_path and config.tls_client_auth != "require":
-        log.warning("clients without a certificate reach the brokers with this proxy's: set tls.server.need.client.auth=require")
+    elif config.tls_client_cert_path and config.tls_client_auth == "none":
+        problem = "with remotingTlsEndsAtProxy, clients without a certificate would reach the brokers with this proxy's"
+        raise ConfigError(f"{problem}: set tls.server.need.client.auth=require, or optional to allow that")
 
 
 class Links:

@@ -12,7 +12,7 @@ import attrs
 import msgspec
 
 from trmq.errors import RemoteProtocolError
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import UnregisterClient
 
@@ -22,6 +22,7 @@ CODES = frozenset({int(RequestCode.HEART_BEAT), int(RequestCode.UNREGISTER_CLIEN
 EXPIRES_S = 120.0
 """A broker forgets a member after this time without a heartbeat."""
 GROUPS_MAX, BYTES_MAX = 2000, 1 << 20
+UNCHECKED_BYTES_MAX = 16 << 10
 GROUP_BYTES = 400
 """The memory for one group, beside its heartbeat."""
 Key = tuple[str, str]
@@ -54,10 +55,19 @@ class Memberships:
         """In bytes."""
         self.are_known = True
         """False if they were too large to keep."""
+        self.unchecked: Frame | None = None
+        """The last heartbeat that no broker has seen. Anybody can send one, so it is not read, and takes nothing of the shared memory."""
         self._members: dict[Key, _Member] = {}
 
-    def note(self, request: Frame) -> None:
-        """Take a request of `CODES`. Apache's broker may answer them in another order than they came."""
+    def note(self, request: Frame, answer_code: int | None) -> None:
+        """Take a request of `CODES`, with the code of a broker's answer. Apache's may answer them in another order than they came."""
+        if self.unchecked is not None and self.unchecked.number <= request.number:
+            self.unchecked = None
+        if answer_code == ResponseCode.NO_PERMISSION:
+            return
+        if answer_code is None and request.code == RequestCode.HEART_BEAT:
+            self.unchecked = request if len(request.data) <= UNCHECKED_BYTES_MAX else None
+            return
         if len(request.data) > BYTES_MAX:
             self.give_up()
         if not self.are_known:
@@ -66,7 +76,7 @@ class Memberships:
             note = self._note_heartbeat if request.code == RequestCode.HEART_BEAT else self._note_unregistration
             note(request, request.command())
         self.size = sum(len(frame.data) for frame in self.requests(request.came_at)) + GROUP_BYTES * len(self._members)
-        if len(self._members) > GROUPS_MAX:
+        if len(self._members) > GROUPS_MAX or self.size > 2 * BYTES_MAX:
             self.give_up()
 
     def give_up(self) -> None:
@@ -80,6 +90,8 @@ class Memberships:
         left = {key: one for key, one in self._members.items() if one.unregistration is not None and one.heartbeat.number >= oldest}
         self._members = {key: member for key, member in recent.items() if member.unregistration is None} | left
         unregistrations = {member.unregistration for member in left.values() if member.unregistration is not None}
+        if self.unchecked is not None and now < self.unchecked.came_at + EXPIRES_S:
+            heartbeats.add(self.unchecked)
         return sorted(heartbeats | unregistrations, key=lambda frame: frame.number)
 
     def _note_heartbeat(self, request: Frame, command: Command) -> None:

@@ -70,7 +70,7 @@ class Intake:
         """How many bytes may be read now."""
         room, cutter = self._room, self.cutter
         missing = cutter.size - cutter.pending if cutter.pending else 0
-        if room.used * 2 < room.size and missing <= READ_BYTES and not self.is_reserved:
+        if room.used * 2 < room.size and not self.is_reserved:
             return READ_BYTES
         share_left = min(room.size // 4 // room.links - self._counted, room.size - room.used)
         if missing and (self.is_reserved or room.lets_frames_end or missing <= share_left):

@@ -16,6 +16,7 @@ from collections import deque
 from contextlib import suppress
 from itertools import islice
 from math import inf
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -27,10 +28,23 @@ from trmq.wire.repeat import repeat_mark
 
 from . import memberships
 from .frames import Frame
-from .treatments import CONFIRMED, POLLS, SENDS, Treatment, can_go_away, empty_answer, error_answer, treatment_of
+from .treatments import (
+    CONFIRMED,
+    PLAIN_SENDS,
+    POLLS,
+    SENDS,
+    Treatment,
+    can_go_away,
+    empty_answer,
+    error_answer,
+    may_be_one_way,
+    treatment_of,
+)
 
 GIVEN_UP_S = 2.8
 """No request tells its timeout. That of the official clients is 3 s, so the answer to an older request would come too late."""
+LOCK_GIVEN_UP_S = 0.9
+"""They wait 1 s for a lock. One that is granted later is never released, and keeps its queue from the other members."""
 FORGOTTEN_S = 120.0
 """A broker leaves some requests unanswered on purpose (`wire.misread`)."""
 REQUEST_BYTES = 300
@@ -57,6 +71,8 @@ class Session:
         self._open: dict[int, Frame] = {}
         self._polls: dict[int, Frame] = {}
         """The open requests that a broker may hold for long. They are not in `_open`."""
+        self._patient: list[Frame] = []
+        """Old one-way sends that no broker has got. Nobody gives them up, so they wait beside the line."""
         self._greeting: deque[Frame] = deque()
         self._is_ready = self._is_shadow = self._is_own = self._is_bound = False
         self._count = self._question_count = 0
@@ -77,19 +93,30 @@ class Session:
         """Those to polls aside."""
         return bool(self._open)
 
+    @property
+    def owes_writes(self) -> bool:
+        """Whether sends or ends of transactions wait for a broker."""
+        return bool(self._patient) or not CONFIRMED.isdisjoint(map(attrgetter("code"), self.line))
+
     # --- the broker's connection
 
     def connected(self, now: float, *, is_shadow: bool) -> None:
         """`is_shadow`: another port leads to the same broker. Apache's would count the client twice, so it gets no heartbeats here."""
         self._is_shadow = is_shadow
-        self._greeting = deque(() if is_shadow else self.memberships.requests(now))
+        self._greeting = deque(() if is_shadow or self.client_has_left else self.memberships.requests(now))
         self._greet()
+
+    def _line_up_patient(self) -> None:
+        self.line.extendleft(reversed(self._patient))
+        self._patient.clear()
 
     def _greet(self) -> None:
         self._is_ready = not self._greeting
         if self._greeting:
             request = self._greeting[0]
             self.to_broker.append(_two_way(request) if request.flag & FLAG_ONEWAY else request.data)
+        else:
+            self._line_up_patient()
 
     def pause(self) -> None:
         """Pass no more requests to this broker. Its answers still count."""
@@ -107,6 +134,7 @@ class Session:
     def end(self, cause: str) -> None:
         """No further broker will come. The next steps refuse all requests."""
         self.disconnected()
+        self._line_up_patient()
         self._ending, self._last_before_ending = cause, self._count
 
     # --- requests
@@ -133,9 +161,8 @@ class Session:
         table = self._polls if code in POLLS else self._open
         if table is self._open and code not in SENDS:
             self._is_bound |= treatment_of(code) is Treatment.BIND
-            if self._is_shadow and code == RequestCode.HEART_BEAT:
-                self._answer(request, encode_response(request.command(), ResponseCode.SUCCESS))
-                return
+        if self._is_shadow and self._answers_for_shadow(request):
+            return
         is_kept = request.opaque not in table
         if request.flag & FLAG_ONEWAY:
             is_kept = is_kept and code in CONFIRMED and not self._is_own
@@ -149,6 +176,21 @@ class Session:
             table[request.opaque] = request
         else:
             self._release(request)
+
+    def _answers_for_shadow(self, request: Frame) -> bool:
+        """Without heartbeats, the broker cannot check a pull's offset. The empty answer sends the consumer to the master's port."""
+        if request.code == RequestCode.HEART_BEAT:
+            self._answer(request, encode_response(request.command(), ResponseCode.SUCCESS))
+            return True
+        is_pull = request.code in (RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)
+        return is_pull and not self._is_own and self._answers_empty(request)
+
+    def _answers_empty(self, poll: Frame) -> bool:
+        with suppress(RemoteProtocolError):  # a broker will say what is wrong with its fields
+            if (answer := empty_answer(poll.command())) is not None:
+                self._answer(poll, answer)
+                return True
+        return False
 
     def next_step_at(self, *, broker_reads: bool) -> float:
         """When `step` has something to do."""
@@ -172,17 +214,24 @@ class Session:
                 self._take_turn(request, now)
 
     def _take_turn(self, request: Frame, now: float) -> None:
-        is_given_up = now >= request.came_at + GIVEN_UP_S and not self._is_own
-        if not request.was_passed_on and not is_given_up:
+        is_patient = request.flag & FLAG_ONEWAY and request.code in CONFIRMED and not request.was_passed_on
+        timeout_s = LOCK_GIVEN_UP_S if request.code == RequestCode.LOCK_BATCH_MQ else GIVEN_UP_S
+        is_given_up = now >= request.came_at + timeout_s and not (self._is_own or is_patient)
+        if is_patient and not self._is_ready:
+            self._patient.append(request)
+        elif not request.was_passed_on and not is_given_up:
             self._pass_on(request, request.data)
-            return
+        elif not (request.code in POLLS and self._answers_empty(request)):
+            self._repeat_or_fail(request, is_given_up=is_given_up)
+
+    def _repeat_or_fail(self, request: Frame, *, is_given_up: bool) -> None:
         treatment, command = treatment_of(request.code), request.command()
-        if treatment is Treatment.POLL:
-            with suppress(RemoteProtocolError):  # a broker will say what is wrong with its fields
-                if (answer := empty_answer(command)) is not None:
-                    self._answer(request, answer)
-                    return
-        if is_given_up or treatment is Treatment.FAIL or (self.client_has_left and not command.is_oneway):
+        is_abandoned = self.client_has_left and not may_be_one_way(command)
+        # A master that hands over may refuse one send, and pass the next one on to its successor.
+        is_overtaken = (
+            request.was_refused and request.code in SENDS and self._last_stored is not None and self._last_stored[0] > request.number
+        )
+        if is_given_up or is_abandoned or is_overtaken or treatment is Treatment.FAIL:
             cause = BROKER_LOST if self._is_ready and request.was_passed_on else NO_BROKER
             self._answer(request, error_answer(command, cause, was_passed_on=request.was_passed_on, link_ends=False))
             return
@@ -207,10 +256,10 @@ class Session:
             self.to_client.append(answer)
         self._release(request)
 
-    def _release(self, request: Frame, *, is_forbidden: bool = False) -> None:
+    def _release(self, request: Frame, answer_code: int | None = None) -> None:
         self.size -= len(request.data) + REQUEST_BYTES
-        if request.code in memberships.CODES and not (is_forbidden or self._is_own):
-            self.memberships.note(request)
+        if request.code in memberships.CODES and not self._is_own:
+            self.memberships.note(request, answer_code)
 
     def forget_unanswered(self, now: float) -> None:
         for table in self._open, self._polls:
@@ -229,15 +278,15 @@ class Session:
             if request is None:
                 self._take_other_answer(frame)
             elif frame.code and expects_master and self._is_for_the_next_master(request, frame):
-                self.was_refused = True
+                self.was_refused = request.was_refused = True
                 self.pause()
             else:
                 del table[frame.opaque]
-                if not frame.code and request.code in SENDS:
+                if not frame.code and request.code in PLAIN_SENDS:
                     self._last_stored = request.number, frame
                 if not request.flag & FLAG_ONEWAY:
                     self.to_client.append(frame.data)
-                self._release(request, is_forbidden=frame.code == _NO_PERMISSION)
+                self._release(request, frame.code)
 
     def _is_for_the_next_master(self, request: Frame, refusal: Frame) -> bool:
         can_wait = self.is_portable and treatment_of(request.code) is not Treatment.FAIL
@@ -250,7 +299,8 @@ class Session:
             self.was_refused = True
             self.pause()
         else:
-            self._greeting.popleft()
+            if (request := self._greeting.popleft()) is self.memberships.unchecked:
+                self.memberships.note(request, answer.code)
             self._greet()
 
     def _ask_client(self, question: Frame) -> None:
@@ -261,9 +311,6 @@ class Session:
         self._questions[self._question_count] = question.opaque
         self._questions.pop(self._question_count - QUESTIONS_MAX, None)  # a client need not answer
         self.to_client.append(_with_opaque(question, self._question_count))
-
-
-_NO_PERMISSION = int(ResponseCode.NO_PERMISSION)
 
 
 def _two_way(request: Frame) -> bytes:

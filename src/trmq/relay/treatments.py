@@ -43,9 +43,13 @@ _NAMES = {
 TREATMENTS = {int(RequestCode[name]): treatment for treatment, names in _NAMES.items() for name in names.split()}
 """Any other code has `FAIL`: the operators' requests, CHANGE_MESSAGE_INVISIBLETIME, and those that trmq does not know."""
 SENDS = frozenset(code for code, treatment in TREATMENTS.items() if treatment is Treatment.STORE_ONCE)
+PLAIN_SENDS = SENDS - {RequestCode.SEND_REPLY_MESSAGE, RequestCode.SEND_REPLY_MESSAGE_V2}
+"""The answer to a reply may name no record."""
 POLLS = frozenset(code for code, treatment in TREATMENTS.items() if treatment is Treatment.POLL)
 CONFIRMED = SENDS | {int(RequestCode.END_TRANSACTION)}
 """If such a request is one-way, the proxy asks the broker for an answer. Else it would not know whether to repeat it."""
+SILENT_FOR_GO = SENDS | {int(RequestCode.GET_CONSUMER_LIST_BY_GROUP)}
+"""Go retries a send after a timeout, but not after an error. It takes an error for an empty list of members, and drops its queues."""
 
 
 def treatment_of(code: int) -> Treatment:
@@ -66,13 +70,18 @@ def empty_answer(poll: Command) -> bytes | None:
     return encode_response(poll, ResponseCode.PULL_RETRY_IMMEDIATELY, PullMessageResponse(0, pull.queue_offset, 0, pull.queue_offset))
 
 
+def may_be_one_way(request: Command) -> bool:
+    """Go sends without the flag, and just does not wait."""
+    return request.is_oneway or (request.language == "GO" and request.code in CONFIRMED)
+
+
 def can_go_away(request: Command) -> bool:
     return request.language == "JAVA" and request.version >= VERSION_GO_AWAY
 
 
 def error_answer(request: Command, cause: str, *, was_passed_on: bool, link_ends: bool) -> bytes:
     """The form in which the client's own retries work best. It is empty where that is silence."""
-    if request.is_oneway or (request.code in SENDS and request.language == "GO"):  # Go retries after a timeout, but not after an error
+    if request.is_oneway or (request.language == "GO" and request.code in SILENT_FOR_GO):
         return b""
     may_have_effect = was_passed_on and request.code not in POLLS
     goes_away = link_ends and can_go_away(request) and not may_have_effect

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -106,3 +107,12 @@ def pull(opaque: int = 1, language: str = "PYTHON", **fields) -> bytes:
     usual = {"sys_flag": 4, "subscription": "*", "sub_version": 0, "expression_type": "TAG", "suspend_timeout_millis": 0, "queue_offset": 0}
     header = PullMessage(consumer_group="g", topic="T", queue_id=0, max_msg_nums=32, commit_offset=0, **usual | fields)
     return encode_request(RequestCode.PULL_MESSAGE, opaque, header, language=language)
+
+
+def java(code, opaque, fields=None, body=b"", **more):
+    return encode_request(code, opaque, fields, body, language="JAVA", **more)
+
+
+def heartbeat(opaque, groups, *, short=False):
+    body = {"clientID": "c", "consumerDataSet": [{"groupName": name} for name in groups], "heartbeatFingerprint": 7, "withoutSub": short}
+    return java(RequestCode.HEART_BEAT, opaque, body=json.dumps(body).encode())

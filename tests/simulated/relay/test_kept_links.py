@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from simulated.client.lab import NAMES
-from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, pull, raw, send
+from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, heartbeat, pull, raw, send
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
 from trmq.errors import ConfigError
@@ -57,15 +57,25 @@ async def test_a_client_is_one_member_at_a_slave_to_which_two_ports_lead(autojum
         await lab.start_master()
         slave = await lab.start_slave()
         await lab.start_proxy()
-        await (await lab.client()).heartbeat("g", {"T": "*"})
         await trio.sleep(1)
-        await (await lab.client(MASTER_PORT + 1)).heartbeat("g", {"T": "*"})
-        lab.crash()
-        await trio.sleep(3)
         for port in MASTER_PORT, MASTER_PORT + 1:
-            await (await lab.client(port)).heartbeat("g", {"T": "*"})
+            await answers(await raw(lab, heartbeat(1, "g"), port=port), 1)
+        lab.crash()
+        await trio.sleep(4)
         assert len(slave.clients.consumers["g"].members) == 1
         assert await lab.ports() == {("a", 0): MASTER_PORT}
+
+
+async def test_a_consumer_that_its_broker_has_expelled_returns_only_when_it_speaks(autojump_clock):
+    async with cluster() as lab:
+        broker = await lab.start_broker(channel_expired_timeout=30_000)
+        await lab.start_proxy()
+        await answers(stream := await raw(lab, heartbeat(1, "g")), 1)
+        await trio.sleep(45)
+        assert "g" not in broker.clients.consumers
+        await stream.send_all(send(2))
+        await trio.sleep(1)
+        assert "g" in broker.clients.consumers
 
 
 async def test_one_way_sends_before_a_close_are_stored(autojump_clock):
@@ -126,7 +136,7 @@ async def test_a_client_that_stalls_within_a_large_frame_makes_room_for_others(a
     async with cluster("a") as lab:
         await lab.start_proxy(buffer_bytes_max=1 << 20)
         large = send(1, bytes(400_000))
-        stalled = await raw(lab, large[:1000])
+        stalled = await raw(lab, large[:-1000])
         await trio.sleep(1)
         with trio.fail_after(15):
             assert (await answers(await raw(lab, large), 1))[0].code == ResponseCode.SUCCESS
@@ -154,3 +164,9 @@ async def test_tls_cannot_end_at_a_proxy_without_a_certificate(autojump_clock):
     async with cluster() as lab:
         with pytest.raises(ConfigError, match="certPath"):
             await lab.start_proxy(remoting_tls_ends_at_proxy=True)
+
+
+async def test_a_proxy_does_not_lend_its_certificate_unasked(autojump_clock, tmp_path):
+    async with cluster() as lab:
+        with pytest.raises(ConfigError, match=r"need\.client\.auth"):
+            await lab.start_proxy(**Authority(tmp_path / "ca").mutual("proxy", tls_client_auth="none"), remoting_tls_ends_at_proxy=True)

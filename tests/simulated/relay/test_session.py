@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from simulated.relay.rig import pull, send
+from simulated.relay.rig import heartbeat, java, pull, send
 from trmq.broker.server.requests import TABLE, is_change
 from trmq.errors import RemoteProtocolError
 from trmq.relay.frames import FrameCutter
@@ -19,7 +19,7 @@ from trmq.relay.room import READ_BYTES, Intake, Room
 from trmq.relay.session import FORGOTTEN_S, GIVEN_UP_S, Session
 from trmq.relay.treatments import Treatment, treatment_of
 from trmq.wire.codes import JSON, ROCKETMQ, RequestCode, ResponseCode
-from trmq.wire.command import encode_request, encode_response
+from trmq.wire.command import encode_response
 from trmq.wire.frame import FrameDecoder
 from trmq.wire.hand_over import NOT_MASTER
 from trmq.wire.repeat import repeat_mark
@@ -65,15 +65,6 @@ def opaques(commands):
     return [one.opaque for one in commands]
 
 
-def java(code, opaque, fields=None, body=b"", **more):
-    return encode_request(code, opaque, fields, body, language="JAVA", **more)
-
-
-def heartbeat(opaque, groups, *, short=False):
-    body = {"clientID": "c", "consumerDataSet": [{"groupName": name} for name in groups], "heartbeatFingerprint": 7, "withoutSub": short}
-    return java(RequestCode.HEART_BEAT, opaque, body=json.dumps(body).encode())
-
-
 def leave(opaque, group):
     return java(RequestCode.UNREGISTER_CLIENT, opaque, {"clientID": "c", "consumerGroup": group})
 
@@ -113,9 +104,32 @@ def test_a_send_that_is_given_up_is_not_repeated(language, codes):
 
 
 def test_only_the_one_way_sends_of_a_client_that_has_left_are_repeated():
-    ends = Ends(send(1), send(2, oneway=True))
+    ends = Ends(heartbeat(0, "a"), send(1), send(2, oneway=True), send(3, language="GO"))
+    ends.answer(ends.first[0])
     ends.session.client_has_left = True
-    assert opaques(ends.fail_over()) == [2]
+    assert opaques(ends.fail_over()) == [2, 3]
+
+
+def test_a_one_way_send_that_no_broker_has_got_is_never_given_up():
+    ends = Ends()
+    ends.session.disconnected()
+    ends.ask(send(1, oneway=True), send(2))
+    ends.now = GIVEN_UP_S
+    ends.ask(send(3))
+    assert opaques(ends.at_client()) == [2]
+    assert opaques(ends.fail_over()) == [1, 3]
+
+
+@pytest.mark.parametrize(("seconds", "repeated"), [(0.5, [1]), (1.0, [])])
+def test_a_lock_is_repeated_only_while_its_client_waits(seconds, repeated):
+    assert opaques(Ends(java(RequestCode.LOCK_BATCH_MQ, 1)).fail_over(seconds)) == repeated
+
+
+def test_a_refused_send_is_not_repeated_behind_a_later_one():
+    ends = Ends(send(1), send(2))
+    ends.answer(ends.first[0], ResponseCode.SERVICE_NOT_AVAILABLE, {NOT_MASTER: "true"})
+    ends.answer(ends.first[1])
+    assert ends.fail_over() == []
 
 
 def test_the_answer_to_a_one_way_send_stays_at_the_proxy():
@@ -237,6 +251,20 @@ def test_a_shadow_keeps_a_heartbeat_for_later():
     assert ends.first == []
     assert ends.at_client()[0].code == ResponseCode.SUCCESS
     assert opaques(ends.fail_over()) == [1]
+
+
+def test_a_shadow_sends_a_consumer_to_the_masters_port():
+    ends = Ends(pull(1, "JAVA", sys_flag=2), is_shadow=True)
+    assert ends.first == []
+    assert ends.at_client()[0].ext["suggestWhichBrokerId"] == "0"
+
+
+@pytest.mark.parametrize("is_shadow", [False, True])
+def test_a_heartbeat_that_no_broker_has_accepted_takes_no_shared_memory(is_shadow):
+    ends = Ends(heartbeat(1, "a"), is_shadow=is_shadow)
+    for request in ends.first:
+        ends.answer(request, ResponseCode.NO_PERMISSION)
+    assert ends.session.memberships.size == 0
 
 
 # --- any bytes
