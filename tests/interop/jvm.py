@@ -23,7 +23,7 @@ CACHE = HERE.parent.parent / ".cache" / "interop"
 USUAL, OLDER, GRPC = "5.5.1", "4.9.8", "5.2.2"
 VERSION = os.environ.get("ROCKETMQ_VERSION", USUAL)
 """The release of Apache's servers, client and tools."""
-OLDER_SERVERS = "4.9.7"
+OLDER_SERVERS, OLDEST = "4.9.7", "4.4.0"
 SPRING = "2.3.1"
 LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
@@ -51,9 +51,11 @@ def classes(*, older: bool = False) -> Path:
 
 
 def _client_jars(*, older: bool) -> str:
-    if not older:
-        return f"{jars()}/*"
-    library = _resolved(HERE / "java4", OLDER, CACHE / f"client-{OLDER}")
+    return _jars_of_4(OLDER) if older else f"{jars()}/*"
+
+
+def _jars_of_4(version: str) -> str:
+    library = _resolved(HERE / "java4", version, CACHE / f"client-acl-{version}")
     (drivers_json,) = jars().glob("fastjson2-[0-9]*.jar")  # the client keeps its own fastjson, which is in another package
     return f"{library}/*:{drivers_json}"
 
@@ -62,6 +64,13 @@ def driver(subject: str, home: Path, *options: str, older: bool = False) -> list
     """The command that runs a subject of `java/`; the name server and the subject's arguments follow. `options` are the JVM's."""
     archive = [class_archive()] if not older and _archive_file().exists() else []  # for one driver, writing it does not pay
     return _driver(subject, home, *archive, *options, older=older)
+
+
+def oldest_driver(subject: str, home: Path, *options: str) -> list[str]:
+    """As `driver`, with the client 4.4. The classes are those for 4.9, so the subject must leave out the calls that 4.4 lacks."""
+    opens = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.nio", "sun.nio.ch")]
+    class_path = f"{_jars_of_4(OLDEST)}:{classes(older=True)}"
+    return ["java", *QUICK, *opens, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
 
 
 def _driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:

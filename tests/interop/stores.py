@@ -21,6 +21,7 @@ class Record(NamedTuple):
     queue: int
     queue_offset: int
     unique_key: str
+    keys: str
 
     @property
     def end(self) -> int:
@@ -28,8 +29,9 @@ class Record(NamedTuple):
 
 
 def record_of(found: Any) -> Record:
-    key = decode_properties(found.properties).get("UNIQ_KEY", "")
-    return Record(found.phy, found.size, found.topic, found.queue_id, found.queue_offset, key)
+    properties = decode_properties(found.properties)
+    unique_key, keys = properties.get("UNIQ_KEY", ""), properties.get("KEYS", "").strip()
+    return Record(found.phy, found.size, found.topic, found.queue_id, found.queue_offset, unique_key, keys)
 
 
 class Log:

@@ -53,6 +53,7 @@ class Application implements Subject {
     static Message message(String topic, String way, long number) {
         Message message = new Message(topic, "paid", way + "-" + number, new byte[200]);
         message.putUserProperty("customer", "c" + number);
+        message.putUserProperty("way", way);
         return message;
     }
 

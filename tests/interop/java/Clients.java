@@ -37,7 +37,11 @@ class Clients {
     }
 
     static TransactionMQProducer transactionProducer(String group) {
-        return addressed(new TransactionMQProducer(group));
+        return transactionProducer(group, null);
+    }
+
+    static TransactionMQProducer transactionProducer(String group, RPCHook hook) {
+        return addressed(new TransactionMQProducer(group, hook));
     }
 
     static DefaultMQPushConsumer pushConsumer(String group) {

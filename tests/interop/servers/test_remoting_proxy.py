@@ -10,10 +10,9 @@ import pytest
 
 from interop import network
 from interop.applications import Application, create_topics
-from interop.elections import WINDOW
 from interop.mapped_ports import OUTER_IP, mapped
 from interop.mqadmin import Mqadmin
-from interop.unnoticed import play, proxy_of
+from interop.unnoticed import SQL92, play, proxy_of
 from process.rig.cluster import Cluster
 from process.rig.nodes import WITH_TIMERS
 from process.rig.ports import LOOPBACK
@@ -24,13 +23,16 @@ IN_TIME_MS = 2000
 """On a busy machine an election may take longer than a send may."""
 
 
-@pytest.mark.parametrize("mode", ["vote", pytest.param("controller", marks=pytest.mark.long)])
-def test_default_java_applications_notice_no_failover(mode: str, tmp_path: Path, java_home: Path) -> None:
-    """`play` checks that nothing is missed, out of order or stored twice."""
-    played = play(Cluster("trmq", tmp_path, mode, **WINDOW), ["kill", "transfer"], ["java-5", "java-4"])
-    print(played.table())
-    in_time = [place for place, pauses in played.pauses.items() if place[2] != "selector" and max(pauses) < IN_TIME_MS]
-    assert {place: played.failed[place] for place in in_time if played.failed[place]} == {}
+@pytest.mark.parametrize(
+    ("mode", "clients"), [("vote", ["java-5", "java-4"]), pytest.param("controller", ["java-44", "go", "grpc"], marks=pytest.mark.long)]
+)
+def test_default_applications_notice_no_failover(mode: str, clients: list[str], tmp_path: Path, java_home: Path) -> None:
+    """A pause leaves a send of each way unanswered. How soon deliveries go on depends on the machine, so only the long run judges that."""
+    played = play(Cluster("trmq", tmp_path, mode, **SQL92), ["kill", "transfer", "pause"], clients)
+    slow_rounds = {number for number, ms in played.outages.items() if ms >= IN_TIME_MS}
+    timed_out = [one for one in played.findings if one.round in slow_rounds and one.kind in ("failed", "stored twice")]
+    given_up = [one for one in played.findings if slow_rounds and one.kind == "missed" and one.who.endswith("oneway")]
+    assert [one for one in played.findings if one.kind != "late" and one not in timed_out + given_up] == []
 
 
 @pytest.mark.parametrize("kind", ["trmq", pytest.param("apache", marks=pytest.mark.long)])

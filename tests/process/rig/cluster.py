@@ -251,7 +251,7 @@ class Cluster:
         """Port -> broker id."""
         if not self.elects:
             return {broker.port: broker.setting("brokerId") for broker in members}
-        registered = re.findall(rb'[{,]"?(\d+)"?:"[\d.]+:(\d+)"', call(self.ns_port, CLUSTER_INFO)[2])
+        registered = re.findall(rb'[{,]"?(\d+)"?:"[\w.-]+:(\d+)"', call(self.ns_port, CLUSTER_INFO)[2])
         return {int(port): int(id) for id, port in registered}
 
     def leader(self) -> Controller:

@@ -106,7 +106,8 @@ def rolling(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
 def transfer(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
     """`trmq ha transfer` away from the victim."""
     with trmq.sync.connect(stage.cluster.name_server) as mq:
-        mq.admin.elections.transfer(victim.address, next(one.address for one in mq.admin.cluster() if one.broker_id))
+        members = [one for one in mq.admin.cluster() if one.broker_name == victim.setting("brokerName")]
+        mq.admin.elections.transfer(victim.address, next(one.address for one in members if one.broker_id))
     meanwhile("replaced")
 
 
