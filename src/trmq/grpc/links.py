@@ -7,7 +7,7 @@ client gets its own connections, which last as long as its *session*.
 method takes a topic too.
 
 * A request that fails with a transient error is retried until the deadline of its call. So a short failover is invisible to the client.
-* A send whose outcome is unknown is never retried here, because the message may be stored already. That choice is the client's.
+* A send whose outcome is unknown is retried only at its broker group, with a mark that makes it idempotent (`unanswered`).
 * While a broker group has no master, a slave may *stand in*: it serves pops and acks. A consumer's requests then go there.
 * A request has no timer. It ends with its answer or with its connection, which `drop_replaced` and `drop_silent` reset.
 
@@ -86,12 +86,9 @@ class InternalCaller(NamedTuple):
     open: bool = True
 
 
-def is_transient(error: TrmqError, *, idempotent: bool) -> bool:
-    """Whether a request may be sent again, to this master or the next. An `idempotent` request does no harm if it is executed twice.
-
-    A broker that is not the master has executed nothing. Without an answer, only a `definite` error proves that: the request never left.
-    """
-    return isinstance(error, NotTheMaster) or (isinstance(error, NO_ANSWER) and (idempotent or error.definite))
+def is_transient(error: TrmqError) -> bool:
+    """Whether a request that does no harm if it is executed twice may be sent again, to this master or the next."""
+    return isinstance(error, (NotTheMaster, *NO_ANSWER))
 
 
 class Links:
@@ -114,14 +111,14 @@ class Links:
         """Send an idempotent request, with retries. Returns an answer with SUCCESS."""
         return self.retry(caller, topic, partial(self.request, topic, broker, code, fields, body))
 
-    def retry(self, caller: Caller, topic: str, attempt: Callable[[], Flow[Command]], *, idempotent: bool = True) -> Flow[Command]:
+    def retry(self, caller: Caller, topic: str, attempt: Callable[[], Flow[Command]]) -> Flow[Command]:
         """Run `attempt` until it succeeds or its error is not transient. If the time runs out, the last error is raised."""
         deadline = caller.deadline
         while True:
             try:
                 return (yield from attempt())
             except TrmqError as error:
-                if not is_transient(error, idempotent=idempotent):
+                if not is_transient(error):
                     raise
                 yield from self.pause(topic)
                 now = trio.current_time()
@@ -138,11 +135,13 @@ class Links:
         self._instance.refresh_soon(topic)
         yield from self._tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")  # flows with the same key share one task
 
-    def request(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"") -> Flow[Command]:
+    def request(
+        self, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"", mark: str | None = None
+    ) -> Flow[Command]:
         """Send a request once, connecting first if needed. An answer other than SUCCESS is raised as `RemoteRefused`."""
         address = self.consumer_address(topic, broker) if code in CONSUMER_REQUESTS else self._instance.master(topic, broker)
         conn = self.open_to(address) or (yield from self.connect_to(address, topic, broker))
-        answer: Command = yield partial(conn.request_then, code, fields, body)
+        answer: Command = yield partial(conn.request_then, code, fields, body, mark=mark)
         if answer.code:
             raise refusal_of(answer)
         return answer
@@ -169,7 +168,7 @@ class Links:
 
     def connect_to(self, address: str | None, topic: str, broker: str) -> Flow[Connection]:
         if address is None:
-            # The master has died, and no successor has registered yet. Nothing was sent, so even a send may be retried.
+            # The master has died, and no successor has registered yet. Nothing was sent, so a send may go to another group.
             raise ConnectionLost(f"broker {broker[:255]} has no master for topic {topic} now: try again later", definite=True)
         # The requests of this session that need this address meanwhile share one connect.
         return (yield from self._tasks.wait(partial(self._dial, topic, broker, address), (self, address)))
@@ -199,7 +198,7 @@ class Links:
         """Reset the connections to former masters, and forget those that have ended.
 
         A master that is frozen or cut off closes no connection. Without the reset its requests would go on waiting after the failover.
-        With it they fail, and the idempotent ones are retried at the new master.
+        With it they fail, and are retried at the new master.
         """
         for address, conn in list(self._open.items()):
             if conn.reason:

@@ -46,6 +46,7 @@ from .meter import Meter
 from .status import check_count
 from .ticker import Ticker
 from .topics import Topics
+from .unanswered import Unanswered
 
 T = TypeVar("T")
 TICK_S = 5.0
@@ -141,6 +142,7 @@ class Session:
         host, credentials = shared.host_for(call.channel.peer), config.inner_credentials
         self.requests = BrokerRequests(self)
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)
+        self.unanswered = Unanswered()
         self.links = Links(instance, shared.tasks, remoting, self._chores.note_change)
         self.leases = Leases(self.links)
         self.leases.alive_until = self.heard + self._alive_s
@@ -277,6 +279,7 @@ class Session:
             self._chores.due.set()
             return
         self.links.drop_silent()
+        self.unanswered.expire(now)
         self.keeper.tick(is_idle=is_idle)
         self._receives_peak_before, self._receives_peak = self._receives_peak, len(self.receiving)
         if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts

@@ -21,6 +21,8 @@ from trmq.grpc.messages import FIFO, NORMAL, translator
 from trmq.grpc.session import Session
 from trmq.grpc.status import status_of
 from trmq.grpc.topics import Topic
+from trmq.grpc.unanswered import SendName
+from trmq.message import MessageQueue
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode
@@ -69,6 +71,8 @@ def take_sends(run: Run) -> None:
         some = requests[at : at + len(groups)]
         at += len(groups)
         topic = None if sends is None or sends.body_size > shared.config.max_message_size else run.topic(sends.topic)
+        if sends is not None and (tries := run.session.unanswered.tries) and any(_name(sends, n) in tries for n in range(len(groups))):
+            topic = None  # the client tries again, and only the handler marks a send
         if sends is None or topic is None or not topic.writable or topic.uncounted or (FIFO if groups[0] else NORMAL) not in topic.types:
             for request in some:
                 run.serve(*request)
@@ -77,25 +81,31 @@ def take_sends(run: Run) -> None:
         for broker in topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues):
             numbers = [number for number, queue in enumerate(queues) if queue.broker_name == broker]
             if (conn := run.session.links.connected(topic.name, broker)) is not None:
-                Sends(run, some, sends, numbers).post(conn, [queues[number].queue_id for number in numbers])
+                Sends(run, some, sends, numbers, queues).post(conn)
             else:
                 for number in numbers:
                     run.serve(*some[number])
 
 
+def _name(sends: GrpcSends, number: int) -> SendName:
+    return SendName(sends.topic, sends.message_id(number), sends.groups[number])
+
+
 class Sends:
-    """The sends of a run that go to one broker. `numbers` are their indexes in `requests`.
+    """The sends of a run that go to one broker. `numbers` are their indexes in `requests` and `queues`.
 
     `_take_answers` handles runs of successful answers. The connection calls this object with each other answer.
     """
 
-    def __init__(self, run: Run, requests: Requests, sends: GrpcSends, numbers: list[int]) -> None:
+    def __init__(self, run: Run, requests: Requests, sends: GrpcSends, numbers: list[int], queues: list[MessageQueue]) -> None:
         self._serve, self._requests, self._sends, self._numbers = run.serve, requests, sends, numbers
+        self._queues, self._unanswered = queues, run.session.unanswered
         self._meter = run.session.shared.meter
         self._channel = requests[0][0].channel
         self._waiting: dict[int, int] = {}  # by opaque
 
-    def post(self, conn: Connection, queue_ids: list[int]) -> None:
+    def post(self, conn: Connection) -> None:
+        queue_ids = [self._queues[number].queue_id for number in self._numbers]
         first = conn.requests_then(len(queue_ids), partial(self._sends.frames, self._numbers, queue_ids, HEADER_END), self)
         self._waiting = dict(enumerate(self._numbers, first))
         conn.decoder.cut_run, conn.take_run = kernel.native.cut_send_answers, _take_answers
@@ -115,12 +125,16 @@ class Sends:
             self.stored([answer.opaque], [answer.header(SendMessageResponse).queue_offset])
         except TrmqError as error:
             number = self._waiting.pop(answer.opaque if isinstance(answer, Command) else next(iter(self._waiting)))
-            if is_transient(error.with_traceback(None), idempotent=False) and self._requests[number][0].open:
-                # The broker has surely not stored the message, as in a hand-over. The ordinary handler retries it at the next master.
-                self._serve(*self._requests[number])
+            call, data = self._requests[number]
+            if isinstance(error, ConnectionLost) and not error.definite:
+                born_ms = pb.ms_of(pb.SendMessageRequest.FromString(data).messages[0].system_properties.born_timestamp)
+                self._unanswered.note(_name(self._sends, number), self._queues[number], born_ms, call.number)
+            if is_transient(error.with_traceback(None)) and call.open:
+                # The ordinary handler retries it at the next master.
+                self._serve(call, data)
             else:
                 entry = pb.SendResultEntry(status=status_of(error), message_id=self._sends.message_id(number))
-                self._meter.answered("SendMessage", entry.status.code, str(error), self._requests[number][0])
+                self._meter.answered("SendMessage", entry.status.code, str(error), call)
                 self._channel.complete([self._requests[number]], [framed(response_of([entry]))])
 
 

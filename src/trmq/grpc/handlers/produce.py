@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from functools import partial
 
+import trio
 from msgspec.structs import asdict
 
 from trmq import message as names
-from trmq.errors import TrmqError
+from trmq.errors import ConnectionLost, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call
@@ -20,12 +21,14 @@ from trmq.grpc.schema import Code, TransactionResolution
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
+from trmq.grpc.unanswered import FirstTry, SendName
 from trmq.grpc.versions import knows
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import EndTransaction, RecallMessage, SendMessageResponse, SendMessageV2
 from trmq.wire.limits import SendForUser
 from trmq.wire.recall import RecallHandle
+from trmq.wire.repeat import REPEAT_WITHIN_S, repeat_mark
 
 _OUTCOMES: dict[int, int] = {
     TransactionResolution.COMMIT: names.TRANSACTION_COMMIT,
@@ -82,21 +85,52 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
     fields = SendMessageV2(name, name, name, 1, 0, flag, born_ms, 0, encoded.decode())  # its own template: a send creates no topic
     if session.limited_sender:
         fields = SendForUser(**asdict(fields), sender=session.limited_sender)
-    key, broker = properties.get(names.LITE_TOPIC) or properties.get(names.SHARDING_KEY), ""
-
-    def attempt() -> Flow[Command]:
-        nonlocal broker
-        queue = shared.topics.queue_for(topic, key)
-        fields.queue_id, broker = queue.queue_id, queue.broker_name
-        return session.links.request(name, broker, RequestCode.SEND_MESSAGE_V2, fields, body)
-
-    stored = (yield from session.links.retry(call, name, attempt, idempotent=False)).header(SendMessageResponse)
+    key = properties.get(names.LITE_TOPIC) or properties.get(names.SHARDING_KEY)
+    broker, stored = yield from _store(session, call, topic, SendName(name, properties[names.UNIQ_KEY], key), fields, body)
     entry = pb.SendResultEntry(status=OK, message_id=properties[names.UNIQ_KEY], offset=stored.queue_offset)
     if kind is TRANSACTION:
         entry.transaction_id = str(TransactionId(stored.queue_offset, names.decode_message_id(stored.msg_id)[1], broker))
     if stored.recall_handle:
         entry.recall_handle = stored.recall_handle
     return entry
+
+
+def _store(
+    session: Session, call: Call, topic: Topic, name: SendName, fields: SendMessageV2, body: bytes
+) -> Flow[tuple[str, SendMessageResponse]]:
+    """Send a message until a master answers. Returns its broker group, and the answer."""
+    topics, unanswered = session.shared.topics, session.unanswered
+    first, broker = unanswered.tries.get(name), ""
+
+    def is_better_elsewhere(tried: FirstTry) -> bool:
+        others_are_up = any(topics.has_master(topic, other) for other in topic.brokers)
+        return name.key is None and others_are_up and not topics.has_master(topic, tried.queue.broker_name)
+
+    # The client tries again, and that group is still down. A duplicate at another group is better than a failed send.
+    if first is not None and first.call_number != call.number and is_better_elsewhere(first):
+        del unanswered.tries[name]
+        first = None
+
+    def attempt() -> Flow[Command]:
+        nonlocal first, broker
+        if first is None:
+            queue, mark = topics.queue_for(topic, name.key), None
+        elif trio.current_time() > first.lost_at + REPEAT_WITHIN_S and is_better_elsewhere(first):
+            raise Refused(Code.INTERNAL_SERVER_ERROR, "the broker group that may have stored the message has no master: send it again")
+        else:
+            queue, mark = first.queue, repeat_mark("")  # each deliberate send has its own message id
+            fields.born_timestamp = first.born_ms
+        fields.queue_id, broker = queue.queue_id, queue.broker_name
+        try:
+            return (yield from session.links.request(topic.name, broker, RequestCode.SEND_MESSAGE_V2, fields, body, mark))
+        except ConnectionLost as error:
+            if first is None and not error.definite:
+                first = unanswered.note(name, queue, fields.born_timestamp, call.number)
+            raise
+
+    answer = yield from session.links.retry(call, topic.name, attempt)
+    unanswered.tries.pop(name, None)
+    return broker, answer.header(SendMessageResponse)
 
 
 def end_transaction(session: Session, call: Call, topic: Topic, request: pb.EndTransactionRequest) -> Flow[pb.Response]:

@@ -183,7 +183,7 @@ class Search:
                 if found := (yield from self._pop(broker, InternalCaller(), until if broker == available[0] else 0)):
                     return found
             except TrmqError as error:
-                if is_transient(error, idempotent=True):
+                if is_transient(error):
                     # The master has died or is handing over. A retry there would keep the client from the other groups' messages.
                     self._failed.add(broker)
                 elif broker == available[0]:
