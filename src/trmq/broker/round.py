@@ -174,6 +174,7 @@ class Rounds:
         broker = self._broker
         async with _running() as outward, _running() as tasks, self._closing_ports(tasks):
             await role.start(tasks)
+            broker.rounds.serves_since = trio.current_time()
             await self._ports.open()
             if self._elected is not None:
                 await self._elected.listening()

@@ -46,7 +46,7 @@ from trmq.message import (
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
 from trmq.remoting.local import LocalPort
 from trmq.remoting.lookup import fixed_ip
-from trmq.runtime.signals import Signal
+from trmq.runtime.signals import Broadcast, Signal
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import VERSION, ResponseCode
@@ -195,6 +195,8 @@ class BrokerState:
 
     def _make_services(self, config: BrokerConfig) -> None:
         self.clients: Clients[Connection] = Clients(config.channel_expired_timeout / 1000)
+        self.producer_joined = Broadcast()
+        self.clients.on_producer = self.producer_joined.notify_all
         self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
         self.holds: HoldDriver[Connection] = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
         self.throttles = Throttles(self.groups, self.holds, self.now_ms)

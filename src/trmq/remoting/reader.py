@@ -24,13 +24,15 @@ from trmq.remoting.connection import Connection
 from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, failure
-from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, ResponseCode
+from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import FrameRun, in_turn
+from trmq.wire.hand_over import NOT_MASTER
 from trmq.wire.proxy_protocol import NOT_TRUSTED
 
 FREE_JOB_BYTES = 8 * 1024
 """The budget ignores this much of a job's request. Else a consumer that always has a pull waiting for the disk would seem stalled."""
+_SENDS = RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE
 
 
 class ConnectionReader:
@@ -262,4 +264,8 @@ class ConnectionReader:
 
 
 def _interrupted(command: Command) -> bytes:
-    return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="the server changed its role during this request: send it again")
+    """A send stores its messages in its last step, so it has done nothing."""
+    fields = {NOT_MASTER: "true"} if command.code in _SENDS else None
+    return encode_response(
+        command, ResponseCode.SYSTEM_ERROR, fields, remark="the server changed its role during this request: send it again"
+    )

@@ -76,6 +76,11 @@ class CommitRule(ABC):
     def quorum(self) -> Quorum:
         """The replicas that must hold the next record."""
 
+    @property
+    @abstractmethod
+    def is_cut_off(self) -> bool:
+        """Whether this master reaches so few others that they may elect another one."""
+
     @abstractmethod
     def _advance(self) -> None: ...
 
@@ -114,8 +119,12 @@ class Majority(CommitRule):
         if end > self.start and end > self.committed:
             self.committed = self.copied = end
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Not at the start of an epoch: its first sends wait, because the followers are about to connect."""
+        return self.committed > 0 and not self.has_majority
+
     def _refusal(self) -> str | None:
-        """The first sends of an epoch wait, because the followers are about to connect."""
-        if self.committed and not self.has_majority:
+        if self.is_cut_off:
             return TooFewCopies(f"fewer than {self._quorum.size} of the brokers in dLegerPeers are connected")
         return None

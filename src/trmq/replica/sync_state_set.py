@@ -163,10 +163,15 @@ class SyncStateSet(CommitRule):
             self._awaited = {}
             self._wake()
 
+    @property
+    def is_cut_off(self) -> bool:
+        now = self._clock()
+        return now > self._lease_until and any(self._lags(slave, now) for slave in self.members - self._alone)
+
     def _refusal(self) -> str | None:
-        least, now = self._config.min_in_sync_replicas, self._clock()
+        least = self._config.min_in_sync_replicas
         if len(self.members) < least:
             return TooFewCopies(f"the SyncStateSet has {len(self.members)} brokers, minInSyncReplicas={least}")
-        if now > self._lease_until and any(self._lags(slave, now) for slave in self.members - self._alone):
+        if self.is_cut_off:
             return "this master reaches neither the controller nor its whole SyncStateSet, so another broker may be the master by now"
         return None

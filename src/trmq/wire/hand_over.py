@@ -17,6 +17,8 @@ FORWARDED_FROM = "trmqForwardedFrom"
 """Another: a number that tells the connections of its clients apart."""
 NOT_MASTER = "trmqNotMaster"
 """A field of a refusal. The broker has done nothing, because it is giving up the master's role or does not have it."""
+IN_DOUBT = "maybe"
+"""Its value if the master is cut off from its group. Its role ends unless that passes, but it knows of no successor."""
 NOT_THE_MASTER = ("is handing over", "is no longer the master", "is stopping or changing its role", "is a slave", "was replaced")
 """Older brokers send no such field, and older clients read none. For them, these words in the remark say the same."""
 _CODES_WITH_WORDS = (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.NO_PERMISSION, ResponseCode.SLAVE_NOT_AVAILABLE)
@@ -27,6 +29,13 @@ class NeedsMaster(RemoteProtocolError):
 
     def answer(self, command: Command) -> bytes | None:
         return not_master_answer(command, self.response_code, str(self))
+
+
+class MayNeedMaster(NeedsMaster):
+    """The same with the value `IN_DOUBT`."""
+
+    def answer(self, command: Command) -> bytes | None:
+        return None if command.is_oneway else encode_response(command, self.response_code, {NOT_MASTER: IN_DOUBT}, remark=str(self))
 
 
 class NotTheMaster(RemoteRefused):
@@ -46,7 +55,8 @@ def _says_not_master(code: int, remark: str | None, fields: Mapping[str, str] | 
 
 def master_is_changing(code: int, remark: str | None, fields: Mapping[str, str] | None = None) -> bool:
     """Whether a send was refused only because the broker is giving up the master's role, or does not have it. `fields` are the answer's."""
-    return code == ResponseCode.SERVICE_NOT_AVAILABLE and _says_not_master(code, remark, fields)
+    is_in_doubt = fields is not None and fields.get(NOT_MASTER) == IN_DOUBT
+    return code == ResponseCode.SERVICE_NOT_AVAILABLE and not is_in_doubt and _says_not_master(code, remark, fields)
 
 
 def refusal_of(answer: Command) -> RemoteRefused:

@@ -34,6 +34,8 @@ class Transitions:
         """Set in each round when clients can connect."""
         self.count = self.serving = 0
         """The rounds so far, and the number of the one that serves clients now. That is 0 between two."""
+        self.serves_since = inf
+        """When clients could first connect in the latest round."""
         self.stopping = trio.Event()
         self.failure: DiskFailed | None = None
         self.change: RoleChange | None = None

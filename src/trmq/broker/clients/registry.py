@@ -11,7 +11,7 @@ Source: ref:client#2; `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import islice
 from typing import Generic, TypeVar
@@ -196,6 +196,8 @@ class Clients(Generic[C]):
         self.expiry_s = expiry_s
         self.producers: dict[str, dict[C, ClientMembership[C]]] = {}
         self.consumers: dict[str, ConsumerGroup[C]] = {}
+        self.on_producer: Callable[[], None] = lambda: None
+        """Called when a client has announced a producer group."""
         self.conflicts = Conflicts()
         self.pullers: Pullers[C] = Pullers()
         self.changes = 0
@@ -229,6 +231,7 @@ class Clients(Generic[C]):
         if gets_replies:
             ids.add((member.client_id, ""))
         self._by_producer_id.update(dict.fromkeys(ids, member.conn))
+        self.on_producer()
 
     def find_producer(self, client_id: str, user_mark: str = "") -> C | None:
         """The connection on which this client last announced a producer group, until that connection has left all groups."""

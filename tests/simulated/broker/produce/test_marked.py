@@ -18,6 +18,7 @@ from trmq.message import LITE_TOPIC, PRIORITY
 from trmq.sim.world import World
 from trmq.wire.codes import JSON, ROCKETMQ, ResponseCode
 from trmq.wire.command import Command, encode_command, fields_of
+from trmq.wire.hand_over import NotTheMaster, refusal_of
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.repeat import FORWARDED_MARK, repeat_mark
 
@@ -176,3 +177,20 @@ async def test_twins_of_a_large_batch_that_take_their_steps_together_are_stored_
             await trio.sleep(1)
             lab.world.host("broker").resume()
         assert offsets(await ask(clients[0], one())) == [4100]
+
+
+async def test_a_batch_that_a_change_of_role_interrupts_is_for_the_next_master(autojump_clock, monkeypatch):
+    def never_stored(*_):
+        yield
+        yield trio.sleep_forever
+
+    monkeypatch.setattr("trmq.broker.handlers.produce.send._store_batch", never_stored)
+    async with running() as lab, trio.open_nursery() as nursery:
+
+        @nursery.start_soon
+        async def interrupt():
+            await trio.sleep(1)
+            await next(iter(lab.broker.housekeeping.histories)).interrupt()
+
+        (answer,) = await ask(await lab.client(), many("a"))
+        assert isinstance(refusal_of(answer), NotTheMaster)

@@ -6,6 +6,8 @@ a send. The copy is only a record: the answer waits for neither flush nor slaves
 A push is a task of the broker. It is not a `Job` of the replier's connection: one frozen requester would use up that connection's few jobs,
 and stop its replies to all other requesters. The pending pushes are limited for each requester, and for all requesters together.
 
+After a failover, a reply may come just before its requester's heartbeat. Its task then waits for that.
+
 Source: `ReplyMessageProcessor`; ref:features#6.
 """
 
@@ -15,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 import attrs
+import trio
 
 from trmq.broker.access.reply_address import requester_of
 from trmq.broker.handlers.admin.relay import CLIENT_TIMEOUT_S
@@ -25,8 +28,10 @@ from trmq.host import address_text
 from trmq.message import PROPERTIES_BYTES_MAX, REPLY_TOPIC_SUFFIX, decode_properties, encode_properties
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.command import Command, encode_response, fields_of
+from trmq.wire.hand_over import IN_DOUBT, NOT_MASTER
 from trmq.wire.headers.send import PushReplyMessage, SendMessage, SendMessageResponse, SendMessageV2
+from trmq.wire.repeat import REPEATED
 from trmq.wire.reply import PUSH_REPLY_TIME, REPLY_TO_CLIENT, requester_not_found
 
 from .send import admit, send_message, send_message_v2, too_long
@@ -36,6 +41,8 @@ PENDING_BYTES_MAX = 16 << 20
 TASK_BYTES = 8 << 10
 """Each push counts this much more than its size."""
 NAME_CHARS_MAX = 255
+NEW_MASTER_S, REQUESTER_WAIT_S = 5.0, 1.5
+"""For how long a master expects clients to return, and how long a reply waits for one. Java's replier waits 3 s."""
 
 
 @attrs.define
@@ -55,16 +62,24 @@ def send_reply(broker: BrokerState, conn: Connection, command: Command) -> Answe
     properties = decode_properties(header.properties or "")
     address = properties.get(REPLY_TO_CLIENT, "")
     client_id, user_mark = requester_of(broker.guard, address)
-    if not address or (requester := broker.clients.find_producer(client_id, user_mark)) is None:
+    requester = broker.clients.find_producer(client_id, user_mark) if address else None
+    if requester is None and not (address and _expects_requester(broker, command)):
         copy = _store_copy(broker, conn, command)
-        _answer(conn, command, copy, requester_not_found(address) if address else "reply message properties[REPLY_TO_CLIENT] is null")
+        problem = requester_not_found(address) if address else "reply message properties[REPLY_TO_CLIENT] is null"
+        _answer(broker, conn, command, copy, problem)
         return copy
     push = _push_header(broker, conn, header, properties | {REPLY_TO_CLIENT: client_id})
     with ExitStack() as room:
-        room.enter_context(_reserve(broker, requester, command.keep() + TASK_BYTES))
+        size = command.keep() + TASK_BYTES
+        room.enter_context(broker.clients.asking(size) if requester is None else _reserve(broker, requester, size))
         copy = _store_copy(broker, conn, command)
-        broker.nursery.start_soon(_push, room.pop_all(), requester, client_id, push, conn, command, copy)
+        broker.nursery.start_soon(_push, broker, room.pop_all(), requester, address, push, conn, command, copy)
     return copy
+
+
+def _expects_requester(broker: BrokerState, reply: Command) -> bool:
+    is_new_master = trio.current_time() < broker.rounds.serves_since + NEW_MASTER_S
+    return is_new_master or (reply.remark or "").startswith(REPEATED)
 
 
 def _check(broker: BrokerState, command: Command, header: SendMessage) -> None:
@@ -125,25 +140,40 @@ def _push_header(broker: BrokerState, conn: Connection, header: SendMessage, pro
 
 
 async def _push(
+    broker: BrokerState,
     room: ExitStack,
-    requester: Connection,
-    client_id: str,
+    requester: Connection | None,
+    address: str,
     push: PushReplyMessage,
     replier: Connection,
     command: Command,
     copy: SendAnswer | None,
 ) -> None:
+    client_id, user_mark = requester_of(broker.guard, address)
     with room:
+        if requester is None and (requester := await _returning(broker, client_id, user_mark)) is None:
+            _answer(broker, replier, command, copy, requester_not_found(address))
+            return
         try:
             answer = await requester.request(RequestCode.PUSH_REPLY_MESSAGE_TO_CLIENT, push, command.body, timeout=CLIENT_TIMEOUT_S)
             problem = None if answer.code == ResponseCode.SUCCESS else f"the client answered with code {answer.code}"
         except TrmqError as error:
             problem = str(error)
-    _answer(replier, command, copy, problem and f"push reply message to {client_id} fail: {problem}")
+    _answer(broker, replier, command, copy, problem and f"push reply message to {client_id} fail: {problem}")
 
 
-def _answer(replier: Connection, command: Command, copy: SendAnswer | None, problem: str | None) -> None:
+async def _returning(broker: BrokerState, client_id: str, user_mark: str) -> Connection | None:
+    with trio.move_on_after(REQUESTER_WAIT_S):
+        while broker.clients.find_producer(client_id, user_mark) is None:
+            await broker.producer_joined.wait()
+    return broker.clients.find_producer(client_id, user_mark)
+
+
+def _answer(broker: BrokerState, replier: Connection, command: Command, copy: SendAnswer | None, problem: str | None) -> None:
     """The answer names the copy, also after a failed push. Without a copy it has zeros, because Java's client needs the fields."""
     if not command.is_oneway:
         header = SendMessageResponse("0", 0, 0) if copy is None else SendMessageResponse(copy.message_id, copy.queue_id, copy.queue_offset)
-        replier.post(encode_response(command, ResponseCode.SYSTEM_ERROR if problem else ResponseCode.SUCCESS, header, remark=problem))
+        fields, rule = fields_of(header), None if broker.failover is None else broker.failover.serving.rule
+        if problem and rule is not None and (rule.over or rule.transferring or rule.is_cut_off):
+            fields[NOT_MASTER] = IN_DOUBT  # the requester may be at the next master already
+        replier.post(encode_response(command, ResponseCode.SYSTEM_ERROR if problem else ResponseCode.SUCCESS, fields, remark=problem))

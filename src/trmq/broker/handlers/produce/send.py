@@ -92,7 +92,7 @@ from trmq.wire.batch import PARTS_MAX, batch_parts
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import FLAG_ONEWAY, RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.hand_over import NeedsMaster
+from trmq.wire.hand_over import MayNeedMaster, NeedsMaster
 from trmq.wire.headers.send import SendMessage, SendMessageV2
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.names import INNER_PRODUCER_GROUP, check_topic
@@ -141,6 +141,8 @@ def check_replicas(broker: BrokerState) -> None:
         gives_up_role = rule is not None and (rule.over or rule.transferring)
         if gives_up_role:
             raise NeedsMaster(str(error), error.response_code) from None
+        if rule is not None and rule.is_cut_off:
+            raise MayNeedMaster(str(error), error.response_code) from None
         raise
 
 
