@@ -24,9 +24,9 @@ def one(
     return code, send_header(topic, text, **header), body or key.encode() or b"x"
 
 
-def many(*keys: str, topic: str = "T") -> Request:
-    """As in Go's batches, "" is a message without a key."""
-    body = encode_batch([(7, key.encode() or b"x", encode_properties({"UNIQ_KEY": key} if key else {})) for key in keys])
+def many(*keys: str, topic: str = "T", **own: str) -> Request:
+    """As in Go's batches, "" is a message without a UNIQ_KEY. It has the properties `own`."""
+    body = encode_batch([(7, key.encode() or b"x", encode_properties({"UNIQ_KEY": key} if key else own)) for key in keys])
     return one("batch", {"common": "c"}, topic, body, code=320, batch=True)
 
 

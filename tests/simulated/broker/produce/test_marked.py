@@ -8,10 +8,12 @@ import pytest
 import trio
 
 from simulated.broker.harness import bodies, running
-from simulated.broker.pair import LATE, OK, pair
+from simulated.broker.pair import LATE, OK, Pair, pair
 from simulated.broker.produce.batching import create
 from simulated.broker.produce.keyed import ON
 from simulated.broker.produce.marking import AGAIN, ask, many, offsets, one
+from simulated.client.lab import running as cluster
+from simulated.client.static_rig import created
 from trmq.broker.dedup import first_copies
 from trmq.broker.dedup.first_copies import FirstCopies
 from trmq.message import LITE_TOPIC, PRIORITY
@@ -25,7 +27,7 @@ from trmq.wire.repeat import FORWARDED_MARK, repeat_mark
 HALF = {"TRAN_MSG": "true", "PGROUP": "p"}
 KINDS = {
     "plain": one("k", {"TAGS": "t", "KEYS": "a b", "own": "é"}),
-    "without a key": one(""),
+    "without an id": one("", {"KEYS": "k"}),
     "any queue": one(queue_id=-1),
     "compressed": one(body=zlib.compress(bytes(5000)), sys_flag=0x301),
     "delayed": one("k", {"DELAY": "1"}),
@@ -39,7 +41,7 @@ KINDS = {
     "dead letter": one("k", {"DELAY": "1"}, "%RETRY%g", reconsume_times=99, max_reconsume_times=2),
     "reply": one(topic="C_REPLY_TOPIC", code=325),
     "batch": many("a", "b"),
-    "Go's batch": many("", "", ""),
+    "Go's batch": many("", "", "", KEYS="k"),
     "inner batch": many("a", "b", topic="Batches"),
 }
 
@@ -81,9 +83,20 @@ async def test_a_mark_that_names_no_record_of_this_log_excludes_none(autojump_cl
 
 async def test_an_equal_message_without_a_key_from_another_producer_is_no_first_copy(autojump_clock):
     async with running() as lab:
-        (answered,) = await ask(await lab.client(), one())
+        answered, _ = await ask(await lab.client(), one(), many(""))
         await ask(await lab.client("other"), many(""))
-        assert offsets(await ask(await lab.client(), many(""), mark=repeat_mark(answered.ext["msgId"]))) == [2]
+        assert offsets(await ask(await lab.client(), many(""), many(""), mark=repeat_mark(answered.ext["msgId"]))) == [1, 3]
+        assert offsets(await ask(await lab.client(), many(""), mark=AGAIN)) == [4]
+
+
+async def test_a_repeat_to_a_static_topic_gets_the_logical_offset(autojump_clock):
+    async with cluster("a", "b") as lab:
+        operator, requests = await created(lab), (one(topic="S"), many("a", "b", topic="S"))
+        await ask(await Pair(lab).client("a"), one("before", topic="S"))
+        await operator.move("b")
+        first = await ask(await Pair(lab).client("b"), *requests)
+        assert offsets(first)[0] > 0
+        assert [answer.ext for answer in await ask(await Pair(lab).client("b"), *requests, mark=AGAIN)] == [answer.ext for answer in first]
 
 
 @pytest.mark.parametrize("window", [{}, ON])

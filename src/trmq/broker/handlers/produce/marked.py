@@ -162,12 +162,16 @@ class MarkedSend:
 
     def _is_from_sender(self, stored: StoredMessage, record: PutRequest) -> bool:
         store_host, phy = self._after
-        if stored.born_ms != self._header.born_timestamp:
+        is_of_that_master = stored.store_host == store_host
+        if stored.born_ms != self._header.born_timestamp or (is_of_that_master and stored.phy_offset <= phy):
             return False
-        if stored.store_host != store_host:
+        if UNIQ_KEY in record.properties:
             return True
-        # The messages of Go's batches have no key. Only the connection tells them from the equal ones of another producer.
-        return stored.phy_offset > phy and (UNIQ_KEY in record.properties or self._born_host in (None, stored.born_host))
+        # The messages of Go's batches have no UNIQ_KEY. Taking the equal message of another producer for the first copy would lose this
+        # one. So its connection or its keys must identify it; otherwise a duplicate is the lesser harm.
+        if is_of_that_master and self._born_host is not None:
+            return stored.born_host == self._born_host
+        return names.KEYS in record.properties
 
     def _store(self, record: PutRequest, answer: Answer) -> Generator[None, None, SendAnswer]:
         """Take the other steps of the send that begins with `record`, and enter its records into the index."""
