@@ -82,7 +82,7 @@ async def test_sends_without_their_copy_are_no_success_and_are_stored_once(autoj
         assert (rig.cluster._nodes["a-0"].server.store.queue("T", 0).max_offset, in_work(rig)) == (4, [])
 
 
-async def test_a_send_whose_outcome_is_unknown_is_not_repeated(autojump_clock, seed, monkeypatch):
+async def test_a_send_whose_outcome_is_unknown_is_repeated_and_stored_once(autojump_clock, seed, monkeypatch):
     async with running(seed) as rig:
         client, finish = rig.client(), MainPort.finish
         await client.send("T", b"first")
@@ -95,7 +95,7 @@ async def test_a_send_whose_outcome_is_unknown_is_not_repeated(autojump_clock, s
             return ()
 
         monkeypatch.setattr(MainPort, "finish", without_an_answer)
-        assert await at_once(partial(client.send, "T", b"x")) == ["INTERNAL_SERVER_ERROR"]
+        assert (await client.send("T", b"x")).offset == 1
         assert (bodies(await rig.stored("T")), in_work(rig)) == ([b"first", b"x"], [])
 
 
