@@ -22,8 +22,9 @@ from trmq.replica.master_session import SlaveIdentity
 from trmq.replica.quorum import Replicas, TooFewCopies
 from trmq.replica.slave import Slave
 from trmq.replica.write_policy import ElectedPolicy, WritePolicy
-from trmq.runtime.signals import Signal
+from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.replica import MetadataChanged
 
 TELL_S = 1.0
@@ -58,6 +59,8 @@ class Replication:
         """Set when this slave has connected to a master."""
         self._stale: dict[str, None] = {}
         self._tell = Signal()
+        self.confirmed = Broadcast()
+        """Consumers may be able to read more."""
 
     # --- before and after the append
 
@@ -71,6 +74,7 @@ class Replication:
         finally:
             self._holds.quiet = False
         self._holds.serve_at_once()
+        self.confirmed.notify_all()
 
     def recount(self) -> None:
         """Other replicas count now, or the master's own copy has grown: answer the sends and serve the pulls that this allows."""
@@ -80,8 +84,10 @@ class Replication:
     def check(self) -> None:
         """Raises `RemoteProtocolError` for a send that would wait for slaves while too few are in sync (P-ACK-5)."""
         if self.policy.gated and (refusal := self.policy.refusal()):
-            code = ResponseCode.SYSTEM_ERROR if isinstance(refusal, TooFewCopies) else ResponseCode.SERVICE_NOT_AVAILABLE
-            raise RemoteProtocolError(f"{refusal}; nothing was stored", code)
+            remark = f"{refusal}; nothing was stored"
+            if isinstance(refusal, TooFewCopies):
+                raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+            raise NeedsMaster(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def can_vouch_for(self, phy: int) -> bool:
         """Whether an answer that waits for the log's end covers the record at `phy`. A new slave may have skipped that record."""

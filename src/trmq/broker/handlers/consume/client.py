@@ -32,12 +32,14 @@ from trmq.wire.bodies.client import (
 )
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers.pull import CONFLICTS, GetConsumerListByGroup, HeartbeatResponse, UnregisterClient
 from trmq.wire.names import retry_topic
 
 NAME_CHARS_MAX = 1_000
 """The longest client id, group name, topic or broker name in a request."""
 QUEUES_A_STEP = 1_000
+FIRST_COMMIT_S = 1.0
 
 
 def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
@@ -64,9 +66,22 @@ def heart_beat(broker: BrokerState, conn: Connection, command: Command) -> Handl
     if refusal is not None:
         raise RemoteProtocolError(*refusal)
     version_2 = bool(data.heartbeat_fingerprint)
-    return encode_response(
+    answer = encode_response(
         command, ResponseCode.SUCCESS, HeartbeatResponse(is_support_heart_beat_v2=True, is_sub_change=changed if version_2 else True)
     )
+    is_official_consumer = bool(data.consumer_data_set) and command.language != OWN_LANGUAGE
+    if is_official_consumer and not broker.is_slave and broker.unsure():
+        return Job(partial(_after_the_first_commit, broker, answer))
+    return answer
+
+
+async def _after_the_first_commit(broker: BrokerState, answer: bytes) -> bytes:
+    """A new master refuses reads until then, and an official consumer pauses for 3 s after a refusal. The proxy keeps a consumer's
+    requests back until its heartbeat has this answer (P-PXY-8)."""
+    with trio.move_on_after(FIRST_COMMIT_S):
+        while broker.unsure():
+            await broker.replication.confirmed.wait()
+    return answer
 
 
 def _member(conn: Connection, command: Command, client_id: str) -> ClientMembership[Connection]:
