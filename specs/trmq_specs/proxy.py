@@ -2,16 +2,20 @@
 
 A producer whose master fails can turn to another broker group (ref:articles#sending). With one group it cannot: an official client keeps
 the dead address until its next route poll, up to 30 s later (ref:client#1). `trmq proxy --remoting-port` gives such clients a stable port
-for each broker. A connection to a master's port leads to the master that the name servers list. It waits during an election, and it is
-closed when the master changes. So the client's own retry finds the new master (ref:client#3).
+for each broker. A connection to a master's port leads to the master that the name servers list. It waits during an election, and it
+outlives its master: the proxy gives the next one the client's heartbeats, and then the requests that have no answer yet. So a client needs
+no retry (ref:client#3).
+
+A group is *settled* while it is whole and listed, no fault is in force at its servers or clients, and a message has gone through the proxy
+since the last one. A *failover* begins when the master of a settled group stops in any way, is paused or cut off, or hands over. It ends
+when the name server lists the next master. That may be the same broker, if only its process has ended.
 
 **Not promised**:
 
-- A send with one try: one with a queue selector or a given queue, or a one-way send. It fails if its connection ends.
-- That a retry stores no second copy, unless the brokers have a window (P-ONCE-1).
-- The sends of Go's client. It does not notice a closed connection, so its open requests run into their timeout.
+- The connections of trmq's own client, and those whose TLS passes through. They end with their master, and the client must retry.
+- That the client's own retry stores no second copy, unless the brokers have a window (P-ONCE-1).
+- That Apache's broker stores a repeated send once.
 - A send while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
-- A send that meets a master which stops without a hand-over (`handOverDrainMs=0`). Its refusals can use up the tries.
 - A request that a master had read when its machine died, if that broker is the next master too. The request runs into its timeout.
 - A pull at a slave while a name server still lists the dead master. After a silent death in a manual group, that lasts 20 s.
 - The same ports after all name servers have lost their disks while no proxy ran, unless the groups have names such as `broker-a`.
@@ -22,6 +26,8 @@ closed when the master changes. So the client's own retry finds the new master (
 from __future__ import annotations
 
 import math
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
 
 from .clause import ELECTED, MODES, PAIRS, Witnesses, clause
 from .history import FaultBegan, GroupWhole, History, NodeStopped
@@ -36,6 +42,9 @@ STAND_IN_S = 3.2
 """One poll, and that wait."""
 NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
 """A history shows a stop with a hand-over as a transfer."""
+TIMEOUT_S = DELIVERED_S = 3.0
+FAILOVER_FAULTS = ("close", "kill", "power", "pause", "cut")
+ONE_FAILOVER = "A further fault or change of the master ends this promise until the group is settled again."
 
 
 @event
@@ -44,6 +53,7 @@ class MasterListed(FeatureEvent):
 
     at: float
     node: str
+    group: str = "a"
 
 
 @event
@@ -82,6 +92,83 @@ class PortAnswered(FeatureEvent):
     proxy: str
     step: int
     group: str
+
+
+@event
+class GroupSettled(FeatureEvent):
+    """`nodes` are the group's servers, the shared ones, and the clients of the next events."""
+
+    at: float
+    group: str
+    master: str
+    nodes: tuple[str, ...]
+
+
+@event
+class TryBegan(FeatureEvent):
+    """A producer that never retries has written a send. Two sends of one message have the same `id`."""
+
+    id: str
+    connection: int
+    at: float
+
+
+@event
+class TryEnded(FeatureEvent):
+    """`offset` is the queue offset of a SEND_OK. A status such as SLAVE_NOT_AVAILABLE has none, and is no `error`."""
+
+    id: str
+    began: float
+    at: float
+    offset: int | None
+    error: str = ""
+
+
+@event
+class SendPassedOn(FeatureEvent):
+    """The proxy has written a send to a broker."""
+
+    id: str
+    read_at: float
+    at: float
+
+
+@event
+class ConnectionEnded(FeatureEvent):
+    """That producer or its consumer has lost its connection to the master's port."""
+
+    at: float
+
+
+@event
+class MessagesPulled(FeatureEvent):
+    ids: tuple[str, ...]
+    at: float
+
+
+@event
+class PullFailed(FeatureEvent):
+    """It explains a late delivery to the reader of a history."""
+
+    at: float
+    error: str
+
+
+@event
+class MembersTold(FeatureEvent):
+    """The consumer has asked for the members of its group, as for a rebalance."""
+
+    began: float
+    at: float
+    is_member: bool
+
+
+@event
+class QueueRead(FeatureEvent):
+    """The master's queue at the end, from the offset `first` on."""
+
+    first: int
+    ids: tuple[str, ...] = field(repr=False)
 
 
 class Failover:
@@ -124,8 +211,8 @@ class Failover:
     source="ref:articles#sending; ref:client#3",
     upstream="a client sends to the former master until its next route poll",
     modes=ELECTED,
-    faults=("close", "kill", "power", "pause", "cut"),
-    mutants=("a_connection_waits_for_no_election", "a_link_outlives_its_master", "a_client_reconnects_to_a_deposed_master"),
+    faults=FAILOVER_FAULTS,
+    mutants=("a_connection_waits_for_no_election", "a_link_stays_at_a_former_master", "a_client_reconnects_to_a_deposed_master"),
 )
 def a_failover_fails_no_send(history: History) -> Witnesses:
     """A send that fails quickly ends before the new master is listed, so the sends are judged when their failover is over."""
@@ -191,3 +278,158 @@ def pulls_go_on_at_a_slave(history: History) -> Witnesses:
             unlisted = math.inf if one.node else one.at
         elif isinstance(one, PullEnded) and one.began >= unlisted:
             yield one, one.served and one.at <= one.began + STAND_IN_S
+
+
+@dataclass
+class Period:
+    """Model: the time from a settled group on, with at most one failover."""
+
+    settled: GroupSettled
+    struck: float = math.inf
+    unlisted: float = math.inf
+    listed: float = math.inf
+    ended: float = math.inf
+    may_return: bool = False
+    """Only the master's process has ended, so the proxy has noticed."""
+
+    def step(self, one: object) -> None:
+        master = self.settled.master
+        match one:
+            case NodeStopped() if one.node in self.settled.nodes:
+                self._strike(one.at, deposes=one.node == master)
+                self.may_return = one.how in ("kill", "close")
+            case FaultBegan() if one.node in self.settled.nodes:
+                self._strike(one.at, deposes=one.why == "transfer" or (one.node == master and one.why.startswith(("pause", "cut "))))
+            case MasterListed() if one.group == self.settled.group:
+                is_expected = self.struck < math.inf and self.listed == math.inf and (one.node != master or self.may_return)
+                if not is_expected:
+                    self.ended = one.at
+                elif one.node:
+                    self.listed = one.at
+                else:
+                    self.unlisted = one.at
+            case GroupSettled():
+                self.ended = one.at
+
+    def _strike(self, at: float, *, deposes: bool) -> None:
+        if deposes and at <= self.struck:  # the cuts of several links are one fault
+            self.struck = at
+        else:
+            self.ended = at
+
+    def is_smooth(self, began: float, at: float) -> bool:
+        """Whether this time is in the period, and no slow failover has begun."""
+        is_quick = self.listed <= self.struck + LISTED_S
+        return self.settled.at <= began and at < self.ended and (at < self.struck or is_quick)
+
+
+def periods(history: History) -> list[Period]:
+    found: list[Period] = []
+    for one in history.of(GroupSettled, FaultBegan, NodeStopped, MasterListed):
+        if found and found[-1].ended == math.inf:
+            found[-1].step(one)
+        if isinstance(one, GroupSettled):
+            found.append(Period(one))
+    return found
+
+
+@clause(
+    "P-PXY-5",
+    f"A client that never retries keeps its connection to a settled group, also through a failover of at most {LISTED_S:g} s. Its send"
+    f" succeeds, unless a failover ends over {LISTED_S:g} s after the send began, or over {ELECTION_S:g} s after the name server removed"
+    f" the former master. {ONE_FAILOVER}",
+    source="ref:articles#sending; ref:client#3",
+    upstream="a send with a queue selector fails, and so do the next ones until a route poll",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    mutants=("a_link_ends_with_its_master", "an_open_send_is_not_repeated", "a_master_without_its_lease_refuses_a_send_for_good"),
+)
+def a_client_needs_no_retry(history: History) -> Witnesses:
+    for period in periods(history):
+        for send in history.all(TryEnded):
+            in_time = period.listed <= min(send.began + LISTED_S, period.unlisted + ELECTION_S)
+            if period.settled.at <= send.began and send.at < period.ended and (send.at < period.struck or in_time):
+                yield send, not send.error
+        yield from ((end, False) for end in history.all(ConnectionEnded) if period.is_smooth(end.at, end.at))
+
+
+@clause(
+    "P-PXY-6",
+    "A send through the proxy is stored at most once, also without the brokers' window. With SEND_OK it has a record of its own at the"
+    " offset of the answer, until the broker deletes that part of the queue. So two deliberate sends of one message remain two.",
+    source="ref:articles#sending; ref:client#3",
+    upstream="a client's retry can store a second copy",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    visible="client",
+    mutants=("a_repeated_send_has_no_mark", "one_record_stands_for_two_equal_sends"),
+)
+def a_send_is_stored_once(history: History) -> Witnesses:
+    sends = Counter(send.id for send in history.all(TryBegan))
+    for queue in history.all(QueueRead):
+        for id, copies in Counter(queue.ids).items():
+            yield f"{id} was sent {sends[id]} times, and has {copies} records", copies <= sends[id]
+        unclaimed = dict(enumerate(queue.ids, queue.first))
+        for send in history.all(TryEnded):
+            if send.offset is not None and send.offset >= queue.first:
+                yield send, unclaimed.pop(send.offset, None) == send.id
+
+
+@clause(
+    "P-PXY-7",
+    "A queue has the sends of one connection to the proxy in the order in which the client wrote them, also if it awaited no answers.",
+    source="ref:client#3",
+    upstream="several threads store the sends of a connection",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    visible="client",
+    mutants=("open_requests_are_repeated_backwards",),
+)
+def sends_keep_their_order(history: History) -> Witnesses:
+    written: defaultdict[int, list[str]] = defaultdict(list)
+    for send in history.all(TryBegan):
+        written[send.connection].append(send.id)
+    for queue in history.all(QueueRead):
+        for ids in written.values():
+            own, later = set(ids), iter(ids)
+            for offset, id in enumerate(queue.ids, queue.first):
+                if id in own:
+                    yield f"{id} at offset {offset}", id in later  # this consumes `later` up to the match
+
+
+@clause(
+    "P-PXY-8",
+    f"A consumer of a settled group needs no new heartbeat after a failover of at most {LISTED_S:g} s. The master lists it as a member, and"
+    f" it gets each message within {DELIVERED_S:g} s of its SEND_OK, or of the next master's first ack. {ONE_FAILOVER}",
+    source="ref:articles#consuming; ref:client#4",
+    upstream="a consumer stands until its next route poll and heartbeat",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    mutants=("the_next_master_gets_no_heartbeat", "a_held_pull_is_forgotten", "a_pull_comes_before_the_first_commit"),
+)
+def a_consumer_goes_on(history: History) -> Witnesses:
+    pulled_at = {id: pull.at for pull in reversed(list(history.all(MessagesPulled))) for id in pull.ids}
+    acks = [send for send in history.all(TryEnded) if send.offset is not None]
+    for period in periods(history):
+        yield from ((told, told.is_member) for told in history.all(MembersTold) if period.is_smooth(told.began, told.at))
+        first_ack = min((ack.at for ack in acks if ack.at >= period.listed), default=math.inf)
+        for ack in acks:
+            meets_failover = ack.at + DELIVERED_S >= period.struck
+            due = (max(ack.at, first_ack) if meets_failover else ack.at) + DELIVERED_S
+            at = pulled_at.get(ack.id, math.inf)
+            if period.is_smooth(ack.began, min(at, due)):
+                yield ack, at <= due
+
+
+@clause(
+    "P-PXY-9",
+    f"The proxy gives no broker a send that it has read over {TIMEOUT_S:g} s ago. An official client has given that request up.",
+    source="ref:client#3",
+    upstream="nobody keeps a request for the next master",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    mutants=("a_request_is_never_given_up",),
+)
+def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
+    for send in history.all(SendPassedOn):
+        yield send, send.at <= send.read_at + TIMEOUT_S

@@ -163,8 +163,8 @@ class Run:
         consumer.start()
         return consumer.name
 
-    def start_producer(self, *, pause_s: float, poll_s: float = POLL_S) -> None:
-        self.servers.nursery.start_soon(keep_sending, self.servers, self.clients, pause_s, poll_s)
+    def start_producer(self, *, pause_s: float, poll_s: float = POLL_S, language: str = "JAVA") -> None:
+        self.servers.nursery.start_soon(keep_sending, self.servers, self.clients, pause_s, poll_s, language)
 
     async def connect(self, name: str = "", **options: Any) -> trmq.Client:
         """An application's client on the host `name`, until the story ends."""

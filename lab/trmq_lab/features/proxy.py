@@ -1,4 +1,7 @@
-"""The proxy: the applications of all stories go through it. A client asks who answers at each port that a route has ever named."""
+"""The proxy: the applications of all stories go through it. A client asks who answers at each port that a route has ever named.
+
+Two further clients leave each failover to the proxy.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ import trmq
 from trmq.remoting import parse_address
 from trmq_lab.clients import TOPIC
 from trmq_lab.features.play import Feature, Run
+from trmq_lab.features.proxy_clients import CLAUSES, SteadyClients
 from trmq_lab.testbed.settings import PROXY, PROXY_PORT
 from trmq_specs.proxy import PortAnswered, PortNamed
 
@@ -50,8 +54,11 @@ async def story(run: Run) -> None:
     await trio.sleep(1)  # the name server learns of the topic
     await ports.ask_all()
     run.nursery.start_soon(ports.keep_asking)
-    await run.strike()
+    if "moving" in run.stage.running:  # clients that stay at one broker group would hold up its drain
+        await run.strike()
+    else:
+        await SteadyClients(run, pause_s=0.6).run_during(run.strike)
     await run.insist(ports.ask_all)
 
 
-FEATURE = Feature(story, page=None, also=("P-PXY-2", "P-PXY-3"), proxy=True, movable=True)
+FEATURE = Feature(story, page=None, also=("P-PXY-2", "P-PXY-3", *CLAUSES), proxy=True, movable=True)

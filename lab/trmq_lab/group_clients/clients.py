@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 
@@ -65,6 +66,7 @@ class Clients:
 
     def __init__(self, servers: Servers) -> None:
         self.sending = True
+        self.on_send_soon: Callable[[], None] = lambda: None
         self.acknowledged: set[str] = set()
         self._handled: dict[str, set[str]] = {}
         """By consumer group."""
@@ -126,6 +128,7 @@ class Clients:
 
     def send_soon(self) -> None:
         """Start a send to each broker that takes itself for the master, so that a fault finds records on their way."""
+        self.on_send_soon()
         for node in self._servers.masters():
             self._servers.nursery.start_soon(self.send, node, self.new_body(self._rng.choice((0, 0, 700, 1500))))
 

@@ -22,9 +22,9 @@ from trmq_specs.proxy import SendEnded
 POLL_S = JAVA_5.route_s
 
 
-async def keep_sending(servers: Servers, clients: Clients, pause_s: float, poll_s: float) -> None:
+async def keep_sending(servers: Servers, clients: Clients, pause_s: float, poll_s: float, language: str) -> None:
     """A short `poll_s` lets a poll of the route meet each moment of a failover."""
-    link = Link(servers.world.host("client"), servers.nursery, attrs.evolve(JAVA_5, route_s=poll_s), servers.entrance)
+    link = Link(servers.world.host("client"), servers.nursery, attrs.evolve(JAVA_5, route_s=poll_s, language=language), servers.entrance)
     # The clause about the window needs only the group, so any broker stands for the one that gets the try.
     producer = Producer(link, on_try=lambda body: clients.note_try(id_of(body), servers.brokers[0]))
     while clients.sending:

@@ -139,16 +139,20 @@ class Testbed(Supervisor):
             if not host.dead and name in controller.state.groups:
                 servers.controller_applied(host.name, controller.state.groups[name])
 
+    def listed_master(self, group: str) -> str:
+        """The broker that the name server lists as the master, or ""."""
+        address = self._names and self._names.registry.master_address(group)
+        return self.node_at(address) if address else ""
+
     async def _watch_the_listing(self) -> None:
         last: dict[str, str] = {}
         while True:
             await trio.sleep(LOOK_S / 2)
             for name, servers in self.groups.items():
-                address = self._names and self._names.registry.master_address(name)
-                listed = self.node_at(address) if address else ""
+                listed = self.listed_master(name)
                 if listed != last.get(name, ""):
                     last[name] = listed
-                    servers.events.append(MasterListed(trio.current_time(), listed))
+                    servers.events.append(MasterListed(trio.current_time(), listed, name))
 
 
 @asynccontextmanager

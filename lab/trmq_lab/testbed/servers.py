@@ -262,14 +262,18 @@ class Servers:
         epochs = {state.assignment.epoch for state in states}
         return (epochs.pop(), end) if len(epochs) == 1 else None
 
+    async def is_whole(self) -> bool:
+        """Watch the group for a moment."""
+        before = self._connected()
+        await trio.sleep(LOOK_S + 4 * self.plan.network_s)
+        now = self._connected()
+        return bool(before and now and before[0] == now[0] and all(one.store.max_phy >= before[1] for one in self.serving.values()))
+
     async def whole(self, within: float) -> bool:
         """Wait until the group is whole, and record that. The caller has ended all faults."""
         with trio.move_on_after(within):
             while not self.bed.is_retired(self.master):
-                before = self._connected()
-                await trio.sleep(LOOK_S + 4 * self.plan.network_s)
-                now = self._connected()
-                if before and now and before[0] == now[0] and all(one.store.max_phy >= before[1] for one in self.serving.values()):
+                if await self.is_whole():
                     self.events.append(GroupWhole(trio.current_time()))
                     return True
         return False

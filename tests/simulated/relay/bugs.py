@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from support.seeded import Patch, bug
-from trmq.relay import links, numbering
+from trmq.broker.cluster import replication
+from trmq.broker.dedup.first_copies import FirstCopies
+from trmq.broker.handlers.consume import client
+from trmq.errors import RemoteProtocolError
+from trmq.relay import numbering, session
+from trmq.relay.destination import Destination, Dialler
 from trmq.relay.directory import Directory, Group, Patience
+from trmq.relay.memberships import Memberships
+from trmq.relay.session import Session
+from trmq.relay.treatments import TREATMENTS, Treatment
 from trmq.route.views import MASTER_ID
+from trmq.wire.codes import RequestCode
 
 RESTARTS = "a_group_is_added_and_servers_restart"
 
@@ -16,13 +27,13 @@ def a_connection_waits_for_no_election(patch: Patch) -> None:
 
 
 @bug("P-PXY-1", stories=("a_master_fails/power",))
-def a_link_outlives_its_master(patch: Patch) -> None:
-    patch.setattr(links, "LAST_ANSWERS_S", float("inf"))
+def a_link_stays_at_a_former_master(patch: Patch) -> None:
+    patch.setattr(Destination, "_move_kept_links", lambda self: None)
 
 
-@bug("P-PXY-1", stories=("a_master_fails/cut_from_peers",))
+@bug("P-PXY-1", stories=("links_end_with_their_master",))
 def a_client_reconnects_to_a_deposed_master(patch: Patch) -> None:
-    patch.setattr(links.Links, "_doubt", lambda self, destination: None)
+    patch.setattr(Dialler, "_doubt", lambda self, destination: None)
 
 
 @bug("P-PXY-2", stories=(RESTARTS,))
@@ -44,3 +55,63 @@ def a_proxy_ignores_the_recorded_numbers(patch: Patch) -> None:
 @bug("P-PXY-4", stories=("a_manual_master_dies",))
 def no_slave_stands_in(patch: Patch) -> None:
     patch.setattr(Group, "addresses", lambda self, now: {MASTER_ID: self.master, **self.slaves})
+
+
+@bug("P-PXY-5", stories=("no_client_retries/kill",))
+def a_link_ends_with_its_master(patch: Patch) -> None:
+    patch.setattr(Session, "is_portable", False)
+
+
+@bug("P-PXY-5", stories=("no_client_retries/pause",))
+def an_open_send_is_not_repeated(patch: Patch) -> None:
+    patch.setitem(TREATMENTS, RequestCode.SEND_MESSAGE_V2, Treatment.FAIL)
+
+
+@bug("P-PXY-5", stories=("no_client_retries/cut_from_peers",))
+def a_master_without_its_lease_refuses_a_send_for_good(patch: Patch) -> None:
+    patch.setattr(replication, "NeedsMaster", RemoteProtocolError)
+
+
+@bug("P-PXY-6", stories=("answers_are_lost",))
+def a_repeated_send_has_no_mark(patch: Patch) -> None:
+    patch.setitem(TREATMENTS, RequestCode.SEND_MESSAGE_V2, Treatment.REPEAT)
+
+
+@bug("P-PXY-6", stories=("answers_are_lost",))
+def one_record_stands_for_two_equal_sends(patch: Patch) -> None:
+    patch.setattr(FirstCopies, "claim", lambda *_: None)
+
+
+def _before_a_move(patch: Patch, change: Callable[[Session], object]) -> None:
+    disconnected = Session.disconnected
+
+    def changed(self: Session) -> None:
+        change(self)
+        disconnected(self)
+
+    patch.setattr(Session, "disconnected", changed)
+
+
+@bug("P-PXY-7", stories=("no_client_retries/pause",))
+def open_requests_are_repeated_backwards(patch: Patch) -> None:
+    _before_a_move(patch, lambda self: setattr(self, "_open", dict(reversed(self._open.items()))))
+
+
+@bug("P-PXY-8", stories=("no_client_retries/kill",))
+def the_next_master_gets_no_heartbeat(patch: Patch) -> None:
+    patch.setattr(Memberships, "requests", lambda self, now: [])
+
+
+@bug("P-PXY-8", stories=("no_client_retries/pause",))
+def a_held_pull_is_forgotten(patch: Patch) -> None:
+    _before_a_move(patch, lambda self: self._polls.clear())
+
+
+@bug("P-PXY-8", stories=("no_client_retries/stop",))
+def a_pull_comes_before_the_first_commit(patch: Patch) -> None:
+    patch.setattr(client, "FIRST_COMMIT_S", 0.0)
+
+
+@bug("P-PXY-9", stories=("answers_are_lost_for_long",))
+def a_request_is_never_given_up(patch: Patch) -> None:
+    patch.setattr(session, "GIVEN_UP_S", 3600.0)

@@ -14,8 +14,10 @@ from trmq.broker.operations.hand_over import drain
 from trmq.errors import TrmqError
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk
+from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq_lab.elections.story import election
-from trmq_lab.features.play import Played, Run, play
+from trmq_lab.features.play import Feature, Played, Run, play
+from trmq_lab.features.proxy_clients import SteadyClients
 from trmq_lab.testbed.plan import Plan
 from trmq_specs.history import Event, FaultBegan, History
 from trmq_specs.proxy import MasterListed, PortAnswered, PortNamed, PullEnded
@@ -40,13 +42,13 @@ async def hand_over_and_stop(run: Run, master: str) -> None:
     broker.stop()
 
 
-def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Played:
+def failover(fault: str, controllers: int, seed: int = 0, language: str = "JAVA", **plan: object) -> Played:
     """The master fails under two producers like Java's. One polls its route all the time."""
 
     async def story(run: Run) -> None:
         await trio.sleep(0.5)
-        run.start_producer(pause_s=0.1)
-        run.start_producer(pause_s=0.1, poll_s=0.0)
+        run.start_producer(pause_s=0.1, language=language)
+        run.start_producer(pause_s=0.1, poll_s=0.0, language=language)
         await trio.sleep(0.5 + run.servers.world.rng("story").random() / 2)
         FAULTS[fault](run, roles(run)[0])
         await trio.sleep(3)
@@ -54,13 +56,48 @@ def failover(fault: str, controllers: int, seed: int = 0, **plan: object) -> Pla
     return play(election(story), Plan(seed, controllers=controllers, proxy=True, window=True, **plan))
 
 
-def failovers(fault: str, _seed: str, patient: bool) -> Iterator[History]:
+def failovers(fault: str, _seed: str, patient: bool, language: str = "JAVA") -> Iterator[History]:
     """Under a vote. A patient caller also gets a controller, and several schedules."""
     for seed in range(6 if patient else 1):
-        yield failover(fault, seed % 2, seed, network_s=0.02 if seed > 2 else 0.001).history
+        yield failover(fault, seed % 2, seed, language, network_s=0.02 if seed > 2 else 0.001).history
 
 
+def without_retries(strike: Callable[[Run, str], Awaitable[None]], _seed: str, patient: bool, controllers: int = 0) -> Iterator[History]:
+    """The same for clients that leave all to the proxy. The brokers have no window. The first run has this many `controllers`."""
+
+    async def faults(run: Run) -> None:
+        await strike(run, roles(run)[0])
+        await trio.sleep(5.5)
+        run.faults.heal()
+
+    async def story(run: Run) -> None:
+        await SteadyClients(run, pause_s=0.2).run_during(partial(faults, run))
+
+    for seed in range(6 if patient else 1):
+        plan = Plan(seed + controllers, controllers=(seed + controllers) % 2, proxy=True, network_s=0.01)
+        yield play(Feature(story, None, directs=True), plan).history
+
+
+async def during_a_send(fault: str, run: Run, master: str) -> None:
+    run.clients.send_soon()
+    await trio.sleep(3 * run.plan.network_s)
+    FAULTS[fault](run, master)
+
+
+async def after_lost_answers(seconds: float, run: Run, master: str) -> None:
+    """The next master has sends for which the proxy has no answer."""
+    run.faults.cut(master, "proxy", one_way=True)
+    await trio.sleep(seconds)
+    FAULTS["kill"](run, master)
+
+
+# The proxy keeps no link with this language, as with TLS that passes through. So the retries are needed.
+SCENARIOS["links_end_with_their_master"] = partial(failovers, "cut_from_peers", language=OWN_LANGUAGE)
+SCENARIOS["answers_are_lost"] = partial(without_retries, partial(after_lost_answers, 1.0))
+SCENARIOS["answers_are_lost_for_long"] = partial(without_retries, partial(after_lost_answers, 4.0))
 for fault in FAULTS:
+    controllers = int(fault in ("stop", "cut_from_peers"))
+    SCENARIOS[f"no_client_retries/{fault}"] = partial(without_retries, partial(during_a_send, fault), controllers=controllers)
     SCENARIOS[f"a_master_fails/{fault}"] = partial(failovers, fault)
 
 

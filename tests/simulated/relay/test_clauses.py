@@ -19,12 +19,15 @@ pytestmark = pytest.mark.slow
 
 BUGS = load_bugs("simulated.relay")
 SEED = "pinned"
+ONLY_LONG = {f"no_client_retries/{fault}" for fault in ("reboot", "power", "cut", "transfer")}
 
 
 @checks(*PROXY)
 def test_every_clause_holds_in_the_stories_and_has_something_to_say(profile: str) -> None:
     verdict = Verdict()
     for name, histories in SCENARIOS.items():
+        if name in ONLY_LONG and profile != "long":
+            continue
         for history in histories(SEED, profile == "long"):
             assert verdict.judge(history, (*PROXY, "P-ONCE-1")).violations[:1] == [], name
     assert set(verdict.witnesses) == {*PROXY, "P-ONCE-1"}
