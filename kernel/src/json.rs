@@ -64,6 +64,22 @@ impl<'a> Json<'a> {
         need(next == b'"').map(|()| text.into())
     }
 
+    pub fn skip_string(&mut self) -> Option<()> {
+        need(self.token()? == b'"')?;
+        loop {
+            self.plain_text();
+            match self.0.u8()? {
+                b'\\' => self.escaped()?,
+                last => return need(last == b'"'),
+            };
+        }
+    }
+
+    /// An object of strings, which may be empty.
+    pub fn skip_texts(&mut self) -> Option<()> {
+        if self.0.0.starts_with(b"{}") { self.0.take(2).map(drop) } else { self.object(|json, _| json.skip_string()) }
+    }
+
     /// Up to a quote, a backslash or a control character. It looks at eight bytes at once.
     fn plain_text(&mut self) -> &'a [u8] {
         const ONES: u64 = u64::MAX / 255;

@@ -9,6 +9,7 @@ pub mod bytes;
 pub mod gathered;
 pub mod grpc;
 pub mod header;
+pub mod heads;
 pub mod holds;
 mod inner_batch;
 mod json;

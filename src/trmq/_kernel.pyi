@@ -284,3 +284,8 @@ class GrpcTranslator:
     ) -> tuple[bytes, list[tuple[str, int]]] | None:
         """The responses for all records of a pop, and the receipt and the retries of each. `topic` is a `Resource`. `receipts` has for each
         queue the receipt before its queue offset. With `tags`, each message must have one of them."""
+
+_Frame = TypeVar("_Frame")
+
+def cut_frames(data: bytes, limits: tuple[int, int], make: Callable[[int, int, int, bytes], _Frame], frames: list[_Frame]) -> int:
+    """Append `make(code, opaque, flag, whole frame)` for the first frames, and return their end. `limits`: of a frame and of a header."""

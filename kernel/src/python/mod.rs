@@ -1,6 +1,7 @@
 //! The module `trmq._kernel`. `src/trmq/_kernel.pyi` describes it.
 
 mod grpc;
+mod heads;
 mod known_pulls;
 mod log;
 mod pulls;
@@ -28,6 +29,7 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_slots, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
+    module.add_function(wrap_pyfunction!(heads::cut_frames, module)?)?;
     select::register(module)?;
     Ok(())
 }

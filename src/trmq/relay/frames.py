@@ -6,6 +6,7 @@ import struct
 
 import msgspec
 
+from trmq import kernel
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import JSON, ROCKETMQ
 from trmq.wire.command import Command
@@ -59,6 +60,8 @@ def _odd_frame(data: bytes) -> Frame:
 class FrameCutter(FrameBuffer[Frame]):
     def _cut(self, data: bytes, frames: list[Frame]) -> int:
         at, size = 0, len(data)
+        if kernel.compiled:
+            at = kernel.native.cut_frames(data, (self.frame_bytes_max, self.header_bytes_max), Frame, frames)
         while size - at >= 8:
             length, mark = _start(data, at)
             kind, header_size = mark >> 24, mark & 0xFFFFFF

@@ -9,11 +9,14 @@ from itertools import pairwise
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
+from simulated.kernel.paths import needs_kernel
 from simulated.relay.rig import heartbeat, java, pull, send
+from trmq import kernel
 from trmq.broker.server.requests import TABLE, is_change
 from trmq.errors import RemoteProtocolError
-from trmq.relay.frames import FrameCutter
+from trmq.relay.frames import Frame, FrameCutter
 from trmq.relay.memberships import EXPIRES_S, GROUPS_MAX
 from trmq.relay.room import READ_BYTES, Intake, Room
 from trmq.relay.session import FORGOTTEN_S, GIVEN_UP_S, Session
@@ -293,6 +296,25 @@ def test_the_proxy_reads_each_frame_as_the_broker_does_however_the_bytes_are_cut
     frames = [frame for start, end in pairwise(sorted({0, len(data), *cuts})) for frame in cutter.feed(data[start:end])]
     assert data.startswith(b"".join(frame.data for frame in frames))
     assert [(one.code, one.opaque, one.flag) for one in frames[: len(commands)]] == [(one.code, one.opaque, one.flag) for one in commands]
+
+
+@needs_kernel
+@given(st.lists(any_frame(), max_size=3).map(b"".join))
+def test_the_kernel_cuts_frames_as_python_does(data):
+    def cut():
+        cutter = FrameCutter()
+        return [astuple(frame) for frame in cutter.feed(data)], cutter.pending, str(cutter.failed)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(kernel, "compiled", False)
+        in_python = cut()
+    assert cut() == in_python
+
+
+@needs_kernel
+def test_the_kernel_takes_the_usual_frames():
+    data = b"".join(SAMPLES)
+    assert kernel.native.cut_frames(data, (4096, 4096), Frame, []) == len(data)
 
 
 @given(st.lists(st.tuples(st.sampled_from(["client", "client", "broker", "failover"]), any_frame()), max_size=12))
