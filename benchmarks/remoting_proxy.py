@@ -31,7 +31,8 @@ from sides import Kind, classes, prepared
 import trmq.sync
 from interop import jvm
 from interop.applications import Application, create_topics
-from interop.unnoticed import Failovers, proxy_of
+from interop.unnoticed import proxy_of
+from interop.unnoticed_judge import Failovers
 from process.rig.cluster import Cluster
 from process.rig.ports import LOOPBACK
 from process.rig.probes import read_answer, request

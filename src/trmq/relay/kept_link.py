@@ -13,7 +13,8 @@ import trio
 
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
-from trmq.host import Channel, Host, Receiver, layers_of
+from trmq.host import Address, Channel, Host, Receiver, layers_of
+from trmq.message import encode_host
 from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.frame import FRAME_BYTES_MAX, HEADER_BYTES_MAX
 
@@ -47,10 +48,11 @@ class KeptLink:
         rooms: Rooms,
         destination: Destination,
         client: trio.abc.Stream,
+        peer: Address,
         reach: Callable[[], Awaitable[trio.abc.Stream | None]],
     ) -> None:
         self._host, self._config, self._rooms, self._destination, self._reach = host, config, rooms, destination, reach
-        self._session = Session()
+        self._session, self._peer = Session(), peer
         self._client = channel_of(host, client)
         self._broker: Channel | None = None
         self._broker_stream: trio.abc.Stream | None = None
@@ -246,12 +248,18 @@ class KeptLink:
             self._connected = nursery.cancel_scope
             nursery.start_soon(run_to_end, self._broker, Receiver(self._wanted_of_broker, self._from_broker, self._flush), self._connected)
             with self._destination.until_moved() as self._trusted:
-                session.connected(self._now(), is_shadow=self._destination.is_shadow)
+                session.connected(self._now(), is_shadow=self._destination.is_shadow, origin=self._origin(stream))
                 self._flush()
                 await trio.sleep_forever()
             session.pause()
             await self._until(lambda: not session.awaits_answers, LAST_ANSWERS_S)
             nursery.cancel_scope.cancel()
+
+    def _origin(self, broker: trio.abc.Stream) -> str:
+        try:
+            return encode_host(self._peer if self._config.send_proxy_protocol else self._host.ends(broker)[0]).hex()
+        except OSError:  # the connection has ended already
+            return ""
 
     # --- the end
 

@@ -141,7 +141,7 @@ class Links:
             if (broker := await reach()) is not None:
                 await self._pass_through(destination, link, broker, first)
             return
-        kept = KeptLink(self._layered, self._config, self.rooms, destination, secured or link.stream, reach)
+        kept = KeptLink(self._layered, self._config, self.rooms, destination, secured or link.stream, link.peer, reach)
         self._kept[kept] = None
         if self._is_draining:
             kept.drain()

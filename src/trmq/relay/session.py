@@ -24,7 +24,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import encode_command, encode_response
 from trmq.wire.hand_over import OWN_LANGUAGE, NotTheMaster, refusal_of
-from trmq.wire.repeat import repeat_mark
+from trmq.wire.repeat import ORIGINS_MAX, repeat_mark
 
 from . import memberships
 from .frames import Frame
@@ -80,6 +80,9 @@ class Session:
         """The broker's own open requests: its opaque by the one that the client got. Two brokers may use the same."""
         self._last_stored: tuple[int, Frame] | None = None
         """The number of the send that was answered last, and that answer."""
+        self._origin = ""
+        """The connection to the broker, as `wire.repeat` names it."""
+        self._former_origins: tuple[str, ...] = ()
         self._ending = ""
         self._last_before_ending = 0
 
@@ -100,9 +103,12 @@ class Session:
 
     # --- the broker's connection
 
-    def connected(self, now: float, *, is_shadow: bool) -> None:
+    def connected(self, now: float, *, is_shadow: bool, origin: str = "") -> None:
         """`is_shadow`: another port leads to the same broker. Apache's would count the client twice, so it gets no heartbeats here."""
         self._is_shadow = is_shadow
+        if self._origin:
+            self._former_origins = (self._origin, *self._former_origins)[:ORIGINS_MAX]
+        self._origin = origin
         self._greeting = deque(() if is_shadow or self.client_has_left else self.memberships.requests(now))
         self._greet()
 
@@ -240,9 +246,9 @@ class Session:
 
     def _mark(self, send: Frame) -> str:
         if self._last_stored is None or self._last_stored[0] > send.number:
-            return repeat_mark("")
+            return repeat_mark("", self._former_origins)
         ids = self._last_stored[1].command().ext.get("msgId", "")
-        return repeat_mark(ids.rpartition(",")[2])  # a batch has several
+        return repeat_mark(ids.rpartition(",")[2], self._former_origins)  # a batch has several
 
     def _dismiss(self, request: Frame) -> None:
         command = request.command()

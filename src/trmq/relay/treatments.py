@@ -48,8 +48,6 @@ PLAIN_SENDS = SENDS - {RequestCode.SEND_REPLY_MESSAGE, RequestCode.SEND_REPLY_ME
 POLLS = frozenset(code for code, treatment in TREATMENTS.items() if treatment is Treatment.POLL)
 CONFIRMED = SENDS | {int(RequestCode.END_TRANSACTION)}
 """If such a request is one-way, the proxy asks the broker for an answer. Else it would not know whether to repeat it."""
-SILENT_FOR_GO = SENDS | {int(RequestCode.GET_CONSUMER_LIST_BY_GROUP)}
-"""Go retries a send after a timeout, but not after an error. It takes an error for an empty list of members, and drops its queues."""
 
 
 def treatment_of(code: int) -> Treatment:
@@ -81,7 +79,9 @@ def can_go_away(request: Command) -> bool:
 
 def error_answer(request: Command, cause: str, *, was_passed_on: bool, link_ends: bool) -> bytes:
     """The form in which the client's own retries work best. It is empty where that is silence."""
-    if request.is_oneway or (request.language == "GO" and request.code in SILENT_FOR_GO):
+    # Go takes an error for an empty list of members, and drops its queues.
+    is_misread = request.language == "GO" and request.code == RequestCode.GET_CONSUMER_LIST_BY_GROUP
+    if request.is_oneway or is_misread:
         return b""
     may_have_effect = was_passed_on and request.code not in POLLS
     goes_away = link_ends and can_go_away(request) and not may_have_effect

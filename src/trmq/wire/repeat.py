@@ -5,17 +5,27 @@ A mark is the request's remark, with a bit in its flag. No signature covers thes
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 REPEATED = "trmq:repeated:"
 FORWARDED_MARK = "trmq:forwarded"
 """A former master has not stored this send, and passes it on. A proxy's repeat may have overtaken it."""
 MARKS = REPEATED, FORWARDED_MARK
 FLAG_MARKED = 1 << 8
 """The kernel reads no remark, but it leaves a request with an unknown flag to its handler."""
+ORIGINS_MAX = 12
 REPEAT_WITHIN_S = 4.0
 """A broker finds the first copy of a send that is repeated within this time."""
 
 
-def repeat_mark(after: str) -> str:
+def repeat_mark(after: str, origins: Iterable[str] = ()) -> str:
     """`after` is the offset message id of an answered send that came earlier on the same connection, or "". That record, and those that
-    its master stored before it, are not the first copy. This tells two equal sends of one millisecond apart."""
-    return REPEATED + after
+    its master stored before it, are not the first copy. This tells two equal sends of one millisecond apart.
+
+    An *origin* is a connection on which the send may have come before: the born host of its records, in hex."""
+    return " ".join((REPEATED + after, *origins))
+
+
+def read_repeat_mark(mark: str) -> tuple[str, list[str]]:
+    after, *origins = mark.removeprefix(REPEATED).split(" ", ORIGINS_MAX)
+    return after, origins

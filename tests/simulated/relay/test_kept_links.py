@@ -7,12 +7,14 @@ from contextlib import suppress
 import pytest
 import trio
 
+from simulated.broker.produce.marking import many
 from simulated.client.lab import NAMES
-from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, heartbeat, pull, raw, send
+from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, heartbeat, java, pull, raw, send
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
 from trmq.errors import ConfigError
 from trmq.relay.room import READ_BYTES
+from trmq.relay.session import Session
 from trmq.tls import client_host
 from trmq.wire.codes import ResponseCode
 
@@ -33,6 +35,20 @@ async def test_a_connection_outlives_a_restart_of_its_broker(autojump_clock):
         await stream.send_all(send(2) + send(3))
         await lab.start_broker()
         assert [one.ext["queueOffset"] for one in await answers(stream, 2)] == ["1", "2"]
+
+
+@pytest.mark.parametrize("with_header", [False, True])
+async def test_a_message_without_a_key_whose_answer_is_lost_is_stored_once(autojump_clock, monkeypatch, with_header):
+    def lose_answer(*arguments, **more):
+        monkeypatch.undo()
+        lab.world.net.reset("proxy", "broker-a")
+
+    async with cluster() as lab:
+        await lab.start_broker(proxy_protocol_trusted_addresses=lab.ip("proxy") if with_header else "")
+        await lab.start_proxy(send_proxy_protocol=with_header)
+        monkeypatch.setattr(Session, "from_broker", lose_answer)
+        code, header, body = many("")
+        assert (await answers(await raw(lab, java(code, 1, header, body)), 1))[0].ext["queueOffset"] == "0"
 
 
 async def test_a_group_that_is_down_answers_its_open_requests_and_refuses_connections_until_it_returns(autojump_clock):

@@ -98,9 +98,9 @@ def test_a_send_that_no_broker_has_got_follows_the_repeats_without_a_mark():
     assert [(one.opaque, bool(one.remark)) for one in ends.fail_over()] == [(9, True), (3, True), (5, False)]
 
 
-@pytest.mark.parametrize(("language", "codes"), [("JAVA", [ResponseCode.SYSTEM_ERROR]), ("GO", [])])
-def test_a_send_that_is_given_up_is_not_repeated(language, codes):
-    ends = Ends(send(1, language=language))
+@pytest.mark.parametrize(("code", "codes"), [(310, [ResponseCode.SYSTEM_ERROR]), (RequestCode.GET_CONSUMER_LIST_BY_GROUP, [])])
+def test_a_request_that_is_given_up_is_refused_in_a_form_that_go_reads_correctly(code, codes):
+    ends = Ends(encode_request(code, 1, language="GO"))
     assert ends.fail_over(GIVEN_UP_S) == []
     assert [one.code for one in ends.at_client()] == codes
     assert ends.session.size == 0

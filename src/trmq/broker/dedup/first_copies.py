@@ -62,6 +62,8 @@ class Block:
     """By sender: the records that stand for one of its marked sends already."""
     of_repeats: set[int] = attrs.Factory(set)
     """A repeat has stored these."""
+    origins: dict[int, frozenset[int]] = attrs.Factory(dict)
+    """For a record of a marked send: the hashes of its origins. Its born host names only the last connection."""
 
     def enter(self, printed: int, phy: int) -> None:
         offsets = self.decoded.setdefault(printed, [])
@@ -192,8 +194,8 @@ class FirstCopies:
         except CorruptRecord:
             return None
 
-    def hosts(self, phy: int) -> tuple[Address, Address] | None:
-        """The born host and the store host of the record at `phy`, if there is one. Raises `WouldBlock`."""
+    def store_host(self, phy: int) -> Address | None:
+        """That of the record at `phy`, if there is one. Raises `WouldBlock`."""
         front = read_nowait(self._store.disk, partial(self._store.log.read, phy, FIXED_SIZE))
         if front is None or record_front(front, phy) is None:
             return None
@@ -201,8 +203,8 @@ class FirstCopies:
         layout = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)]
         if (head := read_nowait(self._store.disk, partial(self._store.log.read, phy, layout.size))) is None:
             return None
-        *_, born_host, _, store_host, _, _, _ = layout.unpack(head)
-        return decode_host(born_host), decode_host(store_host)
+        *_, store_host, _, _, _ = layout.unpack(head)
+        return decode_host(store_host)
 
     def candidates(self, printed: int, sender: Hashable, start: int, *, only_of_repeats: bool) -> Iterator[int]:
         """The records from `start` on with this fingerprint that `sender` has not claimed, the oldest first."""
@@ -216,13 +218,19 @@ class FirstCopies:
         for block, some in self._by_block(offsets):
             block.claimed.setdefault(sender, set()).update(some)
 
-    def appended(self, born_ms: int, printed: int, offsets: list[int], *, by_repeat: bool) -> None:
+    def appended(self, born_ms: int, printed: int, offsets: list[int], origins: frozenset[int], *, by_repeat: bool) -> None:
         """A marked send has appended these records, and its twin may come before the next `cover`. `printed` is that of the first."""
         self._block(offsets[0]).enter(printed, offsets[0])
         for block, some in self._by_block(offsets[1:]):
             block.undecoded[born_ms].extend(some)
         for block, some in self._by_block(offsets if by_repeat else []):
             block.of_repeats.update(some)
+        for block, some in self._by_block(offsets):
+            block.origins.update(dict.fromkeys(some, origins))
+
+    def origins(self, phy: int) -> frozenset[int]:
+        block = self._blocks.get(phy // BLOCK_BYTES)
+        return frozenset() if block is None else block.origins.get(phy, frozenset())
 
     def _by_block(self, offsets: list[int]) -> Iterator[tuple[Block, Iterator[int]]]:
         return ((self._block(number * BLOCK_BYTES), some) for number, some in groupby(offsets, BLOCK_BYTES.__rfloordiv__))

@@ -53,12 +53,6 @@ def producers(broker: BrokerState) -> set[Connection]:
     return set(broker.rounds.senders).union(*(members for group, members in groups.items() if group != INNER_PRODUCER_GROUP))
 
 
-class Origin(NamedTuple):
-    """The state of a connection whose sends are forwarded."""
-
-    number: int
-
-
 class Waiting(NamedTuple):
     number: int
     conn: Connection
@@ -97,9 +91,7 @@ class Forwarder:
         sender = self._broker.send_limits.limited_sender(command)  # the successor sees only this broker's user
         command.fields = {name: value for name, value in command.ext.items() if name[:1].islower() and name != SENDER}
         command.fields[FORWARDED_FOR] = command.language
-        if Origin not in conn.states:
-            conn.states[Origin] = Origin(next(self._numbers))
-        command.fields[FORWARDED_FROM] = str(conn.states[Origin].number)
+        command.fields[FORWARDED_FROM] = conn.born_host.hex()
         if sender is not None:
             command.fields[SENDER] = sender
         size = command.keep() + TASK_BYTES

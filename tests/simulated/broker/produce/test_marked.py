@@ -16,11 +16,11 @@ from simulated.client.lab import running as cluster
 from simulated.client.static_rig import created
 from trmq.broker.dedup import first_copies
 from trmq.broker.dedup.first_copies import FirstCopies
-from trmq.message import LITE_TOPIC, PRIORITY
+from trmq.message import LITE_TOPIC, PRIORITY, encode_host
 from trmq.sim.world import World
 from trmq.wire.codes import JSON, ROCKETMQ, ResponseCode
 from trmq.wire.command import Command, encode_command, fields_of
-from trmq.wire.hand_over import NotTheMaster, refusal_of
+from trmq.wire.hand_over import FORWARDED_FROM, NotTheMaster, refusal_of
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.repeat import FORWARDED_MARK, repeat_mark
 
@@ -46,6 +46,10 @@ KINDS = {
 }
 
 
+def origin(client):
+    return encode_host(client.conn.local).hex()
+
+
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_record_stands_for_one_repeat_of_a_connection(autojump_clock, kind):
     async with running() as lab:
@@ -54,10 +58,11 @@ async def test_a_record_stands_for_one_repeat_of_a_connection(autojump_clock, ki
         (first,) = await ask(client, request)
         await trio.sleep(2)  # delayed messages get their second record
         end = lab.broker.store.max_phy
-        again, second = await ask(await lab.client(), request, request, mark=AGAIN)
+        mark = repeat_mark("", [origin(client)])
+        again, second = await ask(await lab.client(), request, request, mark=mark)
         assert (again.code, again.ext) == (first.code, first.ext)
         assert int(second.ext["msgId"][16:32], 16) >= end
-        assert [answer.ext for answer in await ask(await lab.client(), request, request, mark=AGAIN)] == [first.ext, second.ext]
+        assert [answer.ext for answer in await ask(await lab.client(), request, request, mark=mark)] == [first.ext, second.ext]
 
 
 async def test_a_repeat_that_differs_in_anything_is_stored(autojump_clock):
@@ -83,10 +88,20 @@ async def test_a_mark_that_names_no_record_of_this_log_excludes_none(autojump_cl
 
 async def test_an_equal_message_without_a_key_from_another_producer_is_no_first_copy(autojump_clock):
     async with running() as lab:
-        answered, _ = await ask(await lab.client(), one(), many(""))
-        await ask(await lab.client("other"), many(""))
-        assert offsets(await ask(await lab.client(), many(""), many(""), mark=repeat_mark(answered.ext["msgId"]))) == [1, 3]
-        assert offsets(await ask(await lab.client(), many(""), mark=AGAIN)) == [4]
+        client, batch = await lab.client(), many("", KEYS="k")
+        await ask(await lab.client("other"), batch)
+        await ask(client, batch)
+        assert offsets(await ask(await lab.client(), batch, batch, mark=repeat_mark("", [origin(client)]))) == [1, 2]
+
+
+@pytest.mark.parametrize("direction", [1, -1])
+@pytest.mark.parametrize(("forwarded_from", "stored"), [("same", [0, 0]), ("other", [0, 1])])
+async def test_a_forwarded_message_without_a_key_is_known_by_its_origin(autojump_clock, direction, forwarded_from, stored):
+    code, header, body = many("")
+    twins = [(fields_of(header) | {FORWARDED_FROM: forwarded_from}, FORWARDED_MARK), (header, repeat_mark("", ["same"]))]
+    async with running() as lab:
+        answers = [(await ask(await lab.client(), (code, fields, body), mark=mark))[0] for fields, mark in twins[::direction]]
+        assert offsets(answers) == stored
 
 
 async def test_a_repeat_to_a_static_topic_gets_the_logical_offset(autojump_clock):

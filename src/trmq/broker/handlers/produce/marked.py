@@ -41,7 +41,7 @@ from trmq.wire.command import Command
 from trmq.wire.hand_over import FORWARDED_FROM
 from trmq.wire.headers.send import SendMessage
 from trmq.wire.names import INNER_PRODUCER_GROUP
-from trmq.wire.repeat import REPEATED
+from trmq.wire.repeat import REPEATED, read_repeat_mark
 from trmq.wire.transaction import RELEASED, TRANSACTION_ID, renamed
 
 FRESH_S = 0.1
@@ -76,8 +76,8 @@ class MarkedSend:
         """No first copy lies before this log offset."""
         self._after: tuple[Address | None, int] = None, -1
         """The store host and the log offset in the mark."""
-        self._born_host: Address | None = None
-        """That of the record in the mark."""
+        self._origins = {hash(command.ext[FORWARDED_FROM])} if FORWARDED_FROM in command.ext else set()
+        """Hashes, because a client chooses the texts."""
 
     def steps(self, records: Iterator[PutRequest], store: Store) -> HandlerSteps:
         """`store` handles a send without a mark."""
@@ -120,11 +120,13 @@ class MarkedSend:
         return self._header if first is None else replace(self._header, queue_id=first.queue_id)
 
     def _read_mark(self) -> None:
+        after, origins = read_repeat_mark(self._command.remark or "")
+        self._origins.update(map(hash, origins))
         with suppress(MessageIllegal):  # it names no record
-            self._after = store_host, phy = names.decode_message_id((self._command.remark or "").removeprefix(REPEATED))
+            self._after = store_host, phy = names.decode_message_id(after)
             # If a failover has lost that record, its offset says nothing about the records of later masters.
-            if (hosts := self._index.hosts(phy)) is not None and hosts[1] == store_host:
-                self._start, self._born_host = phy + 1, hosts[0]
+            if self._index.store_host(phy) == store_host:
+                self._start = phy + 1
 
     def _wait_for_index(self) -> None:
         repeater, now = self._repeater, trio.current_time()
@@ -168,10 +170,9 @@ class MarkedSend:
         if UNIQ_KEY in record.properties:
             return True
         # The messages of Go's batches have no UNIQ_KEY. Taking the equal message of another producer for the first copy would lose this
-        # one. So its connection or its keys must identify it; otherwise a duplicate is the lesser harm.
-        if is_of_that_master and self._born_host is not None:
-            return stored.born_host == self._born_host
-        return names.KEYS in record.properties
+        # one. So its connection must identify it; otherwise a duplicate is the lesser harm.
+        born_host = hash(names.encode_host(stored.born_host).hex())
+        return born_host in self._origins or not self._origins.isdisjoint(self._index.origins(stored.phy_offset))
 
     def _store(self, record: PutRequest, answer: Answer) -> Generator[None, None, SendAnswer]:
         """Take the other steps of the send that begins with `record`, and enter its records into the index."""
@@ -185,7 +186,9 @@ class MarkedSend:
                 answer = end.value
         assert isinstance(answer, SendAnswer)
         offsets = [int(one[-16:], 16) for one in answer.message_id.split(",")]
-        self._index.appended(self._header.born_timestamp, self._fingerprint(record), offsets, by_repeat=self._is_repeat)
+        self._index.appended(
+            self._header.born_timestamp, self._fingerprint(record), offsets, frozenset(self._origins), by_repeat=self._is_repeat
+        )
         self._index.claim(self._sender, offsets)
         return answer
 
