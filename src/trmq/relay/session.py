@@ -7,7 +7,7 @@ heartbeats in other threads than pulls, so each request of the greeting must be 
 trmq's own client is not carried over. It retries by itself, its signatures are valid on one connection only, and a closed connection tells
 it to check its offsets.
 
-Source: ref:design#D20.
+Upholds P-PXY-5, P-PXY-6, P-PXY-7, P-PXY-8, P-PXY-9.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The table that says what becomes of a request whose broker was lost before it answered, and the answers that the proxy gives itself.
 
-Source: ref:refusals; `NettyRemotingClient#invokeImpl`.
+Source: ref:refusals#4; `NettyRemotingClient#invokeImpl`.
 """
 
 from __future__ import annotations

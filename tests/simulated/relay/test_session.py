@@ -22,7 +22,7 @@ from trmq.relay.room import READ_BYTES, Intake, Room
 from trmq.relay.session import FORGOTTEN_S, GIVEN_UP_S, Session
 from trmq.relay.treatments import Treatment, treatment_of
 from trmq.wire.codes import JSON, ROCKETMQ, RequestCode, ResponseCode
-from trmq.wire.command import encode_response
+from trmq.wire.command import encode_request, encode_response
 from trmq.wire.frame import FrameDecoder
 from trmq.wire.hand_over import NOT_MASTER
 from trmq.wire.repeat import repeat_mark
