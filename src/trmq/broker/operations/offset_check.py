@@ -29,7 +29,16 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL_SUSPEND, UNPROVEN, PullMessage, UpdateConsumerOffset
+from trmq.wire.headers.pull import (
+    CHOSEN_AGO_MS,
+    OFFSET_CHOSEN,
+    PULL_LITE,
+    PULL_SUBSCRIPTION,
+    PULL_SUSPEND,
+    UNPROVEN,
+    PullMessage,
+    UpdateConsumerOffset,
+)
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Mark, read_trail
 
@@ -242,7 +251,8 @@ def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, he
         header.topic,
         header.queue_id,
         header.queue_offset,
-        may_precede_heartbeat=bool(header.sys_flag & PULL_LITE),
+        # A tool brings its own subscription. A push consumer brings none, and the heartbeat of another member may have let its pull in.
+        may_precede_heartbeat=bool(header.sys_flag & PULL_LITE) or not header.sys_flag & PULL_SUBSCRIPTION,
         trail=header.last_read,
         own_place=header.own_place,
         pull=command,

@@ -46,7 +46,7 @@ class Facts(NamedTuple):
     subscribed_ms: int
     """When it subscribed, by its heartbeat. 0 unless `is_member`."""
     may_precede_heartbeat: bool
-    """Consumers send this kind of request also before their first heartbeat: commits and Lite pulls."""
+    """Consumers send this kind of request also before their first heartbeat: commits, Lite pulls, and pulls without a subscription."""
     served: bool
     """This broker has answered a pull of this queue on this connection."""
     given_out: bool
@@ -192,7 +192,7 @@ def _is_trusted(facts: Facts) -> bool:
         subscribed_after_change = 0 < facts.change_ms <= facts.subscribed_ms
         return subscribed_after_change and not facts.broadcasting
     # No heartbeat: this is a tool or a plain pull consumer, which may read anywhere. But after a failover, a consumer of the old master
-    # may arrive before its heartbeat, and its commit or its Lite pull may do so after any restart.
+    # may arrive before its heartbeat, and some of its requests may do so after any restart.
     return not facts.may_precede_heartbeat and not facts.log_diverged
 
 

@@ -9,7 +9,7 @@ import trio
 
 from simulated.broker import popping
 from simulated.broker.features import compacting
-from simulated.broker.harness import numbers
+from simulated.broker.harness import bodies, numbers, running
 from simulated.broker.pair import Pair, pair, put
 from simulated.client import lab as cluster
 from simulated.client.static_rig import QUEUE, QUEUES, created, lose_and_write_again, send
@@ -266,3 +266,22 @@ async def test_a_seek_back_needs_no_slave_where_a_send_needs_none(autojump_clock
         assert "after a promotion of a slave, move it again" in caplog.text
         two.lab.crash("a")
         assert (await two.master()).offsets.query("g", "T", 0) == 1
+
+
+@pytest.mark.parametrize("version", [5, 6])
+async def test_a_pull_before_its_own_heartbeat_skips_nothing_of_a_new_topic(autojump_clock, version):
+    async with running() as lab:
+        member, late = await lab.client(), await lab.client("late")
+        await member.send("T", b"old")
+        await member.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        for body in b"a", b"b":
+            await member.send("T", body)
+        await member.heartbeat(version=5)
+        await late.ask(RequestCode.GET_BROKER_RUNTIME_INFO)
+        for conn in lab.broker.housekeeping.histories:
+            conn.language = "JAVA"
+        moved = await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=version)
+        assert moved.code == ResponseCode.PULL_OFFSET_MOVED
+        # It is served from there without a heartbeat, which may go to another connection.
+        answer = await late.pull(offset=int(moved.ext["nextBeginOffset"]), sys_flag=2, subscription=None, sub_version=version)
+        assert bodies(answer) == [b"a", b"b"]
