@@ -17,8 +17,9 @@ FORWARDED_FROM = "trmqForwardedFrom"
 """Another: its client's connection, as an origin of `wire.repeat`."""
 NOT_MASTER = "trmqNotMaster"
 """A field of a refusal. The broker has done nothing, because it is giving up the master's role or does not have it."""
-IN_DOUBT = "maybe"
-"""Its value if the master is cut off from its group. Its role ends unless that passes, but it knows of no successor."""
+IN_DOUBT = "trmqMasterInDoubt"
+"""Another: the master is cut off from its group. Its role ends unless that passes, but it knows of no successor. Older clients take any
+value of `NOT_MASTER` for a hand-over."""
 NOT_THE_MASTER = ("is handing over", "is no longer the master", "is stopping or changing its role", "is a slave", "was replaced")
 """Older brokers send no such field, and older clients read none. For them, these words in the remark say the same."""
 _CODES_WITH_WORDS = (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.NO_PERMISSION, ResponseCode.SLAVE_NOT_AVAILABLE)
@@ -32,10 +33,10 @@ class NeedsMaster(RemoteProtocolError):
 
 
 class MayNeedMaster(NeedsMaster):
-    """The same with the value `IN_DOUBT`."""
+    """The same with the field `IN_DOUBT`."""
 
     def answer(self, command: Command) -> bytes | None:
-        return None if command.is_oneway else encode_response(command, self.response_code, {NOT_MASTER: IN_DOUBT}, remark=str(self))
+        return None if command.is_oneway else encode_response(command, self.response_code, {IN_DOUBT: "true"}, remark=str(self))
 
 
 class NotTheMaster(RemoteRefused):
@@ -48,14 +49,14 @@ def not_master_answer(command: Command, code: int, remark: str) -> bytes | None:
 
 
 def _says_not_master(code: int, remark: str | None, fields: Mapping[str, str] | None) -> bool:
-    if fields is not None and NOT_MASTER in fields:
+    if fields is not None and (NOT_MASTER in fields or IN_DOUBT in fields):
         return True
     return code in _CODES_WITH_WORDS and any(words in (remark or "") for words in NOT_THE_MASTER)
 
 
 def master_is_changing(code: int, remark: str | None, fields: Mapping[str, str] | None = None) -> bool:
     """Whether a send was refused only because the broker is giving up the master's role, or does not have it. `fields` are the answer's."""
-    is_in_doubt = fields is not None and fields.get(NOT_MASTER) == IN_DOUBT
+    is_in_doubt = fields is not None and IN_DOUBT in fields
     return code == ResponseCode.SERVICE_NOT_AVAILABLE and not is_in_doubt and _says_not_master(code, remark, fields)
 
 

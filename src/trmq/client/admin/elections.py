@@ -85,8 +85,10 @@ class Elections:
         slave = await self._instance.proxied.own_address(slave)
         broker_id = (await self._slave(slave))["brokerId"]
         try:
-            with suppress(ConnectionLost):  # the master closes its connections when it becomes a slave
-                await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
+            await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
+        except ConnectionLost as error:
+            if error.definite:  # otherwise the master may have closed its connections, because it has become a slave
+                raise
         except RemoteRefused as error:
             if not is_unknown_request(error.code, error.remark):
                 raise

@@ -16,7 +16,7 @@ from trmq.errors import ConnectionLost
 from trmq.message import LITE_TOPIC
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import encode_response
-from trmq.wire.hand_over import NotTheMaster, refusal_of
+from trmq.wire.hand_over import NOT_MASTER, NotTheMaster, refusal_of
 from trmq.wire.headers.send import EndTransaction
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", MODES)]
@@ -144,3 +144,23 @@ async def test_a_master_whose_role_ends_refuses_only_as_not_the_master(autojump_
             await trio.sleep(0.05)
         await trio.sleep(3)
         assert {answer.remark for answer in answers if answer.code and not isinstance(refusal_of(answer), NotTheMaster)} == set()
+
+
+async def test_older_clients_cannot_take_a_doubt_for_a_hand_over(autojump_clock, mode, monkeypatch):
+    async with group(mode) as made:
+        client = await made.client(master := await made.master())
+        monkeypatch.setattr(type(made[master].failover.serving.rule), "is_cut_off", True)
+        (answer,) = await ask(
+            client, one("r", {"REPLY_TO_CLIENT": "gone"}, f"{made[master].config.broker_cluster_name}_REPLY_TOPIC", code=325)
+        )
+        assert isinstance(refusal_of(answer), NotTheMaster)
+        assert NOT_MASTER not in answer.ext
+
+
+async def test_a_transfer_that_never_reaches_the_master_fails_with_that_cause(autojump_clock, mode):
+    async with group(mode) as made, made.lab.connect() as mq:
+        old = await made.master()
+        wrong_port = made.lab.address(old).partition(":")[0] + ":9999"
+        with pytest.raises(ConnectionLost) as caught:
+            await mq.admin.elections.transfer(wrong_port, made.lab.address(made.others(old)[0]))
+        assert caught.value.definite

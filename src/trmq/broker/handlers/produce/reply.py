@@ -29,7 +29,7 @@ from trmq.message import PROPERTIES_BYTES_MAX, REPLY_TOPIC_SUFFIX, decode_proper
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response, fields_of
-from trmq.wire.hand_over import IN_DOUBT, NOT_MASTER
+from trmq.wire.hand_over import IN_DOUBT
 from trmq.wire.headers.send import PushReplyMessage, SendMessage, SendMessageResponse, SendMessageV2
 from trmq.wire.repeat import REPEATED
 from trmq.wire.reply import PUSH_REPLY_TIME, REPLY_TO_CLIENT, requester_not_found
@@ -175,5 +175,5 @@ def _answer(broker: BrokerState, replier: Connection, command: Command, copy: Se
         header = SendMessageResponse("0", 0, 0) if copy is None else SendMessageResponse(copy.message_id, copy.queue_id, copy.queue_offset)
         fields, rule = fields_of(header), None if broker.failover is None else broker.failover.serving.rule
         if problem and rule is not None and (rule.over or rule.transferring or rule.is_cut_off):
-            fields[NOT_MASTER] = IN_DOUBT  # the requester may be at the next master already
+            fields[IN_DOUBT] = "true"  # the requester may be at the next master already
         replier.post(encode_response(command, ResponseCode.SYSTEM_ERROR if problem else ResponseCode.SUCCESS, fields, remark=problem))
