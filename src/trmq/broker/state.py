@@ -293,7 +293,7 @@ class BrokerState:
         """An elected master writes the changes of its tables into the log."""
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
         """A slave removes unused topics with this, since only its master knows which they are."""
-        self.first_copies = FirstCopies(self.store)
+        self.first_copies = FirstCopies(self.store, lambda task: self.nursery.start_soon(task))
         self.registration.begin_round(self.config)
         self.clock_keeper.begin_round(self.replication)
         if self.is_slave:

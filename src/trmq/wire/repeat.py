@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 REPEATED = "trmq:repeated:"
+UNIQUE_MARK = REPEATED + "unique"
+"""A repeat whose UNIQ_KEY no other send has. So one record stands for all its tries, which may all come on one connection."""
 FORWARDED_MARK = "trmq:forwarded"
 """A former master has not stored this send, and passes it on. A proxy's repeat may have overtaken it."""
 MARKS = REPEATED, FORWARDED_MARK

@@ -62,6 +62,8 @@ class Routes:
         self._kept: dict[str, _Kept] = {}
         self.unchecked: set[str] = set()
         """The static topics whose mapping a new master has not compared with their route yet; see `moved_queues`."""
+        self.sends_wait_until = float("-inf")
+        """Until this time a send to such a topic waits for the check. Later it is refused, since it holds up its connection."""
         self.moving: set[str] = set()
         """Those that have a task to finish their remapping; see `remapping`."""
 

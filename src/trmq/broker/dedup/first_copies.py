@@ -17,7 +17,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
 from functools import partial
-from itertools import filterfalse, groupby
+from itertools import filterfalse, groupby, pairwise
 
 import attrs
 import trio
@@ -40,6 +40,8 @@ BLOCK_BYTES = 2 << 20
 PAUSE_S_MAX = 1.0
 """One block adds at most this to the age of the records before it. A longer time may be a jump of the clock."""
 KEPT_S = REPEAT_WITHIN_S + PAUSE_S_MAX
+IDLE_S = 30.0
+"""The index is freed after a whole period of this length without use."""
 DECODED_A_STEP, BYTES_A_STEP = 400, 1 << 20
 _HEAD = struct.Struct(">I24xq4xq")
 """Size, log offset and born time."""
@@ -49,11 +51,17 @@ def fingerprint(born_ms: int, body_crc: int, unique: str, properties: Mapping[st
     return hash((born_ms, body_crc, unique, properties.get(KEYS)))
 
 
+def _seconds_between(older_ms: int, newer_ms: int) -> float:
+    return min(max(0, newer_ms - older_ms) / 1000, PAUSE_S_MAX)
+
+
 @attrs.define
 class Block:
     """The records that begin in one `BLOCK_BYTES` of the log. All values are log offsets."""
 
     changed_at: float = 0.0
+    store_ms: int | None = None
+    """That of the first record whose head was read."""
     undecoded: defaultdict[int, array[int]] = attrs.Factory(lambda: defaultdict(partial(array, "q")))
     """By born time."""
     decoded: dict[int, list[int]] = attrs.Factory(dict)
@@ -75,8 +83,9 @@ class Block:
 class FirstCopies:
     """One per round, because the log is truncated only between two."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, start_soon: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
+        self._store, self._start_soon = store, start_soon
+        self._was_used = False  # in this period of `IDLE_S`
         self._blocks: dict[int, Block] = {}  # by number, in order
         self._low = self._high = 0  # the heads between these offsets have been read
         self._age_s = 0.0  # of the record at `_low`, when the reading began
@@ -94,8 +103,8 @@ class FirstCopies:
         """Read the log up to its present end, and back until the index `reaches` `start`. Several tasks share the work."""
         end = self._store.log.max_phy
         if not self._is_reading and (not self._high or trio.current_time() - self._used_at >= KEPT_S):
-            self._low = self._high = end
-            self._age_s, self._low_ms, self._used_at = 0.0, None, trio.current_time()
+            self._forget_heads()
+        self._used_at, self._was_used = trio.current_time(), True
         while self._high < end or not self.reaches(start):
             if self._is_reading:
                 await self._has_read.wait()
@@ -107,6 +116,24 @@ class FirstCopies:
             finally:
                 self._is_reading = False
                 self._has_read.notify_all()
+            await trio.lowlevel.checkpoint()
+
+    def _forget_heads(self) -> None:
+        """Begin again at the log's end. What marked sends have noted stays."""
+        self._low = self._high = self._store.log.max_phy
+        self._age_s, self._low_ms = 0.0, None
+        for block in self._blocks.values():
+            block.undecoded.clear()
+
+    async def _free_when_idle(self) -> None:
+        """Runs while there are blocks."""
+        while self._was_used or self._is_reading:
+            self._was_used = False
+            await trio.sleep(IDLE_S)
+        blocks, self._blocks = self._blocks, {}
+        self._forget_heads()
+        while blocks:
+            blocks.popitem()
             await trio.lowlevel.checkpoint()
 
     def _bounds(self, phy: int) -> tuple[int, int]:
@@ -123,7 +150,7 @@ class FirstCopies:
         low = self._bounds(self._low - 1)[0]
         if (store_ms := self._read_heads(low, self._low)) is not None:
             if self._low_ms is not None:
-                self._age_s += min(max(0, self._low_ms - store_ms) / 1000, PAUSE_S_MAX)
+                self._age_s += _seconds_between(store_ms, self._low_ms)
             self._low_ms = store_ms
         self._low = low
 
@@ -133,7 +160,8 @@ class FirstCopies:
         segment_end = low - low % log.segment_size + log.segment_size
         if (view := log.read(low, min(high + STORE_TIME_END, segment_end, log.max_phy) - low)) is None:
             return None
-        undecoded, unpack = self._block(low).undecoded, _HEAD.unpack_from
+        block = self._block(low)
+        undecoded, unpack = block.undecoded, _HEAD.unpack_from
         # A record has the magic number, and its own offset 21 bytes later.
         search = re.compile(re.escape(MAGIC_START) + b".{21}" + re.escape(low.to_bytes(8)[:5]), re.DOTALL).search
         at, end, first_ms = 0, min(high - low, len(view) - STORE_TIME_END + 1), None
@@ -148,18 +176,33 @@ class FirstCopies:
             if first_ms is None and at > first:
                 first_ms = store_time(view[first:])
             at += 1
+        block.store_ms = block.store_ms or first_ms
         return first_ms
 
     def _block(self, phy: int) -> Block:
         """The block that is about to change. A new one takes the place of an old one, so no step frees many."""
         number, now = phy // BLOCK_BYTES, trio.current_time()
+        self._was_used = True
+        if not self._blocks:
+            self._start_soon(self._free_when_idle)
         if number not in self._blocks:
-            for old in [known for known, block in self._blocks.items() if now - block.changed_at > KEPT_S][:2]:
+            needed = self._needed()
+            for old in [known for known, block in self._blocks.items() if now - block.changed_at > KEPT_S and known not in needed][:2]:
                 del self._blocks[old]
             self._blocks = dict(sorted([*self._blocks.items(), (number, Block())]))
         block = self._blocks[number]
         block.changed_at = now
         return block
+
+    def _needed(self) -> range:
+        """The numbers of the blocks that `reaches` vouches for. They stay however long ago they were read, as a disk may be slow."""
+        covered, age_s = range(self._low // BLOCK_BYTES, self._high // BLOCK_BYTES + 1), 0.0
+        times = [(number, block.store_ms) for number, block in self._blocks.items() if block.store_ms is not None]
+        for (_, newer_ms), (number, older_ms) in pairwise(reversed(times)):
+            age_s += _seconds_between(older_ms, newer_ms)
+            if age_s >= KEPT_S:
+                return range(max(number, covered.start), covered.stop)
+        return covered
 
     # --- the contents
 

@@ -33,7 +33,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.headers.route import QueryDataVersion
 
 from .loading import prepare_master_tables
-from .moved_queues import watch_mappings
+from .moved_queues import SENDS_WAIT_S, watch_mappings
 
 logger = logging.getLogger("trmq.replica")
 
@@ -129,6 +129,7 @@ class MasterRole:
                 watch_remapping(broker, topic)
         if broker.failover is None and config.namesrv_addresses:
             broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.knows_of_loss else set()
+            broker.routes.sends_wait_until = trio.current_time() + SENDS_WAIT_S
             nursery.start_soon(watch_mappings, broker)
             nursery.start_soon(self._show_life)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))

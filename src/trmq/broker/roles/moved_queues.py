@@ -30,6 +30,8 @@ from trmq.wire.roster import ROSTER, RosterEntry
 logger = logging.getLogger("trmq.broker")
 
 RETRY_S, PERIOD_S = 1.0, 30.0
+SENDS_WAIT_S = 1.5
+"""Enough for two tries of the first check."""
 
 
 async def watch_mappings(broker: BrokerState) -> None:

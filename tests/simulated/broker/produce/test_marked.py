@@ -12,17 +12,19 @@ from simulated.broker.pair import LATE, OK, Pair, pair
 from simulated.broker.produce.batching import create
 from simulated.broker.produce.keyed import ON
 from simulated.broker.produce.marking import AGAIN, ask, many, offsets, one
+from simulated.client.lab import pair as cluster_with_slave
 from simulated.client.lab import running as cluster
 from simulated.client.static_rig import created
 from trmq.broker.dedup import first_copies
 from trmq.broker.dedup.first_copies import FirstCopies
+from trmq.broker.roles import moved_queues
 from trmq.message import LITE_TOPIC, PRIORITY, encode_host
 from trmq.sim.world import World
 from trmq.wire.codes import JSON, ROCKETMQ, ResponseCode
 from trmq.wire.command import Command, encode_command, fields_of
 from trmq.wire.hand_over import FORWARDED_FROM, NotTheMaster, refusal_of
 from trmq.wire.limits import SEND_RATE
-from trmq.wire.repeat import FORWARDED_MARK, repeat_mark
+from trmq.wire.repeat import FORWARDED_MARK, UNIQUE_MARK, repeat_mark
 
 HALF = {"TRAN_MSG": "true", "PGROUP": "p"}
 KINDS = {
@@ -222,3 +224,58 @@ async def test_a_batch_that_a_change_of_role_interrupts_is_for_the_next_master(a
 
         (answer,) = await ask(await lab.client(), many("a"))
         assert isinstance(refusal_of(answer), NotTheMaster)
+
+
+async def test_all_tries_of_a_unique_send_may_come_on_one_connection(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trmq.broker.handlers.produce.marked.FRESH_S", 10)
+    async with running() as lab:
+        client = await lab.client()
+        assert offsets(await ask(client, one("a"), one("a"), mark=UNIQUE_MARK)) == [0, 0]
+        await ask(client, one("b"))
+        assert offsets(await ask(client, one("b"), mark=UNIQUE_MARK)) == [1]
+
+
+async def test_an_idle_index_is_freed_and_built_again(autojump_clock):
+    async with running() as lab:
+        for _ in range(2):
+            assert offsets(await ask(await lab.client(), one(), mark=AGAIN)) == [0]
+            await trio.sleep(2 * first_copies.IDLE_S + 1)
+            assert not lab.broker.first_copies._blocks
+
+
+async def test_rare_repeats_do_not_note_a_record_again(autojump_clock):
+    async with running() as lab:
+        await ask(await lab.client(), one("other", born_timestamp=5))
+        for _ in range(3):
+            assert offsets(await ask(await lab.client(), one(), mark=AGAIN)) == [1]
+            await trio.sleep(first_copies.KEPT_S + 1)
+        assert len(lab.broker.first_copies._blocks[0].undecoded[5]) == 1
+
+
+async def test_a_slow_disk_does_not_let_the_newest_block_expire(autojump_clock, monkeypatch):
+    async def slowly(disk, read, real=first_copies.must_read):
+        await trio.sleep(2)
+        await real(disk, read)
+
+    monkeypatch.setattr(first_copies, "BLOCK_BYTES", 1024)
+    monkeypatch.setattr(first_copies, "must_read", slowly)
+    async with running() as lab:
+        requests = [one(f"k{number}", body=bytes(850)) for number in range(8)]
+        await ask(await lab.client(), *requests)
+        assert offsets(await ask(await lab.client(), *requests, mark=AGAIN)) == list(range(8))
+
+
+@pytest.mark.parametrize(("check_s", "code"), [(1, OK), (10, ResponseCode.SERVICE_NOT_AVAILABLE)])
+async def test_a_send_waits_a_while_for_a_new_master_to_check_its_static_topic(autojump_clock, monkeypatch, check_s, code):
+    async def slowly(broker, topic, real=moved_queues._check):
+        await trio.sleep(check_s)
+        await real(broker, topic)
+
+    monkeypatch.setattr(moved_queues, "_check", slowly)
+    async with cluster_with_slave("b") as lab, lab.connect() as mq:
+        await created(lab)
+        await trio.sleep(10)
+        lab.crash("a")
+        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
+        (answer,) = await ask(await Pair(lab).client("a1"), one(topic="S"), mark=AGAIN)
+        assert answer.code == code

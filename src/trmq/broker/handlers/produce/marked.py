@@ -2,6 +2,7 @@
 
 A first copy has the same born time and content, and is in the queue that was asked. A program may send the same twice in one millisecond.
 So a first copy lies behind the record that the mark names, and each record stands for only one marked send of a connection.
+Neither is needed with `UNIQUE_MARK`.
 
 A send that a former master forwards was not stored there. So only a record of a repeat that has overtaken it can be its first copy.
 
@@ -41,7 +42,7 @@ from trmq.wire.command import Command
 from trmq.wire.hand_over import FORWARDED_FROM
 from trmq.wire.headers.send import SendMessage
 from trmq.wire.names import INNER_PRODUCER_GROUP
-from trmq.wire.repeat import REPEATED, read_repeat_mark
+from trmq.wire.repeat import REPEATED, UNIQUE_MARK, read_repeat_mark
 from trmq.wire.transaction import RELEASED, TRANSACTION_ID, renamed
 
 FRESH_S = 0.1
@@ -59,6 +60,7 @@ class Repeater:
     """The state of a connection with marked sends."""
 
     fresh_until: float = -math.inf
+    last_opaque: int = -1
 
 
 class MarkedSend:
@@ -72,6 +74,7 @@ class MarkedSend:
         self._repeater = conn.state_of(Repeater)
         self._sender = self._repeater, hash(command.ext.get(FORWARDED_FROM))
         self._is_repeat = (command.remark or "").startswith(REPEATED)
+        self._is_unique = command.remark == UNIQUE_MARK
         self._start = 0
         """No first copy lies before this log offset."""
         self._after: tuple[Address | None, int] = None, -1
@@ -130,6 +133,10 @@ class MarkedSend:
 
     def _wait_for_index(self) -> None:
         repeater, now = self._repeater, trio.current_time()
+        follows_a_repeat = self._command.opaque - repeater.last_opaque in (0, 1)
+        repeater.last_opaque = self._command.opaque
+        if self._is_unique and not follows_a_repeat:  # its first try may have come on this connection, after the last look
+            repeater.fresh_until = -math.inf
         if now > repeater.fresh_until or not self._index.reaches(self._start):
             raise WouldBlock(self._cover)
         repeater.fresh_until = min(repeater.fresh_until, now + FRESH_S)
@@ -154,7 +161,8 @@ class MarkedSend:
 
     def _find(self, record: PutRequest) -> StoredMessage | None:
         broker = self._broker
-        candidates = self._index.candidates(self._fingerprint(record), self._sender, self._start, only_of_repeats=not self._is_repeat)
+        claimant = None if self._is_unique else self._sender
+        candidates = self._index.candidates(self._fingerprint(record), claimant, self._start, only_of_repeats=not self._is_repeat)
         for phy in islice(candidates, min(COMPARED_MAX, 1 + COMPARED_BYTES_MAX // (1 + len(record.body)))):
             for form in _forms(record):
                 stored = repeats.read_copy(broker, form, phy)

@@ -6,24 +6,31 @@ Source: `TopicQueueMappingManager#rewriteRequestForStaticTopic`, `SendMessagePro
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from functools import partial
 
+import trio
 from msgspec.structs import replace
 
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.mappings import led_parts
 from trmq.broker.write.pending_acks import SendAnswer
 from trmq.errors import RemoteProtocolError
+from trmq.host import WouldBlock
 from trmq.message import DELAY, LITE_TOPIC, PRIORITY, decode_properties
 from trmq.remoting import Answer, HandlerSteps
 from trmq.wire.bodies.mapping import Part, QueueMapping
 from trmq.wire.codes import ResponseCode
 from trmq.wire.headers.send import SendMessage
 
+LOOK_AGAIN_S = 0.02
+
 
 def send_logical(broker: BrokerState, header: SendMessage, send: Callable[[SendMessage], Answer]) -> Answer:
     """`send` stores the message in the physical queue that its header names."""
     mapping, number, text = broker.topics.mappings[header.topic], header.queue_id, header.properties or ""
     if header.topic in broker.routes.unchecked:
+        if trio.current_time() < broker.routes.sends_wait_until:  # a proxy repeats its open sends just after the promotion
+            raise WouldBlock(partial(trio.sleep, LOOK_AGAIN_S))
         remark = f"this new master has not learned yet from the name servers and the other groups whether {header.topic} was remapped"
         raise RemoteProtocolError(f"{remark}: try again", ResponseCode.SERVICE_NOT_AVAILABLE)
     if number < 0:
