@@ -1,5 +1,7 @@
 """A gRPC client notices no failover: no send fails, none is stored twice, and deliveries go on."""
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -104,3 +106,40 @@ async def test_the_retry_of_a_client_leaves_a_broker_group_that_stays_down(autoj
         with pytest.raises(TrmqError):
             await client.send("T", b"x", message_id="id")
         assert (await client.send("T", b"x", message_id="id")).offset == 0
+
+
+@pytest.mark.parametrize("pure", [False, True])
+@pytest.mark.parametrize("frozen", ["a-0", "a-1"])
+async def test_retries_after_a_late_answer_or_a_late_slave_are_stored_once(autojump_clock, seed, frozen, pure, monkeypatch):
+    monkeypatch.setattr(kernel, "compiled", kernel.compiled and not pure)
+    async with running(seed, slaves=1, role="sync_master", slaveTimeout=1000, syncFlushTimeout=1000) as rig:
+        client, host = rig.client(), rig.cluster.world.hosts[frozen]
+        await client.send("T", b"connects")
+        for _ in range(2):
+            host.pause()
+            with pytest.raises(TrmqError):
+                await client.send("T", b"once", message_id="id")
+            await trio.sleep(0.2)
+            if frozen == "a-0":
+                host.resume()
+                await trio.sleep(0.5)
+        host.resume()
+        assert (await client.send("T", b"once", message_id="id")).offset == 1
+
+
+async def test_the_last_try_of_a_client_leaves_a_broker_group_without_its_slave(autojump_clock, seed):
+    async with running(seed, groups=2, slaves=1, role="sync_master", slaveTimeout=1000, syncFlushTimeout=1000) as rig:
+        client, stored = rig.client(), []
+        rig.cluster.world.hosts["a-1"].pause()
+        for name in "xy":
+            for _ in range(3):
+                with suppress(TrmqError):
+                    stored.append((await client.send("T", b"x", message_id=name)).offset)
+                    break
+        assert stored == [0, 1]
+
+
+async def test_sends_take_turns_also_with_a_group_that_has_no_connection_yet(autojump_clock, seed):
+    async with running(seed, groups=2) as rig:
+        client = rig.client()
+        assert [(await client.send("T", b"x")).offset for _ in range(4)] == [0, 0, 1, 1]

@@ -21,7 +21,7 @@ from trmq.grpc.messages import FIFO, NORMAL, translator
 from trmq.grpc.session import Session
 from trmq.grpc.status import status_of
 from trmq.grpc.topics import Topic
-from trmq.grpc.unanswered import SendName
+from trmq.grpc.unanswered import SendName, may_be_stored
 from trmq.message import MessageQueue
 from trmq.remoting import Connection
 from trmq.wire.bodies import encode_body
@@ -77,14 +77,18 @@ def take_sends(run: Run) -> None:
             for request in some:
                 run.serve(*request)
             continue
+        turn = topic.turn
         queues = shared.topics.queues_for(topic, groups)
-        for broker in topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues):
+        brokers = topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues)
+        conns = {broker: conn for broker in brokers if (conn := run.session.links.connected(topic.name, broker)) is not None}
+        if len(conns) < len(brokers):
+            topic.turn = turn  # the handler must choose the same queues, or it may never connect to their group
+            for request in some:
+                run.serve(*request)
+            continue
+        for broker, conn in conns.items():
             numbers = [number for number, queue in enumerate(queues) if queue.broker_name == broker]
-            if (conn := run.session.links.connected(topic.name, broker)) is not None:
-                Sends(run, some, sends, numbers, queues).post(conn)
-            else:
-                for number in numbers:
-                    run.serve(*some[number])
+            Sends(run, some, sends, numbers, queues).post(conn)
 
 
 def _name(sends: GrpcSends, number: int) -> SendName:
@@ -113,7 +117,15 @@ class Sends:
 
     def stored(self, opaques: list[int], offsets: list[int]) -> None:
         numbers = list(map(self._waiting.pop, opaques))
+        for number in numbers:
+            if not self._requests[number][0].open:  # the client has given up, and may try again
+                self._note_try(number)
         self._channel.complete([self._requests[number] for number in numbers], self._sends.stored(numbers, offsets))
+
+    def _note_try(self, number: int) -> None:
+        call, data = self._requests[number]
+        born_ms = pb.ms_of(pb.SendMessageRequest.FromString(data).messages[0].system_properties.born_timestamp)
+        self._unanswered.note(_name(self._sends, number), self._queues[number], born_ms, call.number)
 
     def __call__(self, answer: Command | ConnectionLost) -> None:
         """A lost connection calls this once for each send that waits."""
@@ -126,9 +138,8 @@ class Sends:
         except TrmqError as error:
             number = self._waiting.pop(answer.opaque if isinstance(answer, Command) else next(iter(self._waiting)))
             call, data = self._requests[number]
-            if isinstance(error, ConnectionLost) and not error.definite:
-                born_ms = pb.ms_of(pb.SendMessageRequest.FromString(data).messages[0].system_properties.born_timestamp)
-                self._unanswered.note(_name(self._sends, number), self._queues[number], born_ms, call.number)
+            if may_be_stored(error):
+                self._note_try(number)
             if is_transient(error.with_traceback(None)) and call.open:
                 # The ordinary handler retries it at the next master.
                 self._serve(call, data)

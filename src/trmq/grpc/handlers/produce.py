@@ -11,24 +11,25 @@ import trio
 from msgspec.structs import asdict
 
 from trmq import message as names
-from trmq.errors import ConnectionLost, TrmqError
+from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call
+from trmq.grpc.links import DEADLINE_MARGIN_S, is_transient
 from trmq.grpc.messages import TRANSACTION, checked_id, properties_of, type_of, unzipped
 from trmq.grpc.receipts import CHARS_MAX, TransactionId
 from trmq.grpc.schema import Code, TransactionResolution
 from trmq.grpc.session import Session
 from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
-from trmq.grpc.unanswered import FirstTry, SendName
+from trmq.grpc.unanswered import FirstTry, SendName, may_be_stored
 from trmq.grpc.versions import knows
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import EndTransaction, RecallMessage, SendMessageResponse, SendMessageV2
 from trmq.wire.limits import SendForUser
 from trmq.wire.recall import RecallHandle
-from trmq.wire.repeat import REPEAT_WITHIN_S, repeat_mark
+from trmq.wire.repeat import REPEAT_WITHIN_S, UNIQUE_MARK
 
 _OUTCOMES: dict[int, int] = {
     TransactionResolution.COMMIT: names.TRANSACTION_COMMIT,
@@ -102,9 +103,11 @@ def _store(
     topics, unanswered = session.shared.topics, session.unanswered
     first, broker = unanswered.tries.get(name), ""
 
+    def can_leave(tried: FirstTry) -> bool:
+        return name.key is None and any(topics.has_master(topic, other) for other in topic.brokers if other != tried.queue.broker_name)
+
     def is_better_elsewhere(tried: FirstTry) -> bool:
-        others_are_up = any(topics.has_master(topic, other) for other in topic.brokers)
-        return name.key is None and others_are_up and not topics.has_master(topic, tried.queue.broker_name)
+        return can_leave(tried) and not topics.has_master(topic, tried.queue.broker_name)
 
     # The client tries again, and that group is still down. A duplicate at another group is better than a failed send.
     if first is not None and first.call_number != call.number and is_better_elsewhere(first):
@@ -118,18 +121,25 @@ def _store(
         elif trio.current_time() > first.lost_at + REPEAT_WITHIN_S and is_better_elsewhere(first):
             raise Refused(Code.INTERNAL_SERVER_ERROR, "the broker group that may have stored the message has no master: send it again")
         else:
-            queue, mark = first.queue, repeat_mark("")  # each deliberate send has its own message id
+            queue, mark = first.queue, UNIQUE_MARK  # each deliberate send has its own message id
             fields.born_timestamp = first.born_ms
         fields.queue_id, broker = queue.queue_id, queue.broker_name
         try:
-            return (yield from session.links.request(topic.name, broker, RequestCode.SEND_MESSAGE_V2, fields, body, mark))
-        except ConnectionLost as error:
-            if first is None and not error.definite:
+            answer = yield from session.links.request(topic.name, broker, RequestCode.SEND_MESSAGE_V2, fields, body, mark)
+        except TrmqError as error:
+            if first is None and may_be_stored(error):
                 first = unanswered.note(name, queue, fields.born_timestamp, call.number)
+            elif first is not None and not is_transient(error) and can_leave(first):
+                # The group refuses the repeat too, say because its slave is down. It must not use up the client's last try.
+                unanswered.tries.pop(name, None)
             raise
+        if not call.open:  # the client has given up, and may try again
+            unanswered.note(name, queue, fields.born_timestamp, call.number)
+        elif first is not None and trio.current_time() + DEADLINE_MARGIN_S < call.deadline:
+            unanswered.tries.pop(name, None)
+        return answer
 
     answer = yield from session.links.retry(call, topic.name, attempt)
-    unanswered.tries.pop(name, None)
     return broker, answer.header(SendMessageResponse)
 
 
