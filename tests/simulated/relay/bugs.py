@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from support.seeded import Patch, bug
-from trmq.broker.cluster import replication
 from trmq.broker.dedup.first_copies import FirstCopies
 from trmq.broker.handlers.consume import client
+from trmq.broker.handlers.produce import send
 from trmq.errors import RemoteProtocolError
 from trmq.relay import numbering, session
 from trmq.relay.destination import Destination, Dialler
@@ -69,7 +69,7 @@ def an_open_send_is_not_repeated(patch: Patch) -> None:
 
 @bug("P-PXY-5", stories=("no_client_retries/cut_from_peers",))
 def a_master_without_its_lease_refuses_a_send_for_good(patch: Patch) -> None:
-    patch.setattr(replication, "NeedsMaster", RemoteProtocolError)
+    patch.setattr(send, "MayNeedMaster", RemoteProtocolError)
 
 
 @bug("P-PXY-6", stories=("answers_are_lost",))

@@ -24,7 +24,6 @@ from trmq.replica.slave import Slave
 from trmq.replica.write_policy import ElectedPolicy, WritePolicy
 from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.replica import MetadataChanged
 
 TELL_S = 1.0
@@ -84,10 +83,8 @@ class Replication:
     def check(self) -> None:
         """Raises `RemoteProtocolError` for a send that would wait for slaves while too few are in sync (P-ACK-5)."""
         if self.policy.gated and (refusal := self.policy.refusal()):
-            remark = f"{refusal}; nothing was stored"
-            if isinstance(refusal, TooFewCopies):
-                raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
-            raise NeedsMaster(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
+            code = ResponseCode.SYSTEM_ERROR if isinstance(refusal, TooFewCopies) else ResponseCode.SERVICE_NOT_AVAILABLE
+            raise RemoteProtocolError(f"{refusal}; nothing was stored", code)
 
     def can_vouch_for(self, phy: int) -> bool:
         """Whether an answer that waits for the log's end covers the record at `phy`. A new slave may have skipped that record."""
