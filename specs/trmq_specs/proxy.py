@@ -355,7 +355,7 @@ def a_client_needs_no_retry(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-6",
-    "A send through the proxy is stored at most once, also without the brokers' window. With SEND_OK it has a record of its own at the"
+    "A send through the proxy is stored at most once by brokers without a window. With SEND_OK it has a record of its own at the"
     " offset of the answer, until the broker deletes that part of the queue. So two deliberate sends of one message remain two.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client's retry can store a second copy",

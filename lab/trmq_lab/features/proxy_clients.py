@@ -158,6 +158,8 @@ class SteadyClients:
     async def _send_new_message(self, connection: Connection) -> None:
         """Some are sent twice on purpose: in the same millisecond, or after the first SEND_OK."""
         id, again = f"<steady{next(self._numbers)}>", self._rng.choice(("never", "never", "never", "at once", "afterwards"))
+        if any("duplicate_window_keys" in other.config for other in self._run.others):  # a window is meant to merge them
+            again = "never"
         self._began_at[id] = trio.current_time()
         self._undelivered.add(id)
         async with trio.open_nursery() as sends:
