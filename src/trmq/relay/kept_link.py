@@ -30,6 +30,8 @@ LINK_BYTES_MAX = 32 << 20
 ANSWER_BYTES_MAX = 8 * FRAME_BYTES_MAX
 UNHEARD_BROKERS_MAX = 10
 """A broker at its limit of connections, for example, closes each one at once."""
+GREETING_S = 5.0
+"""Nothing else is written during the greeting. So no reset would tell that the broker's machine has rebooted."""
 SILENT_S = 25.0
 """A live consumer is never silent for so long. A frozen one that its broker has expelled must not be announced again."""
 LULL_S, LAST_WORDS_S, BROKER_CLOSES_S = 0.5, 0.5, 30.0
@@ -250,7 +252,9 @@ class KeptLink:
             with self._destination.until_moved() as self._trusted:
                 session.connected(self._now(), is_shadow=self._destination.is_shadow, origin=self._origin(stream))
                 self._flush()
-                await trio.sleep_forever()
+                await self._until(lambda: not session.is_greeting, GREETING_S)
+                if not session.is_greeting:
+                    await trio.sleep_forever()
             session.pause()
             await self._until(lambda: not session.awaits_answers, LAST_ANSWERS_S)
             nursery.cancel_scope.cancel()

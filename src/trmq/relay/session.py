@@ -92,6 +92,10 @@ class Session:
         return not (self._is_own or self._is_bound) and self.memberships.are_known
 
     @property
+    def is_greeting(self) -> bool:
+        return bool(self._greeting)
+
+    @property
     def awaits_answers(self) -> bool:
         """Those to polls aside."""
         return bool(self._open)

@@ -13,6 +13,7 @@ from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, heartbeat, 
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
 from trmq.errors import ConfigError
+from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
 from trmq.relay.session import Session
 from trmq.tls import client_host
@@ -49,6 +50,19 @@ async def test_a_message_without_a_key_whose_answer_is_lost_is_stored_once(autoj
         monkeypatch.setattr(Session, "from_broker", lose_answer)
         code, header, body = many("")
         assert (await answers(await raw(lab, java(code, 1, header, body)), 1))[0].ext["queueOffset"] == "0"
+
+
+async def test_a_greeting_without_an_answer_does_not_stall_the_link(autojump_clock, monkeypatch):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        await answers(stream := await raw(lab, heartbeat(1, "g")), 1)
+        monkeypatch.setattr(Session, "from_broker", lambda *arguments, **more: None)
+        lab.world.net.reset("proxy", "broker-a")
+        await trio.sleep(1)
+        monkeypatch.undo()
+        await trio.sleep(GREETING_S)
+        await stream.send_all(send(2))
+        assert (await answers(stream, 1))[0].code == ResponseCode.SUCCESS
 
 
 async def test_a_group_that_is_down_answers_its_open_requests_and_refuses_connections_until_it_returns(autojump_clock):
