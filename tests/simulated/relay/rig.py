@@ -94,7 +94,7 @@ async def raw(lab, *requests: bytes, port: int = MASTER_PORT, host: Any = None):
 async def answers(stream, count: int):
     decoder, found = FrameDecoder(), []
     while len(found) < count:
-        found += decoder.feed(await stream.receive_some())
+        found += [one for one in decoder.feed(await stream.receive_some()) if one.is_response]
     return found
 
 
