@@ -235,7 +235,7 @@ class KeptLink:
                 destination.lost(address)
             if not session.is_portable or (self._is_over.is_set() and not session.owes_writes):
                 return BROKER_LOST
-            await self._until(lambda: self._now() < self._heard_at + SILENT_S, inf)
+            await self._until(lambda: self._now() < self._heard_at + SILENT_S or session.owes_writes, inf)
             if self._now() > began + ELECTION_S:
                 self._unheard_brokers = 0
             if destination.address == address and destination.patience is Patience.NONE:  # at a master, `reach` waits by itself
@@ -268,7 +268,7 @@ class KeptLink:
     # --- the end
 
     def _is_settled(self) -> bool:
-        return not (self._session.line or self._session.awaits_answers or (self._broker is not None and self._broker.unsent))
+        return not (self._session.has_waiting or self._session.awaits_answers or (self._broker is not None and self._broker.unsent))
 
     async def _wind_down(self) -> None:
         await self._is_over.wait()
@@ -284,7 +284,7 @@ class KeptLink:
     async def _pass_end_on(self) -> None:
         """A reset would discard the last one-way requests, such as a consumer's commits."""
         with trio.move_on_after(BROKER_CLOSES_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            await self._until(lambda: self._broker is None or not (self._broker.unsent or self._session.line), BROKER_CLOSES_S)
+            await self._until(lambda: self._broker is None or not (self._broker.unsent or self._session.has_waiting), BROKER_CLOSES_S)
             if self._broker_stream is not None:
                 *_, lowest = layers_of(self._broker_stream)
                 assert isinstance(lowest, trio.abc.HalfCloseableStream)

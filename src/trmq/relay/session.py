@@ -101,9 +101,13 @@ class Session:
         return bool(self._open)
 
     @property
+    def has_waiting(self) -> bool:
+        return bool(self.line or self._patient)
+
+    @property
     def owes_writes(self) -> bool:
-        """Whether sends or ends of transactions wait for a broker."""
-        return bool(self._patient) or not CONFIRMED.isdisjoint(map(attrgetter("code"), self.line))
+        """Whether requests wait that matter also without their answers."""
+        return bool(self._patient) or not WRITES.isdisjoint(map(attrgetter("code"), self.line))
 
     # --- the broker's connection
 

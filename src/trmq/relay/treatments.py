@@ -48,6 +48,8 @@ PLAIN_SENDS = SENDS - {RequestCode.SEND_REPLY_MESSAGE, RequestCode.SEND_REPLY_ME
 POLLS = frozenset(code for code, treatment in TREATMENTS.items() if treatment is Treatment.POLL)
 CONFIRMED = SENDS | {int(RequestCode.END_TRANSACTION)}
 """If such a request is one-way, the proxy asks the broker for an answer. Else it would not know whether to repeat it."""
+WRITES = CONFIRMED | {int(RequestCode.UPDATE_CONSUMER_OFFSET), int(RequestCode.UNLOCK_BATCH_MQ)}
+"""A client may send these just before it closes its connection."""
 
 
 def treatment_of(code: int) -> Treatment:

@@ -108,6 +108,21 @@ async def test_a_consumer_that_its_broker_has_expelled_returns_only_when_it_spea
         assert "g" in broker.clients.consumers
 
 
+async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_broker(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        stream = await served(lab)
+        lab.crash()
+        await trio.sleep(0.1)
+        await stream.send_all(send(2, oneway=True))
+        await trio.sleep(3)
+        await stream.aclose()
+        await trio.sleep(0.1)
+        await lab.start_broker()
+        await trio.sleep(1)
+        assert (await (await lab.client()).send()).ext["queueOffset"] == "2"
+
+
 async def test_one_way_sends_before_a_close_are_stored(autojump_clock):
     async with cluster("a") as lab:
         await lab.start_proxy()
