@@ -33,6 +33,7 @@ from .treatments import (
     PLAIN_SENDS,
     POLLS,
     SENDS,
+    WRITES,
     Treatment,
     can_go_away,
     empty_answer,
