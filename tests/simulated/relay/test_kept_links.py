@@ -118,7 +118,9 @@ async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_brok
         await trio.sleep(3)
         await stream.aclose()
         await trio.sleep(0.1)
+        lab.world.net.cut("proxy", "broker-a")  # a dial that the booting machine refuses would end the link
         await lab.start_broker()
+        lab.world.net.heal()
         await trio.sleep(1)
         assert (await (await lab.client()).send()).ext["queueOffset"] == "2"
 
