@@ -133,6 +133,9 @@ def check_offset(
     committed = 0 if own_place or queue is None else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
     change = change_of(broker, topic, subscribed_ms, is_new=commits_here and not committed)
+    # Behind a proxy all consumers have one IP address. After a known change, one that was served must not vouch for the others.
+    is_anonymous = member is None and may_precede_heartbeat and change.certain
+    client = None if is_anonymous else _names(conn, member)[0]
     facts = Facts(
         offset=offset,
         is_slave=broker.is_slave,
@@ -143,7 +146,7 @@ def check_offset(
         subscribed_ms=subscribed_ms,
         may_precede_heartbeat=may_precede_heartbeat,
         served=served,
-        given_out=queue is not None and guard.gave_out(conn.states[ConnectionHistory], _names(conn, member)[0], group, queue, offset),
+        given_out=queue is not None and guard.gave_out(conn.states[ConnectionHistory], client, group, queue, offset),
         same=same,
         differs=differs,
         queue_exists=queue is not None,
@@ -321,9 +324,9 @@ def commits_a_choice(broker: BrokerState, conn: Connection, command: Command, he
 
 def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
     """Whether a tool such as `mqadmin cloneGroupOffset` sent this commit. A tool is not a member of the group. It also waits for the
-    answer, which Apache's consumers do not."""
+    answer, which Apache's consumers do not. Go's does not wait either, but sets no one-way flag."""
     known = broker.clients.consumers.get(header.consumer_group)
-    return not command.is_oneway and (known is None or conn not in known.members)
+    return not command.is_oneway and conn.language != "GO" and (known is None or conn not in known.members)
 
 
 def offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:

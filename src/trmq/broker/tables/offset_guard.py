@@ -164,10 +164,11 @@ class OffsetGuard:
         # A client that this slave once served may have read on at the master that died, so it must be checked again when it returns.
         self._clients = {}
 
-    def gave_out(self, history: ConnectionHistory, client: str, group: str, queue: OpenedQueue, offset: int) -> bool:
-        """Whether a consumer has its offset from this broker. `client` is its id, or its IP address before its first heartbeat."""
+    def gave_out(self, history: ConnectionHistory, client: str | None, group: str, queue: OpenedQueue, offset: int) -> bool:
+        """Whether a consumer has its offset from this broker. `client` is its id, its IP address before its heartbeat, or None."""
         key = (group, queue.number)
-        return key in history.served or (client, *key) in self._clients or offset in history.given.get(queue.number, ())
+        has_reconnected = client is not None and (client, *key) in self._clients
+        return key in history.served or has_reconnected or offset in history.given.get(queue.number, ())
 
     def divergence_for(self, since_ms: int) -> int:
         """The log offset from which a consumer that subscribed at this time may have read another log."""

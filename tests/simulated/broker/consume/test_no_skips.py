@@ -285,3 +285,38 @@ async def test_a_pull_before_its_own_heartbeat_skips_nothing_of_a_new_topic(auto
         # It is served from there without a heartbeat, which may go to another connection.
         answer = await late.pull(offset=int(moved.ext["nextBeginOffset"]), sys_flag=2, subscription=None, sub_version=version)
         assert bodies(answer) == [b"a", b"b"]
+
+
+async def create_again(client):
+    await client.send("T", b"old")
+    await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+    for body in b"a", b"b":
+        await client.send("T", body)
+
+
+@pytest.mark.parametrize("neighbour_was_served", [False, True])
+async def test_a_commit_of_go_before_its_heartbeat_skips_nothing_of_a_new_topic(autojump_clock, neighbour_was_served):
+    async with running() as lab:
+        member, late = await lab.client(), await lab.client()
+        await create_again(member)
+        await member.heartbeat()
+        if neighbour_was_served:
+            await member.pull(sys_flag=6)
+        await late.ask(RequestCode.GET_BROKER_RUNTIME_INFO)
+        for conn in lab.broker.housekeeping.histories:
+            conn.language = "GO"
+        await late.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
+        assert lab.broker.offsets.query("g", "T", 0) == 0
+
+
+@pytest.mark.parametrize(("is_new_topic", "code"), [(True, MOVED), (False, ResponseCode.SUCCESS)])
+async def test_a_served_address_vouches_for_a_pull_only_without_a_known_change(autojump_clock, is_new_topic, code):
+    async with running() as lab:
+        member, late = await lab.client(), await lab.client()
+        if is_new_topic:
+            await create_again(member)
+        for body in b"c", b"d":
+            await member.send("T", body)
+        await member.heartbeat(version=5)
+        await member.pull(sys_flag=6)
+        assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == code
