@@ -109,6 +109,8 @@ class Call(msgspec.Struct, eq=False):
     answered: bool = False
     begun: bytearray | None = None
     """An incomplete message."""
+    on_end: Callable[[Call], None] | None = None
+    """Set while a send waits for its broker, to learn that the client has given up."""
 
     def text(self, name: bytes) -> str:
         return self.metadata[METADATA.index(name)].decode("utf-8", "replace")
@@ -385,6 +387,8 @@ class Channel:
         del self._calls[call.number]
         self._call_bytes -= call.size if call.begun is None else call.size + len(call.begun)
         call.open, call.begun = False, None
+        if call.on_end is not None:
+            call.on_end(call)
 
     # --- writing
 

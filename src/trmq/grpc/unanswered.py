@@ -40,6 +40,7 @@ class FirstTry(NamedTuple):
     born_ms: int
     call_number: int
     lost_at: float
+    repeat_failed: bool = False
 
 
 class Unanswered:
@@ -51,6 +52,11 @@ class Unanswered:
         if len(self.tries) >= KEPT_MAX:
             self.tries.popitem(last=False)
         return self.tries.setdefault(name, FirstTry(queue, born_ms, call_number, trio.current_time()))
+
+    def note_failed_repeat(self, name: SendName) -> None:
+        """The group fails the repeat too, say because its slave is down. It must not use up the client's last try."""
+        if name in self.tries:
+            self.tries[name] = self.tries[name]._replace(repeat_failed=True)
 
     def expire(self, now: float) -> None:
         while self.tries and next(iter(self.tries.values())).lost_at + KEPT_S < now:

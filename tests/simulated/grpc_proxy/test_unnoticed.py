@@ -143,3 +143,36 @@ async def test_sends_take_turns_also_with_a_group_that_has_no_connection_yet(aut
     async with running(seed, groups=2) as rig:
         client = rig.client()
         assert [(await client.send("T", b"x")).offset for _ in range(4)] == [0, 0, 1, 1]
+
+
+@pytest.mark.parametrize("pure", [False, True])
+async def test_a_retry_while_the_first_try_waits_at_the_master_is_stored_once(autojump_clock, seed, pure, monkeypatch):
+    monkeypatch.setattr(kernel, "compiled", kernel.compiled and not pure)
+    async with running(seed) as rig:
+        client, host = rig.client(), rig.cluster.world.hosts["a-0"]
+        await client.send("T", b"connects")
+        host.pause()
+        with pytest.raises(TrmqError):
+            await client.send("T", b"once", message_id="id")
+
+        @rig.nursery.start_soon
+        async def resume():
+            await trio.sleep(0.5)
+            host.resume()
+
+        assert (await client.send("T", b"once", message_id="id")).offset == 1
+
+
+@pytest.mark.parametrize("frozen", ["a-0", "a-1"])
+async def test_the_last_try_leaves_a_failing_broker_group_whose_turn_it_is(autojump_clock, seed, frozen):
+    async with running(seed, groups=2, slaves=1, role="sync_master", slaveTimeout=1000, syncFlushTimeout=1000) as rig:
+        client = rig.client()
+        while not rig.cluster._nodes["a-0"].server.store.find_queue("T", 0):
+            await client.send("T", b"until the turn of a")
+        await client.send("T", b"the turn of b")
+        rig.cluster.world.hosts[frozen].pause()
+        for _ in range(2):
+            with pytest.raises(TrmqError):
+                await client.send("T", b"x", message_id="id")
+        at_b = await client.send("T", b"the turn of b")
+        assert (await client.send("T", b"x", message_id="id")).offset == at_b.offset + 1

@@ -113,12 +113,20 @@ class Sends:
         first = conn.requests_then(len(queue_ids), partial(self._sends.frames, self._numbers, queue_ids, HEADER_END), self)
         self._waiting = dict(enumerate(self._numbers, first))
         conn.decoder.cut_run, conn.take_run = kernel.native.cut_send_answers, _take_answers
+        given_up = self._given_up
+        for number in self._numbers:
+            self._requests[number][0].on_end = given_up
         conn.flush_now()
+
+    def _given_up(self, call: Call) -> None:
+        self._note_try(next(number for number in self._numbers if self._requests[number][0] is call))
 
     def stored(self, opaques: list[int], offsets: list[int]) -> None:
         numbers = list(map(self._waiting.pop, opaques))
         for number in numbers:
-            if not self._requests[number][0].open:  # the client has given up, and may try again
+            call = self._requests[number][0]
+            call.on_end = None
+            if not call.open:  # the client has given up, and may try again
                 self._note_try(number)
         self._channel.complete([self._requests[number] for number in numbers], self._sends.stored(numbers, offsets))
 
@@ -138,6 +146,7 @@ class Sends:
         except TrmqError as error:
             number = self._waiting.pop(answer.opaque if isinstance(answer, Command) else next(iter(self._waiting)))
             call, data = self._requests[number]
+            call.on_end = None
             if may_be_stored(error):
                 self._note_try(number)
             if is_transient(error.with_traceback(None)) and call.open:

@@ -24,6 +24,7 @@ from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import FirstTry, SendName, may_be_stored
 from trmq.grpc.versions import knows
+from trmq.message import MessageQueue
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.headers.send import EndTransaction, RecallMessage, SendMessageResponse, SendMessageV2
@@ -102,37 +103,49 @@ def _store(
     """Send a message until a master answers. Returns its broker group, and the answer."""
     topics, unanswered = session.shared.topics, session.unanswered
     first, broker = unanswered.tries.get(name), ""
+    left: FirstTry | None = None
 
     def can_leave(tried: FirstTry) -> bool:
         return name.key is None and any(topics.has_master(topic, other) for other in topic.brokers if other != tried.queue.broker_name)
 
     def is_better_elsewhere(tried: FirstTry) -> bool:
-        return can_leave(tried) and not topics.has_master(topic, tried.queue.broker_name)
+        return can_leave(tried) and (tried.repeat_failed or not topics.has_master(topic, tried.queue.broker_name))
 
-    # The client tries again, and that group is still down. A duplicate at another group is better than a failed send.
+    # The client tries again, and that group still fails. A duplicate at another group is better than a failed send.
     if first is not None and first.call_number != call.number and is_better_elsewhere(first):
         del unanswered.tries[name]
-        first = None
+        left, first = first, None
+
+    def given_up(queue: MessageQueue, _: Call) -> None:
+        if unanswered.note(name, queue, fields.born_timestamp, call.number).call_number != call.number:
+            unanswered.note_failed_repeat(name)
 
     def attempt() -> Flow[Command]:
         nonlocal first, broker
         if first is None:
             queue, mark = topics.queue_for(topic, name.key), None
+            if left is not None and queue.broker_name == left.queue.broker_name:
+                others = (each for each in topic.writable if each.broker_name != queue.broker_name)
+                queue = next((each for each in others if topics.has_master(topic, each.broker_name)), left.queue)
+                if queue is left.queue:  # the other groups have failed meanwhile
+                    mark, fields.born_timestamp = UNIQUE_MARK, left.born_ms
         elif trio.current_time() > first.lost_at + REPEAT_WITHIN_S and is_better_elsewhere(first):
             raise Refused(Code.INTERNAL_SERVER_ERROR, "the broker group that may have stored the message has no master: send it again")
         else:
             queue, mark = first.queue, UNIQUE_MARK  # each deliberate send has its own message id
             fields.born_timestamp = first.born_ms
         fields.queue_id, broker = queue.queue_id, queue.broker_name
+        call.on_end = partial(given_up, queue)
         try:
             answer = yield from session.links.request(topic.name, broker, RequestCode.SEND_MESSAGE_V2, fields, body, mark)
         except TrmqError as error:
             if first is None and may_be_stored(error):
                 first = unanswered.note(name, queue, fields.born_timestamp, call.number)
-            elif first is not None and not is_transient(error) and can_leave(first):
-                # The group refuses the repeat too, say because its slave is down. It must not use up the client's last try.
-                unanswered.tries.pop(name, None)
+            elif first is not None and not is_transient(error):
+                unanswered.note_failed_repeat(name)
             raise
+        finally:
+            call.on_end = None
         if not call.open:  # the client has given up, and may try again
             unanswered.note(name, queue, fields.born_timestamp, call.number)
         elif first is not None and trio.current_time() + DEADLINE_MARGIN_S < call.deadline:
