@@ -134,7 +134,7 @@ def check_offset(
     commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
     change = change_of(broker, topic, subscribed_ms, is_new=commits_here and not committed)
     # Behind a proxy all consumers have one IP address. After a known change, one that was served must not vouch for the others.
-    is_anonymous = member is None and may_precede_heartbeat and change.certain
+    is_anonymous = member is None and change.certain
     client = None if is_anonymous else _names(conn, member)[0]
     facts = Facts(
         offset=offset,

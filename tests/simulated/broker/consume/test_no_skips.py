@@ -320,3 +320,13 @@ async def test_a_served_address_vouches_for_a_pull_only_without_a_known_change(a
         await member.heartbeat(version=5)
         await member.pull(sys_flag=6)
         assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == code
+
+
+async def test_after_a_known_loss_a_served_address_does_not_vouch_for_a_pull_consumer(autojump_clock):
+    async with running() as lab:
+        served, late = await lab.client(), await lab.client()
+        lab.broker.offsets.guard.started_ms = 0  # as after the JOIN of a slave with a longer log
+        for body in b"a", b"b":
+            await served.send("T", body)
+        await served.pull(sys_flag=6)
+        assert (await late.pull(offset=1, sys_flag=6)).code == MOVED
