@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from trmq.broker.transactions.half import OF_A_COPY
 from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK
 from trmq.log.commitlog.scan import parse_record
 from trmq.message import decode_properties
@@ -22,6 +23,8 @@ class Record(NamedTuple):
     queue_offset: int
     unique_key: str
     keys: str
+    is_copy_of_half: bool
+    """A broker writes a half message again when it checks the transaction."""
 
     @property
     def end(self) -> int:
@@ -31,7 +34,8 @@ class Record(NamedTuple):
 def record_of(found: Any) -> Record:
     properties = decode_properties(found.properties)
     unique_key, keys = properties.get("UNIQ_KEY", ""), properties.get("KEYS", "").strip()
-    return Record(found.phy, found.size, found.topic, found.queue_id, found.queue_offset, unique_key, keys)
+    is_copy_of_half = found.topic == "RMQ_SYS_TRANS_HALF_TOPIC" and not OF_A_COPY.isdisjoint(properties)
+    return Record(found.phy, found.size, found.topic, found.queue_id, found.queue_offset, unique_key, keys, is_copy_of_half)
 
 
 class Log:

@@ -85,7 +85,7 @@ class Copies:
                 shared = record.topic.endswith(("_TRANS_HALF_TOPIC", "_REPLY_TOPIC"))
                 key = record.unique_key if shared else record.keys
                 place = f"{name}:{record.offset}"
-                is_send = key and not record.topic.startswith("%RETRY%")
+                is_send = key and not record.is_copy_of_half and not record.topic.startswith("%RETRY%")
                 if is_send and (first := self.places.setdefault((record.topic, key), place)) != place:
                     yield record, f"{first} and {place}"
 
