@@ -35,7 +35,6 @@ from support.waiting import wait_until
 
 from . import jvm, network
 from .applications import CLIENTS, EveryWay, program
-from .unnoticed_judge import Failovers as Failovers
 from .unnoticed_judge import Unnoticed
 from .unnoticed_secure import PROXY_HOST, USER, Security
 
