@@ -95,7 +95,7 @@ def cpu(options: argparse.Namespace) -> None:
         seconds, messages, at_proxy, at_broker = (
             sum(one[key] for one in windows) for key in ("secs", "msgs", "cpu_s_proxy", "cpu_s_broker")
         )
-        costs = f"proxy {at_proxy / messages * 1e6:.0f} µs, broker {at_broker / messages * 1e6:.0f} µs a message"
+        costs = f"proxy {at_proxy / messages * 1e6:.1f} µs, broker {at_broker / messages * 1e6:.0f} µs a message"
         print(f"Shop, {phase}: {messages / seconds:,.0f} msg/s; {costs}: {at_proxy / at_broker:.0%}")
 
 

@@ -185,7 +185,7 @@ class KeptLink:
             self._count_heartbeats()
         if client.is_paused and self._wanted_of_client():
             self._resume_client()
-        if session.line:
+        if session.line or session.locks:
             self._has_work.set()
         self._changed.notify_all()
 
@@ -200,10 +200,11 @@ class KeptLink:
 
     async def _work(self) -> None:
         while True:
-            due = self._session.next_step_at(broker_reads=self._broker is not None and not self._broker.unsent)
+            broker_reads = self._broker is not None and not self._broker.unsent
+            due = self._session.next_step_at(broker_reads=broker_reads)
             if due <= self._now():
                 try:
-                    self._session.step(self._now())
+                    self._session.step(self._now(), broker_reads=broker_reads)
                 except RemoteProtocolError as error:
                     self._fail(f"the client's frame is invalid: {error}")
                 self._flush()

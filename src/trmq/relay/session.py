@@ -45,7 +45,8 @@ from .treatments import (
 GIVEN_UP_S = 2.8
 """No request tells its timeout. That of the official clients is 3 s, so the answer to an older request would come too late."""
 LOCK_GIVEN_UP_S = 0.9
-"""They wait 1 s for a lock. One that is granted later is never released, and keeps its queue from the other members."""
+"""They wait 1 s for a lock, and then Java closes its connection. A lock that is granted later is never released."""
+LOCK = int(RequestCode.LOCK_BATCH_MQ)
 FORGOTTEN_S = 120.0
 """A broker leaves some requests unanswered on purpose (`wire.misread`)."""
 REQUEST_BYTES = 300
@@ -53,6 +54,7 @@ REQUEST_BYTES = 300
 STEP_REQUESTS, STEP_BYTES = 64, 64 << 10
 QUESTIONS_MAX = 4096
 NO_BROKER = f"the proxy has found no broker of this group within {GIVEN_UP_S:g} s: see `trmq ha status`"
+NO_LOCK = f"no broker has answered the proxy within {LOCK_GIVEN_UP_S:g} s"
 BROKER_LOST = "the proxy has lost its connection to the broker"
 
 
@@ -66,6 +68,8 @@ class Session:
         """The bytes of the waiting and the open requests."""
         self.memberships = memberships.Memberships()
         self.line: deque[Frame] = deque()
+        self.locks: dict[Frame, None] = {}
+        """The requests for locks whose client still waits, in the line or open."""
         self.was_refused = False
         """The broker has said that it is not the master. The driver must look for that."""
         self.client_has_left = False
@@ -73,7 +77,7 @@ class Session:
         self._polls: dict[int, Frame] = {}
         """The open requests that a broker may hold for long. They are not in `_open`."""
         self._patient: list[Frame] = []
-        """Old one-way sends that no broker has got. Nobody gives them up, so they wait beside the line."""
+        """Old one-way sends. Nobody gives them up, so they wait beside the line."""
         self._greeting: deque[Frame] = deque()
         self._is_ready = self._is_shadow = self._is_own = self._is_bound = False
         self._count = self._question_count = 0
@@ -166,6 +170,8 @@ class Session:
             frame.number = self._count = self._count + 1
             frame.came_at = now
             self.size += len(frame.data) + REQUEST_BYTES
+            if frame.code == LOCK and not self._is_own:
+                self.locks[frame] = None
             if passes:
                 self._pass_on(frame, frame.data)
             else:
@@ -209,17 +215,25 @@ class Session:
 
     def next_step_at(self, *, broker_reads: bool) -> float:
         """When `step` has something to do."""
+        lock_due = next(iter(self.locks)).came_at + LOCK_GIVEN_UP_S if self.locks else inf
+        return min(lock_due, self._next_turn_at(broker_reads=broker_reads))
+
+    def _next_turn_at(self, *, broker_reads: bool) -> float:
         if not self.line:
             return inf
         if self._ending or (self._is_ready and broker_reads):
             return -inf
         return inf if self._is_own or self._is_ready else self.line[0].came_at + GIVEN_UP_S
 
-    def step(self, now: float) -> None:
-        """Handle some requests from the head of the line."""
+    def step(self, now: float, *, broker_reads: bool = True) -> None:
+        """Refuse late locks, and handle some requests from the head of the line."""
+        for lock in [one for one in islice(self.locks, STEP_REQUESTS) if now >= one.came_at + LOCK_GIVEN_UP_S]:
+            del self.locks[lock]
+            self.to_client.append(error_answer(lock.command(), NO_LOCK, was_passed_on=lock.was_passed_on, link_ends=False))
+            lock.flag |= FLAG_ONEWAY  # so it gets no second answer
         handled_bytes = 0
         for _ in range(STEP_REQUESTS):
-            if handled_bytes > STEP_BYTES or now < self.next_step_at(broker_reads=True):
+            if handled_bytes > STEP_BYTES or now < self._next_turn_at(broker_reads=broker_reads):
                 return
             request = self.line.popleft()
             handled_bytes += len(request.data)
@@ -229,8 +243,8 @@ class Session:
                 self._take_turn(request, now)
 
     def _take_turn(self, request: Frame, now: float) -> None:
-        is_patient = request.flag & FLAG_ONEWAY and request.code in CONFIRMED and not request.was_passed_on
-        timeout_s = LOCK_GIVEN_UP_S if request.code == RequestCode.LOCK_BATCH_MQ else GIVEN_UP_S
+        is_patient = request.flag & FLAG_ONEWAY and request.code in CONFIRMED
+        timeout_s = LOCK_GIVEN_UP_S if request.code == LOCK else GIVEN_UP_S
         is_given_up = now >= request.came_at + timeout_s and not (self._is_own or is_patient)
         if is_patient and not self._is_ready:
             self._patient.append(request)
@@ -273,6 +287,8 @@ class Session:
 
     def _release(self, request: Frame, answer_code: int | None = None) -> None:
         self.size -= len(request.data) + REQUEST_BYTES
+        if self.locks:
+            self.locks.pop(request, None)
         if request.code in memberships.CODES and not self._is_own:
             self.memberships.note(request, answer_code)
 

@@ -17,7 +17,7 @@ from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
 from trmq.relay.session import Session
 from trmq.tls import client_host
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 HELD = {"sys_flag": 6, "suspend_timeout_millis": 15_000, "queue_offset": 1}
 
@@ -63,6 +63,18 @@ async def test_a_greeting_without_an_answer_does_not_stall_the_link(autojump_clo
         await trio.sleep(GREETING_S)
         await stream.send_all(send(2))
         assert (await answers(stream, 1))[0].code == ResponseCode.SUCCESS
+
+
+async def test_a_lock_at_a_frozen_broker_gets_one_answer_before_java_would_close_its_connection(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        stream = await served(lab)
+        lab.world.host("broker-a").pause()
+        await stream.send_all(java(RequestCode.LOCK_BATCH_MQ, 2) + send(3))
+        with trio.fail_after(1):
+            assert (await answers(stream, 1))[0].code == ResponseCode.SYSTEM_ERROR
+        lab.world.host("broker-a").resume()
+        assert [one.opaque for one in await answers(stream, 1)] == [3]
 
 
 async def test_a_group_that_is_down_answers_its_open_requests_and_refuses_connections_until_it_returns(autojump_clock):

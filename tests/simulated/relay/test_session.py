@@ -113,14 +113,14 @@ def test_only_the_one_way_sends_of_a_client_that_has_left_are_repeated():
     assert opaques(ends.fail_over()) == [2, 3]
 
 
-def test_a_one_way_send_that_no_broker_has_got_is_never_given_up():
-    ends = Ends()
+def test_a_one_way_send_is_never_given_up():
+    ends = Ends(send(0, oneway=True))
     ends.session.disconnected()
     ends.ask(send(1, oneway=True), send(2))
     ends.now = GIVEN_UP_S
     ends.ask(send(3))
     assert opaques(ends.at_client()) == [2]
-    assert opaques(ends.fail_over()) == [1, 3]
+    assert opaques(ends.fail_over()) == [0, 1, 3]
 
 
 @pytest.mark.parametrize(("seconds", "repeated"), [(0.5, [1]), (1.0, [])])
