@@ -18,11 +18,11 @@ import trio
 from trmq.host import Receiver
 
 EVENTS_MAX = 64
-STEP_S, LONG_STEP_S = 0.001, 0.003
+STEP_S, LONG_STEP_S = 0.001, 0.01
 """While sockets are ready, other tasks get a turn after this time.
 
 The second applies if the copier has priority, and no task is waiting for its turn."""
-NEXT_BYTES_S = 0.001
+NEXT_BYTES_S = 0.003
 _current: trio.lowlevel.RunVar[Copier] = trio.lowlevel.RunVar("trmq.copier")
 
 

@@ -38,6 +38,7 @@ class Destination:
     port: int
     address: str = ""
     patience: Patience = Patience.NONE
+    expects_master: bool = False
     is_shadow: bool = False
     """This is a slave's port, and the master's port leads to the same broker."""
     doubted_until: float = -math.inf
@@ -55,6 +56,7 @@ class Destination:
             return
         moved = address != self.address
         self.address, self.patience = address, patience
+        self.expects_master = patience is not Patience.NONE
         self.doubted_until, self.was_lost = -math.inf, False
         for scope in self._dialling:
             scope.cancel()

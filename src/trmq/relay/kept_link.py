@@ -20,7 +20,7 @@ from trmq.wire.frame import FRAME_BYTES_MAX, HEADER_BYTES_MAX
 
 from .channel import channel_of, run_to_end
 from .destination import DIAL_AGAIN_S, LAST_ANSWERS_S, Destination
-from .directory import ELECTION_S, Patience
+from .directory import ELECTION_S
 from .frames import FrameCutter
 from .room import READ_BYTES, Intake, Rooms
 from .session import BROKER_LOST, GIVEN_UP_S, Session
@@ -64,7 +64,7 @@ class KeptLink:
         self._has_work, self._changed, self._is_over = Signal(), Broadcast(), trio.Event()
         self._now = trio.lowlevel.current_clock().current_time
         self._heard_at = self._wrote_at = self._now()
-        self._heartbeat_bytes = self._unheard_brokers = self._moved_bytes = 0
+        self._heartbeat_bytes = self._unheard_brokers = self._moved_bytes = self._waiters = 0
         self._moved_at_last_look: int | None = None
         self._problem = ""
 
@@ -114,10 +114,10 @@ class KeptLink:
 
     def _wanted_of_client(self) -> int:
         broker = self._broker
-        # Without a broker, the proxy's own answers would pile up for a client that does not read.
-        is_held_up = self._client.unsent if broker is None or self._destination.is_shadow else 0
-        if is_held_up or (broker is not None and broker.unsent) or self._session.size > LINK_BYTES_MAX:
-            return self._requests.wanted() if self._requests.is_reserved else 0
+        # The proxy's own answers must not pile up for a client that does not read.
+        is_held_up = self._client.unsent if broker is None else broker.unsent or (self._client.unsent and self._destination.is_shadow)
+        if (is_held_up or self._session.size > LINK_BYTES_MAX) and not self._requests.is_reserved:
+            return 0
         return self._requests.wanted()
 
     def _wanted_of_broker(self) -> int:
@@ -155,7 +155,7 @@ class KeptLink:
             return
         cutter, session = self._answers.cutter, self._session
         try:
-            session.from_broker(cutter.feed(data), expects_master=self._destination.patience is not Patience.NONE)
+            session.from_broker(cutter.feed(data), expects_master=self._destination.expects_master)
         except RemoteProtocolError as error:
             cutter.give_up(str(error))
         if cutter.failed is not None:
@@ -180,14 +180,17 @@ class KeptLink:
             if broker.is_paused and not client.unsent:
                 broker.resume()
         self._requests.count(session.size + (0 if broker is None else broker.unsent))
-        self._answers.count(client.unsent)
+        answers = self._answers
+        if client.unsent or answers.counted or answers.cutter.pending:
+            answers.count(client.unsent)
         if session.memberships.size != self._heartbeat_bytes:
             self._count_heartbeats()
         if client.is_paused and self._wanted_of_client():
             self._resume_client()
         if session.line or session.locks:
             self._has_work.set()
-        self._changed.notify_all()
+        if self._waiters:
+            self._changed.notify_all()
 
     def _count_heartbeats(self) -> None:
         room, memberships = self._rooms.heartbeats, self._session.memberships
@@ -212,9 +215,13 @@ class KeptLink:
                 await self._has_work.wait()
 
     async def _until(self, condition: Callable[[], bool], seconds: float) -> None:
-        with trio.move_on_after(seconds):
-            while not condition():
-                await self._changed.wait()
+        self._waiters += 1
+        try:
+            with trio.move_on_after(seconds):
+                while not condition():
+                    await self._changed.wait()
+        finally:
+            self._waiters -= 1
 
     # --- brokers
 
@@ -239,7 +246,7 @@ class KeptLink:
             await self._until(lambda: self._now() < self._heard_at + SILENT_S or session.owes_writes, inf)
             if self._now() > began + ELECTION_S:
                 self._unheard_brokers = 0
-            if destination.address == address and destination.patience is Patience.NONE:  # at a master, `reach` waits by itself
+            if destination.address == address and not destination.expects_master:  # at a master, `reach` waits by itself
                 with destination.until_changed():
                     await trio.sleep(DIAL_AGAIN_S)
         return UNREACHABLE

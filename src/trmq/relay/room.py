@@ -63,16 +63,16 @@ class Intake:
         self.cutter, self.resume, self._room = cutter, resume, room
         self.is_reserved = False
         """The whole of the begun frame is counted."""
-        self._counted = self._kept = 0
+        self.counted = self._kept = 0
         room.links += 1
 
     def wanted(self) -> int:
         """How many bytes may be read now."""
         room, cutter = self._room, self.cutter
-        missing = cutter.size - cutter.pending if cutter.pending else 0
         if room.used * 2 < room.size and not self.is_reserved:
             return READ_BYTES
-        share_left = min(room.size // 4 // room.links - self._counted, room.size - room.used)
+        missing = cutter.size - cutter.pending if cutter.pending else 0
+        share_left = min(room.size // 4 // room.links - self.counted, room.size - room.used)
         if missing and (self.is_reserved or room.lets_frames_end or missing <= share_left):
             self.is_reserved = cutter.size > 8  # else its size is still unknown
             self.count(self._kept)
@@ -88,9 +88,9 @@ class Intake:
         if self.is_reserved:
             self.is_reserved = begun > 0
             begun = begun and self.cutter.size
-        change = kept + begun - self._counted
+        change = kept + begun - self.counted
         room.used += change
-        self._counted, self._kept = kept + begun, kept
+        self.counted, self._kept = kept + begun, kept
         if change < 0 and (room.within_frames or room.between_frames):
             room.on_space()
 

@@ -47,7 +47,7 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
     config = proxy_settings(loaded).resolved(host.name, host.local_ip())
     budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     grpc, relay = _grpc_server(host, config, budget), own_relay(host, config, budget)
-    if grpc is None:
+    if grpc is None and not config.remoting_tls_ends_at_proxy:  # else other tasks carry messages too
         give_copying_priority()
 
     def problem() -> str:
