@@ -22,8 +22,8 @@ class Record(NamedTuple):
     queue: int
     queue_offset: int
     unique_key: str
-    keys: str
-    is_copy_of_half: bool
+    keys: str = ""
+    is_copy_of_half: bool = False
     """A broker writes a half message again when it checks the transaction."""
 
     @property

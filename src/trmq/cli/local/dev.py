@@ -75,7 +75,7 @@ def dev(
     grpc_port
         Also run a proxy for the gRPC clients of RocketMQ 5 on this port, usually 8081.
     remoting_port
-        Also run a proxy that remoting clients take for their name server, so that a retry finds a new master. Usually 9900.
+        Also run a proxy that remoting clients take for their name server, so that they follow a new master. Usually 9900.
     console
         Also run the web console, at http://127.0.0.1:8080.
     console_port

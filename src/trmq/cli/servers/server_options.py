@@ -48,7 +48,7 @@ METRICS = Option(
 RELAY = (
     Option(
         "--remoting-port PORT",
-        "Port that remoting clients take for their name server, so that a retry finds a new master; usually 9900.",
+        "Port that remoting clients take for their name server, so that they follow a new master; usually 9900.",
         "remotingListenPort",
         int,
     ),
