@@ -11,11 +11,12 @@ from trio.testing import MockClock
 
 from simulated.broker.harness import bodies, running
 from simulated.broker.pair import pair
+from simulated.broker.produce.batching import create
 from trmq.broker.tables.topics import CHANGES_PATH, PATH, queues
 from trmq.log.base.config_file import persist
 from trmq.log.check.check import check_store
 from trmq.sim.world import World
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 
 async def fill(broker, count=1000):
@@ -111,3 +112,13 @@ async def test_a_deleted_topic_that_is_created_again_is_no_damage(autojump_clock
         lab.broker.topics.update(queues("T", 1))
     report = check_store(world.host("broker").disk)
     assert report.ok, report.findings
+
+
+async def test_a_change_that_a_hung_disk_lacks_is_no_success_also_when_it_is_repeated(autojump_clock: MockClock, monkeypatch) -> None:
+    monkeypatch.setattr("trmq.broker.tables.metadata.CONFIRMED_S", 0.5)
+    async with running() as lab:
+        client = await lab.client()
+        lab.disk.latency = 10
+        codes = [(await create(client, "+reserve.time=500")).code for _ in range(2)]
+        lab.disk.latency = 0
+        assert codes == [ResponseCode.SYSTEM_ERROR] * 2

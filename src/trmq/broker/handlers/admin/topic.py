@@ -16,7 +16,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
 from trmq.broker.tables import attributes
 from trmq.broker.tables.deletion import removal
-from trmq.broker.tables.topics import width
+from trmq.broker.tables.topics import PATH, width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import MessageQueue
@@ -71,7 +71,8 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
     )
     check_config(broker, config)
     _check_rights(broker, conn, command, known, config)
-    if config == known and broker.changes is None:  # under elections, no committed record may have it yet
+    is_durable = broker.changes is None and broker.metadata.is_saved(PATH)  # under elections, no committed record may have it yet
+    if config == known and is_durable:
         return encode_response(command, ResponseCode.SUCCESS)
     _update(broker, config)
     return answer_when_published(broker, command)
@@ -120,6 +121,8 @@ def answer_when_published(broker: BrokerState, command: Command) -> Job:
         async with trio.open_nursery() as nursery:
             for known in (broker.metadata.saved, broker.replication.slaves_know, broker.registration.told):
                 nursery.start_soon(known)
+        if broker.changes is None and not broker.metadata.is_saved(PATH):  # the disk hangs or is full, and no log has the change
+            await broker.metadata.confirmed()
         return encode_response(command, ResponseCode.SUCCESS)
 
     return Job(answer)
