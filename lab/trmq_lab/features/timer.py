@@ -89,6 +89,8 @@ class Story:
     async def pull(self, offset: int) -> list[tuple[str, int]] | None:
         header = PullMessage("later", TOPIC, 0, offset, 32, SUBSCRIPTION | HOLD, 0, 2_000, 0, subscription="*", expression_type="TAG")
         answer = await self.ask(RequestCode.PULL_MESSAGE, header)
+        if answer is not None and answer.code == ResponseCode.PULL_OFFSET_MOVED:  # after a switch, a new connection is not trusted
+            del self.copies[int(answer.ext["nextBeginOffset"]) :]
         if answer is None or answer.code not in (ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND):
             return None
         return [(f"t{message.born_ms}", message.store_ms) for message in decode_records(answer.body)]
