@@ -377,7 +377,7 @@ def a_send_is_stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-7",
-    "A queue has the sends of one connection to the proxy in the order in which the client wrote them, also if it awaited no answers.",
+    "A queue has the two-way sends of one connection to the proxy in the order in which the client wrote them, also pipelined ones.",
     source="ref:client#3",
     upstream="several threads store the sends of a connection",
     modes=EVERYWHERE,

@@ -256,11 +256,12 @@ class Session:
     def _repeat_or_fail(self, request: Frame, *, is_given_up: bool) -> None:
         treatment, command = treatment_of(request.code), request.command()
         is_abandoned = self.client_has_left and not may_be_one_way(command)
-        # A master that hands over may refuse one send, and pass the next one on to its successor.
+        # A master that hands over may refuse one send, and pass the next one on to its successor. The first then fails, to keep the
+        # order. But nobody would hear that of a one-way send, so it is stored late.
         is_overtaken = (
             request.was_refused and request.code in SENDS and self._last_stored is not None and self._last_stored[0] > request.number
         )
-        if is_given_up or is_abandoned or is_overtaken or treatment is Treatment.FAIL:
+        if is_given_up or is_abandoned or (is_overtaken and not command.is_oneway) or treatment is Treatment.FAIL:
             cause = BROKER_LOST if self._is_ready and request.was_passed_on else NO_BROKER
             self._answer(request, error_answer(command, cause, was_passed_on=request.was_passed_on, link_ends=False))
             return

@@ -128,6 +128,13 @@ def test_a_lock_is_repeated_only_while_its_client_waits(seconds, repeated):
     assert opaques(Ends(java(RequestCode.LOCK_BATCH_MQ, 1)).fail_over(seconds)) == repeated
 
 
+def test_a_refused_one_way_send_is_stored_late_rather_than_lost():
+    ends = Ends(send(1, oneway=True), send(2))
+    ends.answer(ends.first[0], ResponseCode.SERVICE_NOT_AVAILABLE, {NOT_MASTER: "true"})
+    ends.answer(ends.first[1])
+    assert opaques(ends.fail_over()) == [1]
+
+
 def test_a_refused_send_is_not_repeated_behind_a_later_one():
     ends = Ends(send(1), send(2))
     ends.answer(ends.first[0], ResponseCode.SERVICE_NOT_AVAILABLE, {NOT_MASTER: "true"})
