@@ -25,6 +25,8 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parent.parent.parent
 SAMPLED = ("held", "sliced", "shared_out")
 """Seeded bugs that are looked for at every commit; all of them in the long profile."""
+PATIENCE_S = 400
+"""CrossHair gives a postcondition up after this time. The hardest needs a minute of a slow core."""
 
 
 def report(*arguments: str, seconds: float) -> list[dict[str, str]]:
@@ -39,7 +41,7 @@ def report(*arguments: str, seconds: float) -> list[dict[str, str]]:
 def test_every_decision_of_the_catalogue_is_confirmed_over_all_paths(profile: str) -> None:
     wanted = [proof.function for proof in PROOFS if profile == "long" or not proof.slow]
     began = time.perf_counter()
-    found = report(*wanted, seconds=60)
+    found = report(*wanted, seconds=PATIENCE_S)
     spent = round(time.perf_counter() - began, 1)
     print(f"L0: {len(found)} postconditions of {len(wanted)} functions in {spent} s")
     unproved = [f"{entry['function']} ({entry['condition']}): {entry['state']}" for entry in found if entry["state"] != "CONFIRMED"]
@@ -54,7 +56,7 @@ def test_every_decision_of_the_catalogue_is_confirmed_over_all_paths(profile: st
 def test_a_seeded_bug_is_found(function: str, profile: str) -> None:
     if profile != "long" and function not in SAMPLED:
         pytest.skip("runs with --profile long")
-    found = report("--mutant", function, seconds=60)
+    found = report("--mutant", function, seconds=PATIENCE_S)
     shown = [entry["state"] for entry in found if entry["state"].startswith("POST_FAIL") or entry["state"].startswith("EXEC_ERR")]
     print(*shown, sep="\n")
     assert shown, f"{function} holds with {BY_NAME[function].wrong!r} in it"
