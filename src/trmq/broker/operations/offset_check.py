@@ -46,6 +46,10 @@ from .offset_rule import ACCEPT, NOTHING_READ, AskMaster, Facts, Lookup, Rewind,
 
 NO_END = 1 << 63
 """Beyond all queue offsets."""
+RETURN_MS = 600_000
+"""A running consumer finds a new master within this time. Until then, a rebalance in Java's client may renew its time of subscription."""
+HEARTBEAT_WAIT_S = 35.0
+"""Apache's clients send a heartbeat each 30 s."""
 
 
 # --- the change
@@ -92,6 +96,11 @@ def change_of(broker: BrokerState, topic: str, since_ms: int = 0, *, is_new: boo
     return Change(phy, certain, max(guard.started_ms, deleted_ms))
 
 
+def changed_ms(broker: BrokerState, topic: str) -> int:
+    """The time of the latest loss, start or deletion that has put the topic in doubt. 0 if it is not known."""
+    return max(broker.identity.parted_ms, change_of(broker, topic).ms)
+
+
 def _queue_offset(broker: BrokerState, topic: str, queue_id: int, queue: Queue, phy: int) -> int:
     """The first offset at or after log offset `phy`. If that record has expired, a snapshot may still have later messages."""
     found = queue.index.find(phy)
@@ -128,14 +137,12 @@ def check_offset(
 
     guard = broker.offsets.guard
     known = broker.clients.consumers.get(group)
-    member = None if known is None else known.members.get(conn)
+    member = _member(broker, conn, group)
     subscribed_ms = 0 if member is None else member.since_ms
     committed = 0 if own_place or queue is None else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
     change = change_of(broker, topic, subscribed_ms, is_new=commits_here and not committed)
-    # Behind a proxy all consumers have one IP address. After a known change, one that was served must not vouch for the others.
-    is_anonymous = member is None and change.certain
-    client = None if is_anonymous else _names(conn, member)[0]
+    client = None if member is None else member.client_id
     facts = Facts(
         offset=offset,
         is_slave=broker.is_slave,
@@ -211,9 +218,12 @@ def mark_served(broker: BrokerState, conn: Connection, group: str, topic: str, q
     log, and the queue may be created while the pull is held."""
     queue = broker.store.find_queue(topic, queue_id)
     if queue is not None and (group, queue.number) not in conn.states[ConnectionHistory].served:
-        known = broker.clients.consumers.get(group)
-        member = None if known is None else known.members.get(conn)
-        broker.offsets.guard.serve(conn.states[ConnectionHistory], _names(conn, member), group, queue)
+        broker.offsets.guard.serve(conn.states[ConnectionHistory], _names(conn, _member(broker, conn, group)), group, queue)
+
+
+def _member(broker: BrokerState, conn: Connection, group: str) -> ClientMembership[Connection] | None:
+    known = broker.clients.consumers.get(group)
+    return None if known is None else known.members.get(conn)
 
 
 def _names(conn: Connection, member: ClientMembership[Connection] | None) -> tuple[str, ...]:
@@ -247,6 +257,8 @@ def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, he
         if broker.offsets.guard.awaits_slave and not _is_chosen(broker, command):
             _check_offset_of_new_store(broker, conn, header)
         return None
+    # A tool brings its own subscription. A push consumer brings none, and the heartbeat of another member may have let its pull in.
+    may_precede_heartbeat = bool(header.sys_flag & PULL_LITE) or not header.sys_flag & PULL_SUBSCRIPTION
     verdict = check_offset(
         broker,
         conn,
@@ -254,13 +266,29 @@ def changed_for_pull(broker: BrokerState, conn: Connection, command: Command, he
         header.topic,
         header.queue_id,
         header.queue_offset,
-        # A tool brings its own subscription. A push consumer brings none, and the heartbeat of another member may have let its pull in.
-        may_precede_heartbeat=bool(header.sys_flag & PULL_LITE) or not header.sys_flag & PULL_SUBSCRIPTION,
+        may_precede_heartbeat=may_precede_heartbeat,
         trail=header.last_read,
         own_place=header.own_place,
         pull=command,
     )
+    if isinstance(verdict, Rewind) and may_precede_heartbeat and header.last_read is None:
+        _refuse_until_heartbeat(broker, conn, header)
     return None if verdict is ACCEPT else verdict
+
+
+def _refuse_until_heartbeat(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
+    """Raises `RemoteProtocolError` while a heartbeat may still show that the consumer has only reconnected, and needs no rewind.
+
+    This queue was served to its IP address. That proves nothing, because all consumers behind a proxy or on one machine share one."""
+    group, queue = header.consumer_group, broker.store.find_queue(header.topic, header.queue_id)
+    if queue is None or _member(broker, conn, group) is not None or not broker.offsets.guard.has_served(conn.peer[0], group, queue):
+        return
+    history, now = conn.states[ConnectionHistory], trio.current_time()
+    if history.heartbeat_due is None:
+        history.heartbeat_due = now + HEARTBEAT_WAIT_S
+    if now < history.heartbeat_due:
+        remark = f"only this consumer's heartbeat can show whether offset {header.queue_offset} is of this log: try again after it"
+        raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_NOT_EXIST)
 
 
 def _check_offset_of_new_store(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
@@ -318,15 +346,34 @@ def _was_chosen_in_a_deleted_topic(broker: BrokerState, command: Command, header
 
 
 def commits_a_choice(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
-    """Whether a seek or an operator sets this offset. A master stores it without a check."""
-    return _is_chosen(broker, command) or (header.last_read is None and _is_a_tool(broker, conn, command, header))
+    """Whether a seek or an operator sets this offset. A master stores it as it is.
+
+    Raises `RemoteProtocolError` if it may as well be a consumer's offset from another history."""
+    if _is_chosen(broker, command):
+        return True
+    if header.last_read is not None or not _is_a_tool(broker, conn, command, header):
+        return False
+    if _may_be_a_returning_consumer(broker, conn, header.topic):
+        offset = header.commit_offset
+        if checked_commit(broker, conn, header.consumer_group, header.topic, header.queue_id, offset) != offset:
+            remark = f"offset {offset} may be of a lost log or a deleted topic: read the topic's statistics first, or use resetOffsetByTime"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
+    return True
+
+
+def _may_be_a_returning_consumer(broker: BrokerState, conn: Connection, topic: str) -> bool:
+    """A Java application can wait for the answer to its own commit, and so looks like a tool until its heartbeat. But Apache's tools read
+    the statistics of a topic or a group before they commit."""
+    if conn.language != "JAVA" or conn.states[ConnectionHistory].has_read_statistics or not in_doubt(broker, topic):
+        return False
+    is_recent = broker.now_ms() < changed_ms(broker, topic) + RETURN_MS
+    return is_recent and (change_of(broker, topic).certain or broker.offsets.guard.awaits_slave)
 
 
 def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
     """Whether a tool such as `mqadmin cloneGroupOffset` sent this commit. A tool is not a member of the group. It also waits for the
     answer, which Apache's consumers do not. Go's does not wait either, but sets no one-way flag."""
-    known = broker.clients.consumers.get(header.consumer_group)
-    return not command.is_oneway and conn.language != "GO" and (known is None or conn not in known.members)
+    return not command.is_oneway and conn.language != "GO" and _member(broker, conn, header.consumer_group) is None
 
 
 def offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:

@@ -82,7 +82,7 @@ def resume_at(offset: int, first: int, end: int, changed_at: int | None, finishe
 class ConnectionHistory:
     """The queues and offsets that this broker has served on one connection. Queues are identified by their number."""
 
-    __slots__ = ("given", "number", "served", "trail_groups")
+    __slots__ = ("given", "has_read_statistics", "heartbeat_due", "number", "served", "trail_groups")
 
     def __init__(self) -> None:
         self.number = next(_numbers)
@@ -94,6 +94,10 @@ class ConnectionHistory:
         self.given: dict[int, tuple[int, ...]] = {}
         """Queue -> the latest offsets returned as the queue's end or for a time. A consumer may start at exactly these. Lower offsets are
         not trusted, because clients also ask for the end to measure their lag."""
+        self.has_read_statistics = False
+        """The client has asked for the offsets of a whole topic or group, as tools do and consumers do not."""
+        self.heartbeat_due: float | None = None
+        """Until this time of the monotonic clock, a pull waits for the client's heartbeat in place of a rewind."""
 
     @property
     def size(self) -> int:
@@ -165,10 +169,13 @@ class OffsetGuard:
         self._clients = {}
 
     def gave_out(self, history: ConnectionHistory, client: str | None, group: str, queue: OpenedQueue, offset: int) -> bool:
-        """Whether a consumer has its offset from this broker. `client` is its id, its IP address before its heartbeat, or None."""
-        key = (group, queue.number)
-        has_reconnected = client is not None and (client, *key) in self._clients
-        return key in history.served or has_reconnected or offset in history.given.get(queue.number, ())
+        """Whether a consumer has its offset from this broker. `client` is its id, or None before its heartbeat."""
+        has_reconnected = client is not None and self.has_served(client, group, queue)
+        return (group, queue.number) in history.served or has_reconnected or offset in history.given.get(queue.number, ())
+
+    def has_served(self, name: str, group: str, queue: OpenedQueue) -> bool:
+        """Whether a pull of this queue was answered for this client id or IP address, on any connection."""
+        return (name, group, queue.number) in self._clients
 
     def divergence_for(self, since_ms: int) -> int:
         """The log offset from which a consumer that subscribed at this time may have read another log."""
@@ -177,7 +184,7 @@ class OffsetGuard:
         return 0 if since_ms < self.store_created_ms else self.diverges_at
 
     def serve(self, history: ConnectionHistory, names: Iterable[str], group: str, queue: OpenedQueue) -> None:
-        """Trust this consumer's offsets from now on, because it got one from this log. `names` are its possible `client` values."""
+        """Trust this consumer's offsets from now on, because it got one from this log. `names` are its client id and IP address."""
         key = (group, queue.number)
         if key in history.served:
             return

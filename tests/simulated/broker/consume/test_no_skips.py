@@ -13,6 +13,7 @@ from simulated.broker.harness import bodies, numbers, running
 from simulated.broker.pair import Pair, pair, put
 from simulated.client import lab as cluster
 from simulated.client.static_rig import QUEUE, QUEUES, created, lose_and_write_again, send
+from trmq.broker.operations.offset_check import HEARTBEAT_WAIT_S
 from trmq.broker.pop.journal import Replay
 from trmq.errors import SendFailed
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -309,17 +310,38 @@ async def test_a_commit_of_go_before_its_heartbeat_skips_nothing_of_a_new_topic(
         assert lab.broker.offsets.query("g", "T", 0) == 0
 
 
-@pytest.mark.parametrize(("is_new_topic", "code"), [(True, MOVED), (False, ResponseCode.SUCCESS)])
-async def test_a_served_address_vouches_for_a_pull_only_without_a_known_change(autojump_clock, is_new_topic, code):
+async def beside_a_served_member(lab, is_new_topic):
+    """A second connection from the address of the member "client", which has read a queue of two messages."""
+    member = await lab.client()
+    if is_new_topic:
+        await create_again(member)
+    for body in b"c", b"d":
+        await member.send("T", body)
+    await member.heartbeat(version=5)
+    await member.pull(sys_flag=6)
+    return await lab.client()
+
+
+@pytest.mark.parametrize("is_new_topic", [True, False])
+@pytest.mark.parametrize(("client_id", "code"), [("client", ResponseCode.SUCCESS), ("another", MOVED), (None, MOVED)])
+async def test_a_pull_from_a_served_address_waits_for_its_heartbeat(autojump_clock, is_new_topic, client_id, code):
     async with running() as lab:
-        member, late = await lab.client(), await lab.client()
-        if is_new_topic:
-            await create_again(member)
-        for body in b"c", b"d":
-            await member.send("T", body)
-        await member.heartbeat(version=5)
-        await member.pull(sys_flag=6)
-        assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == code
+        late = await beside_a_served_member(lab, is_new_topic)
+        pull = {"offset": 1, "sys_flag": 2, "subscription": None, "sub_version": 5}
+        assert (await late.pull(**pull)).code == ResponseCode.SUBSCRIPTION_NOT_EXIST
+        if client_id is None:
+            await trio.sleep(HEARTBEAT_WAIT_S)
+        else:
+            late.name = client_id
+            await late.heartbeat(version=5)
+        assert (await late.pull(**pull)).code == code
+
+
+async def test_a_served_address_does_not_vouch_for_a_commit_at_a_store_that_may_be_wiped(autojump_clock):
+    async with running() as lab:
+        late = await beside_a_served_member(lab, is_new_topic=False)
+        await late.commit("g", "T", 0, 2)
+        assert lab.broker.offsets.query("g", "T", 0) == 0
 
 
 async def test_after_a_known_loss_a_served_address_does_not_vouch_for_a_pull_consumer(autojump_clock):

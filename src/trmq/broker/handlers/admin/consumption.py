@@ -18,6 +18,7 @@ from trmq.broker.handlers.consume.offset import keep_offsets
 from trmq.broker.operations.lag import consumed_topics, known_topics, owed
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS
+from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.config.fields import LONG_MAX
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
@@ -101,6 +102,7 @@ def _add_stats(
 def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """A group's progress in all its topics, in one topic, or in a list of topics."""
     header = command.header(GetConsumeStats)
+    conn.states[ConnectionHistory].has_read_statistics = True
     group = header.consumer_group
     topics: Iterable[str]
     if header.topic_list:

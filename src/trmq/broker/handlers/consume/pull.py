@@ -31,10 +31,11 @@ from trmq.broker.clients.subscription import Subscription, parse
 from trmq.broker.clients.throttles import Throttle
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.operations.offset_check import (
-    change_of,
+    RETURN_MS,
     changed_at,
     changed_beyond_the_end,
     changed_for_pull,
+    changed_ms,
     checked_commit,
     doubts_log,
     in_doubt,
@@ -92,8 +93,6 @@ CODES = {
 NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
 NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
 """The results for which only a master may correct the offset. A slave may simply lack the messages."""
-RETURN_MS = 600_000
-"""A running consumer finds a new master within this time. Until then, a rebalance in Java's client may renew its time of subscription."""
 FETCHED_MAX = 2_100
 """How far Apache's consumers fetch beyond their oldest unhandled message: consumeConcurrentlyMaxSpan and one pull. A move drops these
 messages, and a broadcasting member does not say which it has handled."""
@@ -200,8 +199,8 @@ def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -
     """Whether this member subscribed well after the change, so that it holds no fetched messages of the other history."""
     known = broker.clients.consumers.get(header.consumer_group)
     member = None if known is None else known.members.get(conn)
-    changed_ms = max(broker.identity.parted_ms, change_of(broker, header.topic).ms)
-    return member is not None and changed_ms > 0 and min(member.since_ms, broker.now_ms()) > changed_ms + RETURN_MS
+    change_ms = changed_ms(broker, header.topic)
+    return member is not None and change_ms > 0 and min(member.since_ms, broker.now_ms()) > change_ms + RETURN_MS
 
 
 def _rewind(
