@@ -22,7 +22,7 @@ import trio
 
 from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.offset_guard import Compared, ConnectionHistory, compare
+from trmq.broker.tables.offset_guard import HISTORY_MAX, Compared, ConnectionHistory, compare
 from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
@@ -101,6 +101,11 @@ def changed_ms(broker: BrokerState, topic: str) -> int:
     return max(broker.identity.parted_ms, change_of(broker, topic).ms)
 
 
+def _consumers_may_return(broker: BrokerState, topic: str) -> bool:
+    """Whether the change is so recent that running consumers may still arrive with their former offsets."""
+    return broker.now_ms() < changed_ms(broker, topic) + RETURN_MS
+
+
 def _queue_offset(broker: BrokerState, topic: str, queue_id: int, queue: Queue, phy: int) -> int:
     """The first offset at or after log offset `phy`. If that record has expired, a snapshot may still have later messages."""
     found = queue.index.find(phy)
@@ -142,7 +147,12 @@ def check_offset(
     committed = 0 if own_place or queue is None else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
     change = change_of(broker, topic, subscribed_ms, is_new=commits_here and not committed)
-    client = None if member is None else member.client_id
+    # Behind a proxy all consumers have one IP address. One that was served must not vouch for another with offsets of a lost log.
+    is_anonymous = member is None and (change.certain or _consumers_may_return(broker, topic))
+    client = None if is_anonymous else _names(conn, member)[0]
+    if change.certain and group in conn.states[ConnectionHistory].heartbeat_due:
+        # It came with a doubtful offset. While it waited for its heartbeat, a rebalance may have renewed its time of subscription.
+        subscribed_ms = 0
     facts = Facts(
         offset=offset,
         is_slave=broker.is_slave,
@@ -283,10 +293,8 @@ def _refuse_until_heartbeat(broker: BrokerState, conn: Connection, header: PullM
     group, queue = header.consumer_group, broker.store.find_queue(header.topic, header.queue_id)
     if queue is None or _member(broker, conn, group) is not None or not broker.offsets.guard.has_served(conn.peer[0], group, queue):
         return
-    history, now = conn.states[ConnectionHistory], trio.current_time()
-    if history.heartbeat_due is None:
-        history.heartbeat_due = now + HEARTBEAT_WAIT_S
-    if now < history.heartbeat_due:
+    due, now = conn.states[ConnectionHistory].heartbeat_due, trio.current_time()
+    if len(due) < HISTORY_MAX and now < due.setdefault(group, now + HEARTBEAT_WAIT_S):
         remark = f"only this consumer's heartbeat can show whether offset {header.queue_offset} is of this log: try again after it"
         raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_NOT_EXIST)
 
@@ -356,18 +364,17 @@ def commits_a_choice(broker: BrokerState, conn: Connection, command: Command, he
     if _may_be_a_returning_consumer(broker, conn, header.topic):
         offset = header.commit_offset
         if checked_commit(broker, conn, header.consumer_group, header.topic, header.queue_id, offset) != offset:
-            remark = f"offset {offset} may be of a lost log or a deleted topic: read the topic's statistics first, or use resetOffsetByTime"
+            remark = f"offset {offset} may be of a lost log or a deleted topic: use resetOffsetByTime, or try again later"
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
     return True
 
 
 def _may_be_a_returning_consumer(broker: BrokerState, conn: Connection, topic: str) -> bool:
-    """A Java application can wait for the answer to its own commit, and so looks like a tool until its heartbeat. But Apache's tools read
-    the statistics of a topic or a group before they commit."""
-    if conn.language != "JAVA" or conn.states[ConnectionHistory].has_read_statistics or not in_doubt(broker, topic):
+    """A Java application can wait for the answer to its own commit, and so looks like a tool until its heartbeat. Apache's tools pass
+    the check, because they commit only offsets that this broker has told them."""
+    if conn.language != "JAVA" or not in_doubt(broker, topic):
         return False
-    is_recent = broker.now_ms() < changed_ms(broker, topic) + RETURN_MS
-    return is_recent and (change_of(broker, topic).certain or broker.offsets.guard.awaits_slave)
+    return _consumers_may_return(broker, topic) and (change_of(broker, topic).certain or broker.offsets.guard.awaits_slave)
 
 
 def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:

@@ -82,7 +82,7 @@ def resume_at(offset: int, first: int, end: int, changed_at: int | None, finishe
 class ConnectionHistory:
     """The queues and offsets that this broker has served on one connection. Queues are identified by their number."""
 
-    __slots__ = ("given", "has_read_statistics", "heartbeat_due", "number", "served", "trail_groups")
+    __slots__ = ("given", "heartbeat_due", "number", "served", "trail_groups")
 
     def __init__(self) -> None:
         self.number = next(_numbers)
@@ -92,16 +92,14 @@ class ConnectionHistory:
         self.served: dict[tuple[str, int], None] = {}
         """Each (group, queue) for which a pull was answered."""
         self.given: dict[int, tuple[int, ...]] = {}
-        """Queue -> the latest offsets returned as the queue's end or for a time. A consumer may start at exactly these. Lower offsets are
-        not trusted, because clients also ask for the end to measure their lag."""
-        self.has_read_statistics = False
-        """The client has asked for the offsets of a whole topic or group, as tools do and consumers do not."""
-        self.heartbeat_due: float | None = None
-        """Until this time of the monotonic clock, a pull waits for the client's heartbeat in place of a rewind."""
+        """Queue -> the latest offsets returned as the queue's end, for a time, or as a group's progress. A consumer may start at exactly
+        these. Lower offsets are not trusted, because clients also ask for the end to measure their lag."""
+        self.heartbeat_due: dict[str, float] = {}
+        """Group -> until when its pulls wait for the client's heartbeat, in place of a rewind."""
 
     @property
     def size(self) -> int:
-        return len(self.trail_groups) + len(self.served) + len(self.given)
+        return len(self.trail_groups) + len(self.served) + len(self.given) + len(self.heartbeat_due)
 
     def note_trail_group(self, group: str) -> None:
         """Note that a group sends trails. Clients can invent groups, so those beyond the limit are treated like Apache's clients."""
@@ -114,7 +112,7 @@ class ConnectionHistory:
         self.number = next(_numbers)
 
     def note_given(self, queue: OpenedQueue, offset: int) -> None:
-        """Note an offset that this broker has returned as the queue's end, or for a time. At a limit, the oldest entry goes."""
+        """Note an offset that this broker has returned to a query. At a limit, the oldest entry goes."""
         known = self.given.get(queue.number, ())
         if offset not in known:
             self.given[queue.number] = (*known[-(GIVEN_MAX - 1) :], offset)
@@ -169,7 +167,7 @@ class OffsetGuard:
         self._clients = {}
 
     def gave_out(self, history: ConnectionHistory, client: str | None, group: str, queue: OpenedQueue, offset: int) -> bool:
-        """Whether a consumer has its offset from this broker. `client` is its id, or None before its heartbeat."""
+        """Whether a consumer has its offset from this broker. `client` is its id, its IP address, or None if neither counts."""
         has_reconnected = client is not None and self.has_served(client, group, queue)
         return (group, queue.number) in history.served or has_reconnected or offset in history.given.get(queue.number, ())
 

@@ -337,6 +337,23 @@ async def test_a_pull_from_a_served_address_waits_for_its_heartbeat(autojump_clo
         assert (await late.pull(**pull)).code == code
 
 
+async def test_a_subscription_that_is_renewed_during_the_wait_proves_nothing(autojump_clock):
+    async with running() as lab:
+        late = await beside_a_served_member(lab, is_new_topic=True)
+        pull = {"offset": 1, "sys_flag": 2, "subscription": None, "sub_version": 5}
+        await late.pull(**pull)
+        late.name = "another"
+        await late.heartbeat()
+        assert (await late.pull(**pull)).code == MOVED
+
+
+async def test_long_after_a_start_a_consumer_that_reconnects_does_not_wait(autojump_clock):
+    async with running() as lab:
+        await trio.sleep(601)
+        late = await beside_a_served_member(lab, is_new_topic=False)
+        assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == ResponseCode.SUCCESS
+
+
 async def test_a_served_address_does_not_vouch_for_a_commit_at_a_store_that_may_be_wiped(autojump_clock):
     async with running() as lab:
         late = await beside_a_served_member(lab, is_new_topic=False)

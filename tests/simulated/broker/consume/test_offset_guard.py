@@ -396,17 +396,9 @@ async def test_a_tool_sets_the_offset_of_a_group_that_is_away(autojump_clock: Mo
         assert (await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, QueryConsumerOffset("copy", "T", 0))).ext["offset"] == "3"
 
 
-@pytest.mark.parametrize(
-    ("offset", "asks_first", "waits_s", "stored"),
-    [
-        (8, None, 0, None),
-        (5, None, 0, 5),
-        (8, RequestCode.GET_CONSUME_STATS, 0, 8),
-        (8, RequestCode.GET_TOPIC_STATS_INFO, 0, 8),
-        (8, None, 601, 8),
-    ],
-)
-async def test_after_a_loss_a_java_consumer_that_awaits_its_commit_is_no_tool(autojump_clock, offset, asks_first, waits_s, stored):
+@pytest.mark.parametrize(("offset", "waits_s", "stored"), [(8, 0, None), (5, 0, 5), (9, 0, 9), (8, 601, 8)])
+async def test_after_a_loss_a_java_consumer_that_awaits_its_commit_is_no_tool(autojump_clock, offset, waits_s, stored):
+    """The logs are equal below offset 5. The client has read that another group is at 9, as `mqadmin cloneGroupOffset` does."""
     async with promoted(5, 3, 6) as (two, client):
         master = two.lab.brokers["a1"]
         master.groups.find("g")
@@ -416,8 +408,8 @@ async def test_after_a_loss_a_java_consumer_that_awaits_its_commit_is_no_tool(au
         await client.heartbeat("other")
         (conn,) = master.clients.consumers["other"].members
         conn.language = "JAVA"
-        if asks_first is not None:
-            await client.ask(asks_first, {"consumerGroup": "g", "topic": "T"})
+        master.offsets.commit("other", "T", 0, 9)
+        await client.ask(RequestCode.GET_CONSUME_STATS, {"consumerGroup": "other", "topic": "T"})
         answer = await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, offset))
         assert answer.code == (ResponseCode.SYSTEM_BUSY if stored is None else OK)
         assert master.offsets.query("g", "T", 0) == stored

@@ -74,22 +74,23 @@ def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterabl
     return (topic for topic in topics if topic in broker.topics and not broker.clients.has_left(group, topic))
 
 
-def _progress(broker: BrokerState, group: str, topic: str, queue_id: int) -> OffsetWrapper:
+def _progress(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> OffsetWrapper:
     """Apache's tools take the difference of two offsets for the lag. So the group's offset is that of its oldest unfinished message."""
     offset, end, fetched = max(0, broker.offsets.query(group, topic, queue_id) or 0), 0, 0
     if (queue := broker.store.find_queue(topic, queue_id)) is not None:
         its = owed(broker, group, topic, queue)
         offset, end, fetched = max(offset, its.oldest), its.end, its.unfetched
+        conn.states[ConnectionHistory].note_given(queue, offset)  # `mqadmin cloneGroupOffset` commits it for another group
     last = broker.store.store_time(topic, queue_id, offset - 1) if offset else None
     return OffsetWrapper(broker_offset=end, consumer_offset=offset, pull_offset=max(offset, fetched), last_timestamp=last or 0)
 
 
 def _add_stats(
-    broker: BrokerState, stats: ConsumeStats, group: str, topic: str, queue_count: int, looks: Iterator[int], pace: Pace
+    broker: BrokerState, conn: Connection, stats: ConsumeStats, group: str, topic: str, queue_count: int, looks: Iterator[int], pace: Pace
 ) -> Generator[Any, None, None]:
     """`looks` counts the queues of all topics of the request."""
     for queue_id in range(queue_count):
-        found = yield from read_in_steps(broker.host.disk, partial(_progress, broker, group, topic, queue_id))
+        found = yield from read_in_steps(broker.host.disk, partial(_progress, broker, conn, group, topic, queue_id))
         stats.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
         if next(looks) > REPORTED_MAX:
             complaint = f"an answer may have {REPORTED_MAX} queues: ask for one group, or for fewer topics"
@@ -102,7 +103,6 @@ def _add_stats(
 def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """A group's progress in all its topics, in one topic, or in a list of topics."""
     header = command.header(GetConsumeStats)
-    conn.states[ConnectionHistory].has_read_statistics = True
     group = header.consumer_group
     topics: Iterable[str]
     if header.topic_list:
@@ -115,7 +115,7 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Ha
     for topic in list(topics):
         config = broker.topics.get(topic)  # it may be deleted between two steps
         if config is not None:
-            yield from _add_stats(broker, stats, group, topic, config.read_queue_nums, looks, pace)
+            yield from _add_stats(broker, conn, stats, group, topic, config.read_queue_nums, looks, pace)
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(stats)))
 
 
@@ -133,7 +133,7 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
             if config is None or (only_ordered and not config.order):
                 continue
             stats = ConsumeStats()
-            yield from _add_stats(broker, stats, group, topic, config.write_queue_nums, looks, pace)
+            yield from _add_stats(broker, conn, stats, group, topic, config.write_queue_nums, looks, pace)
             answer.total_diff += sum(one.broker_offset - one.consumer_offset for one in stats.offset_table.values())
             answer.total_inflight_diff += sum(one.pull_offset - one.consumer_offset for one in stats.offset_table.values())
             listed.append(stats)

@@ -16,7 +16,6 @@ from trmq.broker.state import BrokerState
 from trmq.broker.stats import TOPIC_PUT_NUMS
 from trmq.broker.tables import attributes
 from trmq.broker.tables.deletion import removal
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.broker.tables.topics import PATH, width
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
@@ -250,7 +249,6 @@ def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
 def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Each queue's offset range and last store time, and the topic's message rate."""
     topic = command.header(GetTopicStatsInfo).topic
-    conn.states[ConnectionHistory].has_read_statistics = True
     config = broker.topics.get(topic)
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
