@@ -87,6 +87,10 @@ class Network:
             flows += [f"from {broker.ip} to {LOOPBACK} dport {port}", f"from {LOOPBACK} to {broker.ip} sport {port}"]
         self._drop(flows)
 
+    def cut_clients(self, broker: Broker) -> None:
+        """Only other brokers reach its port for clients."""
+        self._drop([f"from {LOOPBACK} to {broker.ip} dport {broker.port}", f"from {broker.ip} to {LOOPBACK} sport {broker.port}"])
+
     def _drop(self, flows: list[str]) -> None:
         rules = [f"priority {VOID} {flow} ipproto 6 lookup {VOID}" for flow in flows]  # TCP only: ARP would turn silence into errors
         ip(*(f"rule add {rule}" for rule in rules))

@@ -5,14 +5,17 @@
 
 from __future__ import annotations
 
+import resource
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 
 import trio
 
 import trmq.sync
 from process.rig.links import BEHIND, Link
 from process.rig.nodes import Broker
+from process.rig.overload import overloaded, throttled
 from process.rig.probes import log_ends
 from process.rig.stage import Stage
 from support.waiting import wait_until
@@ -21,6 +24,7 @@ from trmq_lab.bad_input import samples
 Meanwhile = Callable[[str], None]
 NEARLY_FULL = 0.88
 HANG_UP_S = 25
+SLOW_FLUSH_S, HUNG_S = 2, 86_400
 
 
 def kill(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
@@ -129,6 +133,65 @@ def cut_servers(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
         meanwhile("cut")
 
 
+def cut_names(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """It loses only the name servers."""
+    with stage.cutting(victim) as network:
+        network.cut(victim, (), stage.cluster.ns_ports)
+        meanwhile("cut")
+
+
+def cut_clients(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """Clients and proxies do not reach it, but it reaches all servers."""
+    with stage.cutting(victim) as network:
+        network.cut_clients(victim)
+        meanwhile("cut")
+
+
+def no_descriptors(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """It can open no file or socket, even after it has closed one. It may stop for that, and is then started again."""
+    with stage.suffering(victim, "failing"):
+        soft, hard = resource.prlimit(victim.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(victim.pid, resource.RLIMIT_NOFILE, (3, hard))
+        meanwhile("no descriptors")
+        if victim.running:
+            resource.prlimit(victim.pid, resource.RLIMIT_NOFILE, (soft, hard))
+        else:
+            stage.kill(victim)
+            stage.start(victim)
+
+
+def slow_disk(stage: Stage, victim: Broker, meanwhile: Meanwhile, *, write_s: float = 0, flush_s: float) -> None:
+    """Its volume is throttled."""
+    with stage.slowed(victim, write_s=write_s, flush_s=flush_s):
+        meanwhile("slow")
+
+
+def all_disks_slow(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The flushes of all brokers are equally slow."""
+    with ExitStack() as disks:
+        for broker in stage.cluster.brokers:
+            disks.enter_context(stage.slowed(broker, flush_s=SLOW_FLUSH_S))
+        meanwhile("slow")
+
+
+def throttle(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """It runs for a tenth of the time."""
+    with stage.suffering(victim, "slow"), throttled([victim], stopped_s=0.09, running_s=0.01):
+        meanwhile("slow")
+
+
+def all_names_slow(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The name servers answer so late that some requests time out. No broker has a fault, so none is recorded."""
+    with throttled(stage.cluster.name_servers, stopped_s=4, running_s=0.1):
+        meanwhile("slow")
+
+
+def overload(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The victim is the master. It gets as many sends as it takes, on a busy machine."""
+    with stage.suffering(victim, "slow"), overloaded(victim):
+        meanwhile("slow")
+
+
 def nearly_full(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
     """Another program fills its disk until it deletes files by force."""
     with stage.filled(victim, NEARLY_FULL):
@@ -195,6 +258,17 @@ FAULTS: dict[str, Callable[[Stage, Broker, Meanwhile], None]] = {
     "cut": cut,
     "cut-peers": cut_peers,
     "cut-servers": cut_servers,
+    "cut-names": cut_names,
+    "cut-clients": cut_clients,
+    "no-descriptors": no_descriptors,
+    "slow-flush": partial(slow_disk, flush_s=SLOW_FLUSH_S),
+    "slower-flush": partial(slow_disk, flush_s=3.5),
+    "slow-disk": partial(slow_disk, write_s=0.3, flush_s=0.3),
+    "hung-disk": partial(slow_disk, write_s=HUNG_S, flush_s=HUNG_S),
+    "all-disks-slow": all_disks_slow,
+    "throttle": throttle,
+    "all-names-slow": all_names_slow,
+    "overload": overload,
     "nearly-full": nearly_full,
     "disk-full": disk_full,
     "retention": retention,

@@ -32,6 +32,12 @@ SMALL: dict[str, Any] = {
 }
 """Small files and short delay levels, so that segments roll and retries come soon. Java retries start at level 3. However full the
 machine's disk is, sends are taken and files are kept."""
+EXPIRE_AT_ONCE: dict[str, Any] = {
+    "fileReservedTime": 0,
+    "deleteWhen": ";".join(f"{hour:02}" for hour in range(24)),
+    "cleanResourceInterval": 1000,
+}
+"""A full file of the log is deleted as soon as nothing holds it."""
 APACHE_USED_MAX = 0.9
 """Apache's broker refuses sends on a fuller disk, because it caps diskSpaceWarningLevelRatio at 90."""
 

@@ -6,12 +6,16 @@ import json
 import re
 import socket
 import struct
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any
 
 from process.rig.ports import LOOPBACK
 from support.waiting import wait_until
 
 RUNTIME_INFO, CLUSTER_INFO = 28, 106
+IN_FLIGHT = 60
+"""Below a broker's requestsInFlightMax."""
 
 
 def call(
@@ -51,6 +55,26 @@ def read_answer(s: socket.socket) -> tuple[int, dict[str, Any], bytes]:
     return head["code"], head.get("extFields") or {}, data[8 + head_size :]
 
 
+def answer_codes(port: int, requests: Iterable[bytes], ip: str = LOOPBACK) -> Iterator[int]:
+    """Many requests over one connection, `IN_FLIGHT` at a time. They share one opaque, so they are not for the proxy."""
+    unsent = iter(requests)
+    with socket.create_connection((ip, port), timeout=120) as s, s.makefile("rb") as answers:
+        s.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while window := list(islice(unsent, IN_FLIGHT)):
+            s.sendall(b"".join(window))
+            for _ in window:
+                frame = answers.read(int.from_bytes(answers.read(4), "big"))
+                if (code := re.search(rb'"code":(\d+)', frame)) is None:
+                    raise ConnectionError("closed without an answer")
+                yield int(code[1])
+
+
+def runtime_info(port: int, ip: str = LOOPBACK) -> dict[str, str]:
+    """Empty if the broker refuses, as it does while it changes its role."""
+    code, _, body = call(port, RUNTIME_INFO, ip=ip)
+    return {} if code else dict(json.loads(body)["table"])
+
+
 def commit_log_end(port: int, ip: str = LOOPBACK) -> int:
     """commitLogMaxOffset as the broker reports it."""
     _, _, body = call(port, RUNTIME_INFO, ip=ip)
@@ -82,10 +106,5 @@ def slaves_at(port: int, lag: int | None = None) -> int:
 
 def log_ends(port: int, ip: str = LOOPBACK) -> tuple[int, int]:
     """It waits, because a broker refuses while it changes its role."""
-
-    def answered() -> bytes:
-        code, _, body = call(port, RUNTIME_INFO, ip=ip)
-        return b"" if code else body
-
-    table = json.loads(wait_until(answered, f"the broker at {ip}:{port} answers"))["table"]
+    table = wait_until(lambda: runtime_info(port, ip), f"the broker at {ip}:{port} answers")
     return int(table["commitLogMinOffset"]), int(table["commitLogMaxOffset"])

@@ -16,6 +16,7 @@ from process.rig import wrong_clock
 from process.rig.cluster import Cluster
 from process.rig.links import Link
 from process.rig.nodes import Broker, Node, start_together
+from process.rig.slow_disk import set_delays
 from trmq_specs.history import BrokerStarted, Event, FaultBegan, FaultEnded, NodePaused, NodeResumed, NodeStopped
 
 WRONG_S = 8 * 3600
@@ -107,16 +108,30 @@ class Stage:
         assert broker.running, f"{broker.name} ended in the fault {why!r}: {broker.output()[-1000:]}"
 
     @contextmanager
-    def cut_off(self, broker: Broker, servers: Sequence[Node] | None = None) -> Iterator[None]:
-        """From everybody, or else from its peers and these servers."""
+    def cutting(self, broker: Broker) -> Iterator[Network]:
+        """The block makes the cuts, and its end heals them."""
         assert self.network is not None
         with self.suffering(broker, "cut"):
-            if servers is None:
-                self.network.isolate(broker)
-            else:
-                self.network.cut(broker, self.cluster.peers_of(broker), [server.port for server in servers])
-            yield
+            yield self.network
             self.network.heal()
+
+    @contextmanager
+    def cut_off(self, broker: Broker, servers: Sequence[Node] | None = None) -> Iterator[None]:
+        """From everybody, or else from its peers and these servers."""
+        with self.cutting(broker) as network:
+            if servers is None:
+                network.isolate(broker)
+            else:
+                network.cut(broker, self.cluster.peers_of(broker), [server.port for server in servers])
+            yield
+
+    @contextmanager
+    def slowed(self, broker: Broker, *, write_s: float = 0, flush_s: float) -> Iterator[None]:
+        """Each call to its disk takes so much longer. It needs `own_disk` before its start."""
+        with self.suffering(broker, "slow"):
+            set_delays(broker, write_s, flush_s)
+            yield
+            set_delays(broker, 0, 0)
 
     @contextmanager
     def filled(self, broker: Broker, share: float) -> Iterator[None]:
