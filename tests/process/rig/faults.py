@@ -90,6 +90,17 @@ def kill_all(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
     stage.start(*victims)
 
 
+def kill_group(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """SIGKILL for the victim and all its peers. They are paused first, so that none begins an election when the master dies."""
+    members = stage.cluster.members(victim.setting("brokerName"))
+    for broker in members:
+        broker.pause()
+    for broker in members:
+        stage.kill(broker)
+    meanwhile("down")
+    stage.start(*members)
+
+
 def servers(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
     """SIGKILL for the name servers, the controllers and the victim."""
     for server in *stage.cluster.name_servers, *stage.cluster.controllers:
@@ -252,6 +263,7 @@ FAULTS: dict[str, Callable[[Stage, Broker, Meanwhile], None]] = {
     "kill-then-master": kill_then_master,
     "pause-then-master": pause_then_master,
     "kill-all": kill_all,
+    "kill-group": kill_group,
     "servers": servers,
     "rolling": rolling,
     "transfer": transfer,
