@@ -1,11 +1,14 @@
-"""A soak: all features at once on real processes, while consumers come and go and brokers are killed.
+"""A soak: all features at once on real processes, while clients, groups and topics come and go, the log rolls, and brokers fail.
 
-    python benchmarks/soak.py [--minutes 30] [--warm 5] [--seed N] [--json soak.json]
+    python benchmarks/soak.py [--minutes 90] [--faults kill,pause] [--seed N] [--json soak.json]
 
-A name server, three voting brokers and a client run on loopback, with access control and TLS. In each minute the broker n0 hands its role
-over, the new master is killed, and n0 takes the role back; often a slave is killed too. n0 is never killed. The processes are measured
-at the end of each minute, in the same state: n0 is the master, and each group has one member. The seed chooses the faults and the load,
-but not the timing. The exit code is 1 after a violation; the stores, the logs and the client's journal are then kept. It needs Linux.
+A name server, three voting brokers, a proxy and a client run on loopback, with access control and TLS. In each minute the broker n0 hands
+its role over, the next fault strikes the new master, and n0 takes the role back; often a slave is killed too. A restart would hide a leak,
+so n0, the name server, the proxy and the client never restart. They and all three stores are measured at the end of each minute, in the
+same state: n0 is the master, and each group has one member. The second half must be level with the quarter before it.
+
+The seed chooses the victims and the load, but not the timing. The exit code is 1 after a violation; the stores, the logs and the client's
+journal are then kept. It needs Linux and a C compiler.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ import traceback
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -34,50 +38,49 @@ ROOT = Path(__file__).resolve().parent.parent
 PATHS = [str(ROOT / name) for name in ("benchmarks", "tests", "src", "specs", "lab")]
 sys.path[:0] = PATHS
 
-from compare import resident  # noqa: E402
-from soak_judge import Judge, Sample, growth  # noqa: E402
-from soak_load import LIMITED, LITE, RATES, SPECIAL, STATIC, TOPICS, USER  # noqa: E402
+from soak_judge import Judge, Sample, growth, levels  # noqa: E402
+from soak_load import ADMIN, LIMITED, LITE, PASSING, RATES, SPECIAL, STATIC, TOPICS, USER  # noqa: E402
+from soak_samples import descriptors, files, memory, series, tasks, watch  # noqa: E402
 
 import trmq.sync  # noqa: E402
+from interop.unnoticed import PROXY_PORTS, STOP_S  # noqa: E402
 from process.rig.cluster import Cluster  # noqa: E402
-from process.rig.nodes import Broker  # noqa: E402
-from process.rig.processes import ServerProcess  # noqa: E402
+from process.rig.nodes import EXPIRE_AT_ONCE, Broker  # noqa: E402
+from process.rig.ports import free_port  # noqa: E402
+from process.rig.processes import TRMQ, ServerProcess  # noqa: E402
 from process.rig.rounds import Load, Rounds, Strike  # noqa: E402
+from process.rig.slow_disk import own_disk  # noqa: E402
 from process.rig.stage import Stage  # noqa: E402
 from support.waiting import NotInTime, wait_until  # noqa: E402
 from trmq.wire.bodies import encode_body  # noqa: E402
 from trmq.wire.bodies.mapping import Part, QueueMapping  # noqa: E402
 from trmq.wire.codes import RequestCode  # noqa: E402
 
-WATCHED = """
-import collections, importlib, json, os, signal, sys, trio
-module, path, limit = sys.argv[1:4]
-del sys.argv[1:4]
-def names(task):
-    yield task.name
-    for nursery in task.child_nurseries:
-        for child in nursery.child_tasks:
-            yield from names(child)
-def count():
-    with open(path + ".part", "w") as file:
-        json.dump(collections.Counter(names(trio.lowlevel.current_root_task())), file)
-    os.rename(path + ".part", path)
-signal.signal(signal.SIGUSR1, lambda *_: trio.lowlevel.current_trio_token().run_sync_soon(count))
-signal.alarm(int(limit))
-importlib.import_module(module).main()
-"""
-"""Runs a program that lists its tasks at a signal. The alarm ends it even if the soak itself is killed."""
+KEPT_MINUTES = 4
+"""fileReservedTime counts whole hours. So it is 0, and one busy topic holds the log for this time."""
+WARM_MINUTES_MIN = 10
+"""In a shorter first half, the log and the tables still fill."""
 SETTINGS = {
     "authenticationEnabled": "true",
     "authorizationEnabled": "true",
-    "initAuthenticationUser": '{"username":"root","password":"the secret of root"}',
+    "initAuthenticationUser": json.dumps({"username": ADMIN[0], "password": ADMIN[1]}),
     "innerClientAuthenticationCredentials": '{"accessKey":"brokers","secretKey":"the secret of the brokers"}',
     "enablePropertyFilter": "true",
     "duplicateWindowKeys": 10_000,  # full before the warm-up ends
     "transactionTimeOut": 2000,
     "transactionCheckInterval": 5000,
+    "transactionCheckMax": 60,  # without a fileReservedTime, it also limits the wait for a producer
+    # Files, lite topics and groups come and go within minutes.
+    **EXPIRE_AT_ONCE,
+    "mappedFileSizeCommitLog": 8 << 20,
+    "mappedFileSizeConsumeQueue": 20_000,
+    "maxHashSlotNum": 5000,
+    "maxIndexNum": 20_000,
+    "minLiteTTl": 60_000,
+    "autoCreateSubscriptionGroupMax": 50,
+    "idleGroupExpirySec": 60 * KEPT_MINUTES,
 }
-LOG_FOLDERS = ("store/commitlog/", "store/trmq/checksums/")
+FAULTS = ("kill", "pause", "stop", "hung-disk", "kill", "no-descriptors", "slow-disk")
 CALM_S, PATIENCE_S, DRAIN_S, SPARE_S = 15, 90, 120, 480
 
 
@@ -89,7 +92,7 @@ class SecuredStage(Stage):
 
 
 class Soak(Load):
-    def __init__(self, folder: Path, seed: int, limit_s: int) -> None:
+    def __init__(self, folder: Path, seed: int, limit_s: int, faults: Sequence[str]) -> None:
         self.folder, self.random, self.judge = folder, random.Random(seed), Judge()
         authority = trustme.CA()
         authority.cert_pem.write_to_path(folder / "ca.pem")
@@ -99,12 +102,21 @@ class Soak(Load):
         self.group.choose_ports()
         self.group.ns.settings = tls | {"bindAddress": "127.0.0.1"}
         self.survivor, *self.others = self.group.brokers
-        self.client = ServerProcess([sys.executable, "-m", "", str(folder), self.group.name_server, str(seed)], folder / "client", {})
-        self.watched = {"broker": self.survivor, "name server": self.group.name_servers[0], "client": self.client}
+        self.plan = zip(cycle(faults), cycle(self.others))  # in turn, because a broker avoids the role for a while after a fault
+        for broker in self.others:
+            own_disk(broker)
+        self.metrics_ports = {name: free_port() for name in ("n0", "name server", "proxy")}
+        self.survivor.settings["metricsPort"] = self.metrics_ports["n0"]
+        self.group.ns.settings["metricsPort"] = self.metrics_ports["name server"]
+        port = free_port(above=PROXY_PORTS)
+        keys = tls | {"bindAddress": "127.0.0.1", "remotingTlsEndsAtProxy": "true", "metricsPort": self.metrics_ports["proxy"]}
+        words = ["--namesrv", self.group.name_server, "--remoting-port", port, *(f"--set={key}={value}" for key, value in keys.items())]
+        self.proxy = ServerProcess([*TRMQ, "proxy", *words], folder / "proxy", {"HOME": str(folder / "proxy")})
+        self.client = ServerProcess([sys.executable, "-m", "", folder, f"127.0.0.1:{port}", seed], folder / "client")
+        self.watched = {"n0": self.survivor, "name server": self.group.ns, "proxy": self.proxy, "client": self.client}
         self.nodes = [*self.watched.values(), *self.others]
         for node in self.nodes:
-            module = "soak_load" if node is self.client else "trmq.cli"
-            node.command[1:3] = ["-c", WATCHED, module, str(node.folder / "tasks"), str(limit_s)]
+            watch(node, "soak_load" if node is self.client else "trmq.cli", limit_s)
             node.env["PYTHONPATH"] = os.pathsep.join(PATHS)
         (folder / "journal").touch()
         self.read = 0
@@ -118,10 +130,11 @@ class Soak(Load):
             node.start()
         with trmq.sync.connect(self.group.name_server, **self.as_root()) as mq:
             self.admin = mq.admin
-            self.rounds = Rounds(SecuredStage(self.group), self)
+            self.rounds = Rounds(SecuredStage(self.group, stop_s=STOP_S), self)
             self.make_master(self.survivor)
             self.until("the topics and the user are created", self.create)
             self.enter("calm")
+            self.proxy.start().line("boot success")
             self.client.start()
             self.until("the client sends", lambda: self.follow() or self.judge.counts["acknowledged"])
             self.began, self.faults = time.monotonic(), []
@@ -130,7 +143,7 @@ class Soak(Load):
         self.drain()
 
     def as_root(self) -> dict[str, Any]:
-        return {"credentials": trmq.Credentials("root", "the secret of root"), "tls": trmq.Tls(trust=str(self.folder / "ca.pem"))}
+        return {"credentials": trmq.Credentials(*ADMIN), "tls": trmq.Tls(trust=str(self.folder / "ca.pem"))}
 
     async def create_static_topic(self) -> None:
         """The request of `mqadmin updateStaticTopic`, which the library does not have."""
@@ -147,9 +160,9 @@ class Soak(Load):
         for name, attributes in SPECIAL.values():
             self.admin.create_topic(name, queues=2, attributes=attributes)
         for name in TOPICS:
-            self.admin.create_topic(name, queues=2)
+            self.admin.create_topic(name, queues=2, attributes={"reserve.time": f"{KEPT_MINUTES / 60:.3f}"} if name == "plain" else None)
         for name, attributes in LITE.items():
-            self.admin.create_topic(name, queues=2, attributes={"message.type": "LITE", "lite.topic.expiration": "15"})
+            self.admin.create_topic(name, queues=2, attributes={"message.type": "LITE", "lite.topic.expiration": str(KEPT_MINUTES)})
             self.admin.create_group(name, attributes={"+lite.bind.topic": name, **attributes})
         for name in LIMITED:
             self.admin.create_group(name, retryMaxTimes=5, retry_delays=[0.5])
@@ -166,10 +179,11 @@ class Soak(Load):
         self.enter("churn")
         time.sleep(self.random.uniform(2, 6))
         if self.random.random() < 0.6:
-            self.kill(self.random.choice(self.others), "slave")
-        self.make_master(master := self.random.choice(self.others))
+            self.strike("kill", self.random.choice(self.others))
+        fault, victim = next(self.plan)
+        self.make_master(victim)
         time.sleep(self.random.uniform(3, 10))
-        self.kill(master, "master" if self.master() is master else "slave")
+        self.strike(fault, victim)
         time.sleep(self.random.uniform(0, 5))
         self.make_master(self.survivor)
         time.sleep(max(0, end - CALM_S - self.now()))
@@ -180,13 +194,14 @@ class Soak(Load):
         time.sleep(max(0, end - self.now()))
         self.print_line()
 
-    def kill(self, broker: Broker, role: str) -> None:
-        self.check_alive()
-        self.faults.append((round(self.now(), 1), f"kill {role} {broker.folder.name}"))
-        self.rounds.play([("kill", broker)])
+    def strike(self, fault: str, broker: Broker) -> None:
+        role = "master" if self.master() is broker else "slave"
+        self.faults.append((round(self.now(), 1), f"{fault} {role} {broker.name}"))
+        self.rounds.play([(fault, broker)])
 
     def during(self, strike: Strike, state: str) -> None:
-        time.sleep(self.random.uniform(0.5, 6))
+        """A master that lives on needs longer to lose its role."""
+        time.sleep(self.random.uniform(0.5, 6) if state in ("down", "paused") else self.random.uniform(6, 12))
 
     def after(self, strike: Strike) -> None:
         self.master()
@@ -215,8 +230,8 @@ class Soak(Load):
 
         self.until(f"{broker.folder.name} is the master", serves)
 
-    def until(self, what: str, ready: Callable[[], Any], pause: float = 0.5) -> Any:
-        return wait_until(lambda: self.check_alive() or ready(), what, PATIENCE_S, pause, despite=(trmq.TrmqError,))
+    def until(self, what: str, ready: Callable[[], Any]) -> Any:
+        return wait_until(lambda: self.check_alive() or ready(), what, PATIENCE_S, 0.5, despite=(trmq.TrmqError,))
 
     def check_alive(self) -> None:
         for node in self.nodes:
@@ -267,48 +282,45 @@ class Soak(Load):
     # --- measuring
 
     def measure(self) -> None:
-        """The lowest of five looks, because requests in flight have tasks too."""
-        looks = defaultdict(list)
+        """Tasks and descriptors are the lowest of five looks, because requests in flight have some too."""
+        counted: dict[str, dict[str, Counter[str]]] = defaultdict(dict)
         for _ in range(5):
             for name, node in self.watched.items():
-                looks[name].append(self.look(node))
+                for figure, found in ("tasks", tasks(node)), ("descriptors", descriptors(node)):
+                    counted[name][figure] = min(found, counted[name].get(figure, found), key=Counter.total)
             time.sleep(0.3)
-        self.samples.append({name: {key: min(one[key] for one, _ in found) for key in found[0][0]} for name, found in looks.items()})
-        self.details.append({name: found[-1][1] for name, found in looks.items()} | {"second": round(self.now())})
-
-    def look(self, node: ServerProcess) -> tuple[dict[str, float], dict[str, Any]]:
-        """The figures, and the names behind them. The log grows, so one descriptor for each of its files is not counted."""
-        assert node.process is not None
-        pid, path = node.process.pid, node.folder / "tasks"
-        path.unlink(missing_ok=True)
-        node.process.send_signal(signal.SIGUSR1)
-        self.until(f"{node.folder.name} lists its tasks", path.exists, 0.02)
-        tasks, targets = json.loads(path.read_text()), []
-        for link in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(FileNotFoundError):
-                targets.append(os.readlink(link).removeprefix(f"{node.folder}/"))
-        segments = {target for target in targets if target.startswith(LOG_FOLDERS) and (node.folder / target).exists()}
-        figures = {
-            "rss_mb": round(resident(pid, "VmRSS"), 2),
-            "anonymous_mb": round(resident(pid, "RssAnon"), 2),
-            "tasks": sum(tasks.values()),
-            "descriptors": len(targets) - len(segments),
-            "log_files": len(segments),
-        }
-        return figures, {"tasks": tasks, "descriptors": Counter(target.partition(":")[0] for target in targets)}
+        for name, port in self.metrics_ports.items():
+            counted[name]["series"] = series(port)
+        for broker in self.group.brokers:
+            counted[broker.name]["files"] = files(broker.store)
+        sample: Sample = {name: {figure: found.total() for figure, found in own.items()} for name, own in counted.items()}
+        for name, node in self.watched.items():
+            sample[name] |= memory(node)
+        log_start = min(int(path.name) for path in (self.survivor.store / "commitlog").glob("[0-9]" * 20))
+        self.samples.append(sample)
+        self.details.append(
+            {**counted, "second": round(self.now()), "log_start": log_start, "deleted": self.judge.counts["deleted topics"]}
+        )
 
     def print_line(self) -> None:
         self.follow()
-        counts, kills = self.judge.counts, sum(text.startswith("kill") for _, text in self.faults)
-        figures = (f"{name} {one['rss_mb']:.1f} MB {one['tasks']} tasks {one['descriptors']} fds" for name, one in self.samples[-1].items())
-        progress = f"acknowledged {counts['acknowledged']}, waiting {len(self.judge.missing())}, errors {self.judge.errors.total()}"
-        print(f"{self.now() / 60:4.1f} min: {progress}, kills {kills}", *figures, sep=" | ", flush=True)
+        judge = self.judge
+        figures = (f"{name}: " + ", ".join(f"{value:g} {key}" for key, value in own.items()) for name, own in self.samples[-1].items())
+        progress = f"acknowledged {judge.counts['acknowledged']}, waiting {len(judge.missing())}, errors {judge.errors.total()}"
+        print(f"{self.now() / 60:4.1f} min: {progress}, faults {self.rounds.played.total()}", *figures, sep=" | ", flush=True)
 
-    def report(self, warm_minutes: int, failure: str) -> dict[str, Any]:
+    def report(self, failure: str) -> dict[str, Any]:
         """After a `failure` of the run itself, the consumers had no time for the rest. So nothing counts as lost."""
         self.follow()
-        warm = sum(detail["second"] < 60 * warm_minutes + 30 for detail in self.details)
-        found = [*self.judge.violations(RATES), *growth(self.samples[:warm], self.samples[warm:])]
+        found = list(self.judge.violations([*RATES, PASSING]))
+        half = len(self.samples) // 2
+        warm, later = self.samples[half // 2 : half], self.samples[half:]
+        is_long_enough = half > 0 and self.details[half]["second"] >= 60 * WARM_MINUTES_MIN
+        if is_long_enough:
+            found += growth(warm, later)
+            for key, what in ("log_start", "file of the log"), ("deleted", "topic"):
+                if self.details[-1][key] == self.details[half][key]:
+                    found.append(("not working", f"no {what} was deleted in the second half"))
         if failure:
             found = [("run failed", failure), *(one for one in found if one[0] != "lost")]
         for node in self.nodes:
@@ -319,7 +331,8 @@ class Soak(Load):
             violations[rule].append(text)
         return {
             "violations": {rule: {"count": len(texts), "first": texts[:20]} for rule, texts in violations.items()},
-            "growth_judged": 0 < warm < len(self.samples),
+            "growth_judged": is_long_enough,
+            "levels": list(levels(warm, later)) if is_long_enough else [],
             "counts": self.judge.counts,
             "kinds": self.judge.by_kind(),
             "errors": self.judge.errors,
@@ -335,15 +348,18 @@ def interrupt(number: int, _: object) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=int, default=30, help=f"of load; the run ends at most {SPARE_S // 60} minutes later")
-    parser.add_argument("--warm", type=int, default=5, help="minutes after which nothing may grow")
+    parser.add_argument("--minutes", type=int, default=90, help=f"of load; the run ends at most {SPARE_S // 60} minutes later")
+    parser.add_argument("--faults", default=",".join(FAULTS), help="they are played in turn; default: %(default)s")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--json", type=Path, default=Path("soak.json"))
     options = parser.parse_args()
+    faults = options.faults.split(",")
+    if unknown := set(faults) - set(FAULTS):
+        parser.error(f"--faults has {', '.join(unknown)}: choose from {', '.join(dict.fromkeys(FAULTS))}")
     folder, limit_s, failure = Path(tempfile.mkdtemp(prefix="soak-")).resolve(), 60 * options.minutes + SPARE_S, ""
     print(f"seed {options.seed}, {options.minutes} min, files in {folder}", flush=True)
     logging.basicConfig(filename=folder / "admin.log", format="%(asctime)s %(message)s")
-    soak = Soak(folder, options.seed, limit_s + 30)
+    soak = Soak(folder, options.seed, limit_s + 30, faults)
     for number in (signal.SIGALRM, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, interrupt)
     signal.alarm(limit_s)
@@ -355,8 +371,10 @@ def main() -> None:
         signal.alarm(0)
         for node in soak.nodes:
             node.kill()
-    report = {"seed": options.seed, "minutes": options.minutes, "warm_minutes": options.warm} | soak.report(options.warm, failure)
+    report = {"seed": options.seed, "minutes": options.minutes} | soak.report(failure)
     options.json.write_text(json.dumps(report, indent=1) + "\n")
+    for line in report["levels"]:
+        print(line)
     for rule, found in report["violations"].items():
         print(f"{rule} ({found['count']}):", *found["first"][:3], sep="\n    ")
     note = "" if report["growth_judged"] else "; too short to judge growth"

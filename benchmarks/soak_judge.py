@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from trmq_specs.clause import Verdict
 from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlaced, WorkAccepted, WorkEnded
@@ -20,6 +20,8 @@ from trmq_specs.features.transactions import TransactionDelivered, WorkDone
 from trmq_specs.history import Event, History
 
 GROWTH_MAX = 0.10
+LEVEL = {"rss_mb": "memory", "tasks": "tasks", "descriptors": "descriptors", "files": "files", "series": "series"}
+"""The figures that must not grow -> the name of the violation."""
 HISTORY_MESSAGES = 500
 RULES = {"P-APP-1": "lost", "P-APP-4": "out of order", "P-TMR-1": "early", "P-TMR-4": "recalled", "P-TXN-1": "rolled back"}
 """Clause -> the name of its violation in the report."""
@@ -101,6 +103,9 @@ class Judge:
             self.counts["duplicates"] += sent.done
             sent.done = True
 
+    def deleted(self) -> None:
+        self.counts["deleted topics"] += 1
+
     def error(self, text: str) -> None:
         """A call has failed. That is normal during a fault."""
         self.errors[text] += 1
@@ -161,14 +166,37 @@ class Judge:
                 yield History(tuple(events), origin=f"lane {lane}")
 
 
+class Course(NamedTuple):
+    """One figure of one process, in the warm-up and after it."""
+
+    process: str
+    figure: str
+    warm: list[float]
+    later: list[float]
+
+    @property
+    def grows(self) -> bool:
+        """Memory is compared with the end of the warm-up. Counts vary with the work in flight, so the lowest of the last three is compared
+        with the highest of the warm-up."""
+        if self.figure == "rss_mb":
+            return max(self.later) >= self.warm[-1] * (1 + GROWTH_MAX)
+        return min(self.later[-3:]) > max(self.warm)
+
+    def __str__(self) -> str:
+        before, after = (f"{min(values):g} to {max(values):g}, at last {values[-1]:g}" for values in (self.warm, self.later))
+        return f"{self.process}, {self.figure}: {before}; then {after}"
+
+
+def courses(warm: list[Sample], later: list[Sample]) -> Iterator[Course]:
+    for name, figures in warm[-1].items():
+        for figure in LEVEL:
+            if figure in figures:
+                yield Course(name, figure, [sample[name][figure] for sample in warm], [sample[name][figure] for sample in later])
+
+
 def growth(warm: list[Sample], later: list[Sample]) -> Iterator[tuple[str, str]]:
-    """Memory is compared with the end of the warm-up. Counts vary with the work in flight, so the lowest of the last three is compared
-    with the highest of the warm-up."""
-    for name, base in warm[-1].items() if warm and later else ():
-        peak = max(sample[name]["rss_mb"] for sample in later)
-        if peak >= base["rss_mb"] * (1 + GROWTH_MAX):
-            yield "memory", f"{name}: from {base['rss_mb']:.1f} to {peak:.1f} MB"
-        for figure in ("tasks", "descriptors"):
-            before, after = max(sample[name][figure] for sample in warm), min(sample[name][figure] for sample in later[-3:])
-            if after > before:
-                yield figure, f"{name}: from at most {before} to at least {after}"
+    return ((LEVEL[course.figure], str(course)) for course in courses(warm, later) if course.grows)
+
+
+def levels(warm: list[Sample], later: list[Sample]) -> Iterator[str]:
+    return (f"{'GROWS' if course.grows else 'level'} {course}" for course in courses(warm, later))

@@ -9,7 +9,8 @@ import random
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +59,9 @@ LIMITED = ("failing", "jobs")
 ORDERED = {"orderly": "ledger", "pop orderly": "steps", "lite": "chat", "lite session": "sessions", "static topic": STATIC}
 LANES = ("a", "b", "c")
 USER = ("soak", "the soak's secret")
+ADMIN = ("root", "the secret of root")
+PASSING, PASSING_MESSAGES = "passing topic", 6
+"""The kind of the messages in topics that live for seconds, and their number in each."""
 Opener = Callable[[], AbstractAsyncContextManager[Any]]
 
 
@@ -94,8 +98,8 @@ class Load:
             self.note("error", f"{what}: {type(first).__name__} {getattr(first, 'code', '')}".strip())
             logging.info("%s: %s", what, first)
 
-    def connect(self) -> AbstractAsyncContextManager[trmq.Client]:
-        return trmq.connect(self.name_server, credentials=trmq.Credentials(*USER), tls=trmq.Tls(trust=str(self.folder / "ca.pem")))
+    def connect(self, user: tuple[str, str] = USER) -> AbstractAsyncContextManager[trmq.Client]:
+        return trmq.connect(self.name_server, credentials=trmq.Credentials(*user), tls=trmq.Tls(trust=str(self.folder / "ca.pem")))
 
     async def run(self) -> None:
         async with (
@@ -107,6 +111,8 @@ class Load:
             for group, opener in self.consumers(mq).items():
                 nursery.start_soon(self.resident, group, opener)
             nursery.start_soon(self.visitor)
+            nursery.start_soon(self.one_off_groups)
+            nursery.start_soon(self.passing_topics)
             for kind in RATES:
                 for lane in LANES if kind in ORDERED else ("",):
                     nursery.start_soon(self.pace, kind, lane)
@@ -278,6 +284,56 @@ class Load:
         """In a task, or one slow reply would let the next requests time out."""
         with self.may_fail("reply"):
             await self.producer.reply(request, b"%d" % number)
+
+    # --- groups and topics that come and go
+
+    async def one_off_groups(self) -> None:
+        """Each pulls or pops for some seconds, in a client of its own. Nobody deletes it."""
+        for number in itertools.count():
+            await self.until_churn(0, 1)
+            group = f"one-off-{number}"
+            with self.may_fail("one-off group"):
+                async with self.connect() as mq:
+                    with trio.move_on_after(self.random.uniform(1, 4)):
+                        await self.member(group, partial(mq.consumer if number % 3 else mq.simple_consumer, "plain", group=group))
+
+    async def passing_topics(self) -> None:
+        """Each is created, read to its end by a group of the same name, and deleted with that group."""
+        for number in itertools.count():
+            await self.until_churn(1, 4)
+            unread: set[int] = set()
+            for step in partial(self.fill, unread), partial(self.read_all, unread), self.delete:
+                await self.until_done(partial(step, f"passing-{number}"))
+
+    async def until_done(self, step: Callable[[trmq.Client], Awaitable[None]]) -> None:
+        while True:
+            with self.may_fail(PASSING):
+                async with self.connect(ADMIN) as mq:
+                    await step(mq)
+                return
+            await trio.sleep(1)
+
+    async def fill(self, unread: set[int], name: str, mq: trmq.Client) -> None:
+        await mq.admin.create_topic(name, queues=2)
+        async with mq.producer(retry_in_group=15) as producer:
+            while len(unread) < PASSING_MESSAGES:
+                number, body = self.new(PASSING, name)
+                if (await producer.send(name, body)).status == trmq.SendStatus.SEND_OK:
+                    self.note("ack", number)
+                    unread.add(number)
+
+    async def read_all(self, unread: set[int], name: str, mq: trmq.Client) -> None:
+        async with mq.consumer(name, group=name, from_where="first") as consumer:
+            while unread:
+                message = await anext(consumer)
+                await self.handle(name, consumer, message)
+                unread.discard(plan(message)[0])
+
+    async def delete(self, name: str, mq: trmq.Client) -> None:
+        await mq.admin.delete_group(name)
+        with suppress(trmq.RouteNotFound):  # an earlier try has lost its answer
+            await mq.admin.delete_topic(name)
+        self.note("deleted")
 
 
 def main() -> None:

@@ -58,9 +58,11 @@ def test_a_journal_is_judged(rule: str | None, events: list[tuple[Any, ...]]) ->
         (["memory"], "rss_mb", [100, 111, 100]),
         (["tasks"], "tasks", [100, 101, 101, 101]),
         (["descriptors"], "descriptors", [101, 102, 103]),
+        (["files"], "files", [101, 102, 103]),
+        (["series"], "series", [101, 102, 103]),
     ],
 )
 def test_growth_is_judged(rules: list[str], figure: str, values: list[int]) -> None:
-    base = {"rss_mb": 100, "tasks": 100, "descriptors": 100}
+    base = {"rss_mb": 100, "tasks": 100, "descriptors": 100, "files": 100, "series": 100}
     later = [{"broker": base | {figure: value}} for value in values]
     assert [rule for rule, _ in SOAK["growth"]([{"broker": base}], later)] == rules
