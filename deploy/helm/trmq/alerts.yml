@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: "The server at {{ $labels.instance }} often stands still for over half a second."
           runbook: docs/monitoring.md#alerts
+      - alert: TrmqLimitNearlyFull
+        expr: trmq_limit_used_ratio >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The limit {{ $labels.limit }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
+          runbook: docs/monitoring.md#alerts
       - alert: TrmqClockSkewed
         expr: abs(trmq_clock_skew_seconds) > 5
         for: 5m

@@ -30,6 +30,7 @@ from .dedup.duplicates import window_tasks
 from .failover.roles import ElectedRoles
 from .operations.forwarding import forwards
 from .operations.hand_over import successor_registered
+from .operations.leftovers import Leftovers
 from .operations.role_change import apply_change
 from .operations.roster import beside_registration, write_last_entry
 from .roles.loading import refit_tables
@@ -157,7 +158,8 @@ class Rounds:
         services = broker.acks, broker.batcher, broker.holds, broker.notices, broker.housekeeping
         window = await window_tasks(broker.duplicates, master=not broker.is_slave)
         async with _running(*(service.run for service in services), broker.housekeeping.watch, *window) as broker.nursery:
-            await self._serve(role, change)
+            with Leftovers(broker).watching():
+                await self._serve(role, change)
             while len(broker.batcher) and not broker.rounds.closes_store:
                 with suppress(DiskFull):
                     await broker.commit()

@@ -97,7 +97,6 @@ from .tables.lost_tail import LostTail
 from .tables.metadata import Metadata
 from .tables.offset_writer import OffsetWriter
 from .tables.offsets import OffsetTable
-from .tables.spare_offsets import make_room
 from .tables.table import Tables
 from .tables.topics import REGISTERED_KEYS, TopicTable
 from .tables.updates import UpdateTable
@@ -164,6 +163,8 @@ class BrokerState:
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
         self.lost_tail = LostTail(host.disk)
+        self.on_topics: Callable[[], None] = lambda: None
+        """Called after each change of the topic table."""
         self.handlers: dict[int, Handler] = {}
         self.accepts_sends = False
         self.use_config(config)
@@ -178,11 +179,9 @@ class BrokerState:
         self.users = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
         self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed))
         auto, made_max = config.auto_create_subscription_group, config.auto_create_subscription_group_max
-        changed, in_use = partial(self.metadata.mark, groups.PATH), lambda group: group in self.clients.consumers
-        self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=in_use))
-        self.offsets: OffsetTable = self.tables.add(
-            OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), self._make_room_for_offsets)
-        )
+        changed = partial(self.metadata.mark, groups.PATH)
+        self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group))
+        self.offsets: OffsetTable = self.tables.add(OffsetTable(self.now_ms, lambda: self.offset_writer.soon()))
         self.offsets.keeps_resets, self.offsets.lowered = config.elects, {} if config.elects else None
         self.tables.add(DelayTable(lambda: self.delay))
         self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
@@ -208,7 +207,7 @@ class BrokerState:
         self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
         self.locks = QueueLocks()
         self.routes = Routes()
-        self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name)
+        self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name, self.clients.consumers)
         self.registration = Registration(self.host, config, self.topics)
         self.disk_full = DiskFullReporter(lambda: self.store.refuse_writes)
         self.write_blocked = Signal()
@@ -264,6 +263,7 @@ class BrokerState:
         parts = self.store, self.offsets, self.topics, self.group_file
         self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
         self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self.note_hidden, self._deletions_shared)
+        self.log_start.has_left = self.clients.has_left
         self.log_start.holders_below = self.retention.holders_below
         self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention)
 
@@ -473,6 +473,8 @@ class BrokerState:
             self.routes.forget(self.topics.mappings.keys() & names)
         self.metadata.mark(topics.PATH)
         self.registration.topics_changed(names)
+        self.on_topics()
 
-    def _make_room_for_offsets(self) -> None:
-        self.nursery.start_soon(make_room, self.offsets, self.store, self.clients.consumers)
+    def _keeps_group(self, group: str) -> bool:
+        """While the log takes no records, each removed name would wait in memory for its own."""
+        return group in self.clients.consumers or (self.changes is not None and self.changes.is_overrun)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from datetime import datetime
 from enum import IntEnum, auto
 from itertools import islice
@@ -41,6 +41,8 @@ FINE_STEPS_MS = tuple(sorted({*LATENCY_STEPS_MS, *(round(0.05 * 1.25**n, 3) for 
 """Upper ends of the counted classes: 0.05 ms to 26 s, each 25 % above the last, plus Apache's classes."""
 SERIES_MAX = 30_000
 """The most series that are kept. Further items are not counted."""
+SERIES_SPARE = SERIES_MAX // 5
+"""The series of groups without a consumer give way, to keep room for so many new ones."""
 
 TOPIC_PUT_NUMS = "TOPIC_PUT_NUMS"
 TOPIC_PUT_SIZE = "TOPIC_PUT_SIZE"
@@ -131,7 +133,9 @@ class Latencies:
 class BrokerStats:
     """All counts of one broker. `run` takes the samples."""
 
-    def __init__(self, wall_ms: Callable[[], int], cluster: str = "") -> None:
+    def __init__(self, wall_ms: Callable[[], int], cluster: str = "", online: Container[str] = ()) -> None:
+        """`online` has the groups with a consumer."""
+        self._online = online
         self._wall_ms = wall_ms
         self.boot_ms = wall_ms()
         self.topic_puts: defaultdict[str, int] = defaultdict(int)
@@ -165,6 +169,7 @@ class BrokerStats:
         """The longest time that the store took to read a pull."""
         self._samples: deque[Sample] = deque(maxlen=WINDOWS_S[-1] // int(SAMPLE_S) + 2)
         self._series: dict[tuple[str, str], Series] = {}
+        self._by_owner: dict[str, set[tuple[str, str]]] = {}  # the keys of `_series`, by each of their `_owners`
         self._of_pulls: dict[str, tuple[Series, Series]] = {}  # the two that each pull changes, for one lookup
         self._fine = [0] * (len(FINE_STEPS_MS) + 1)
         self._put_max_ms = 0.0
@@ -257,6 +262,8 @@ class BrokerStats:
             if len(self._series) >= SERIES_MAX and (name, key) not in self.totals:
                 return
             series = self._series[name, key] = Series(self._samples[-1].at if self._samples else trio.current_time())
+            for owner in _owners(key):
+                self._by_owner.setdefault(owner, set()).add((name, key))
         series.value += count
         series.times += times
 
@@ -282,8 +289,13 @@ class BrokerStats:
         self._classified = len(self.topic_puts)
 
     def items(self) -> Iterator[tuple[str, str, int]]:
-        """Name, key and total of each item. The caller may give way between them."""
-        return ((name, key, series.value) for (name, key), series in self._series.copy().items())
+        """Name, key and total of each item, first those of groups with a consumer. The caller may give way between them."""
+        items = sorted(self._series.items(), key=lambda item: self._is_offline(item[0][1]))
+        return ((name, key, series.value) for (name, key), series in items)
+
+    def _is_offline(self, key: str) -> bool:
+        _, at, group = key.rpartition("@")
+        return bool(at) and group not in self._online
 
     def rate(self, what: str, window_s: int, now: Sample | None = None) -> float:
         """Per second over the last `window_s` (or since the start): `what` is a counted member of `Sample`."""
@@ -331,22 +343,33 @@ class BrokerStats:
         self._roll_day()
         return {"put": (*self._morning["put"], self.user_puts), "get": (*self._morning["get"], self.user_gets)}
 
-    def forget(self, topic_or_group: str) -> None:
-        """Drop the counts of a deleted topic or group. The broker's totals do not change."""
+    def forget(self, topic: str) -> None:
+        """Drop the counts of a deleted topic. The broker's totals do not change."""
         self._classify_topics()
-        self._of_deleted += self.topic_puts.pop(topic_or_group, 0)
+        self._of_deleted += self.topic_puts.pop(topic, 0)
         self._classified = len(self.topic_puts)
-        self.topic_bytes.pop(topic_or_group, None)
-        self.topic_sizes.pop(topic_or_group, None)
+        self.topic_bytes.pop(topic, None)
+        self.topic_sizes.pop(topic, None)
         for event in Event:
-            self.events.pop((event, topic_or_group), None)
+            self.events.pop((event, topic), None)
         for name in TOPIC_PUT_NUMS, TOPIC_PUT_SIZE:
-            self._seen.pop((name, topic_or_group), None)
-        for name, key in [k for k in self._series if topic_or_group in k[1].split("@") and k not in self.totals]:
-            self._drop(name, key)
+            self._seen.pop((name, topic), None)
+        self._drop_all(topic)
+
+    def forget_group(self, group: str) -> None:
+        self._drop_all(f"@{group}")
+
+    def _drop_all(self, owner: str) -> None:
+        for item in self._by_owner.get(owner, set()).difference(self.totals):
+            self._drop(*item)
 
     def _drop(self, name: str, key: str) -> None:
-        self._series.pop((name, key), None)
+        if self._series.pop((name, key), None) is None:
+            return
+        for owner in _owners(key):
+            self._by_owner[owner].remove((name, key))
+            if not self._by_owner[owner]:
+                del self._by_owner[owner]
         self._of_pulls.pop(key, None)
 
     # --- sampling
@@ -378,7 +401,8 @@ class BrokerStats:
         self._samples.append(now)
         async for key, series in paced(list(self._series.items())):
             series.sample(now.at)
-            if now.at - series.changed_at > 86_400:
+            gives_way = len(self._series) > SERIES_MAX - SERIES_SPARE and self._is_offline(key[1])
+            if gives_way or now.at - series.changed_at > 86_400:
                 self._drop(*key)
         return moved
 
@@ -422,6 +446,12 @@ class BrokerStats:
             old = self._morning if today == self._day + 1 else {"put": (put, put), "get": (get, get)}  # a whole day had no sample
             self._morning = {"put": (old["put"][1], put), "get": (old["get"][1], get)}
             self._day = today
+
+
+def _owners(key: str) -> set[str]:
+    """The topic of an item, and its group behind an `@`."""
+    topic, at, group = key.rpartition("@")
+    return {topic, at + group} if at else {key}
 
 
 def _count_each(meter: RequestMeter, answers: list[Stored], ms: float, frames: list[bytes]) -> None:

@@ -163,6 +163,9 @@ class BrokerConfig(ServerConfig):
     auto_create_subscription_group_max: int = f.whole(
         10_000, "maximum automatically created groups; above it, the oldest one without a consumer is removed until its next use", 1
     )
+    idle_group_expiry_sec: int = f.whole(
+        0, "seconds without a consumer after which an automatically created group is removed with its offsets; 0 for never"
+    )
     default_topic_queue_nums: int = f.whole(8, "queues of an automatically created topic", 1, 65535)
     store_reply_message_enable: bool = f.flag(True, "keep a copy of each reply to a request in the cluster's reply topic")
     cluster_topic_enable: bool = f.flag(True, "the topic named after the cluster may be used as a template")

@@ -33,6 +33,7 @@ GROUP_KEYS = frozenset(
         "announceWritable",
         "autoCreateTopicEnable",
         "autoCreateSubscriptionGroup",
+        "idleGroupExpirySec",
         "notifyConsumerIdsChangedEnable",
         "enablePropertyFilter",
         "strictSubscriptions",

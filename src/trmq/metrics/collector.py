@@ -10,10 +10,11 @@ from datetime import UTC, datetime
 
 import trio
 
+from trmq.common.usage import Usage, UsageLog
 from trmq.config.metrics import MetricsConfig
 from trmq.runtime.pacing import Pace
 
-from .family import Family, Member, Point, Points, Source
+from .family import LIMIT_USED, Family, Member, Point, Points, Source
 from .process import process_points
 
 logger = logging.getLogger("trmq.metrics")
@@ -21,6 +22,7 @@ logger = logging.getLogger("trmq.metrics")
 READY = Family("gauge", "trmq_ready", "1 if the server is caught up and can serve its role")
 DROPPED = Family("gauge", "trmq_dropped_series", "Label sets beyond metricsOtelCardinalityLimit, which are left out")
 CERTIFICATE_END = Family("gauge", "trmq_certificate_expiry_timestamp_seconds", "When the TLS certificate in use ends", "use")
+SERIES_ADVICE = "that metric leaves some out: delete unused groups and topics, or raise metricsOtelCardinalityLimit"
 STARTING = "the server is starting"
 
 
@@ -49,6 +51,7 @@ class Collector:
     ) -> None:
         self.sources, self._certificate_ends, self._reachable_until = sources, certificate_ends, reachable_until
         self.started = False
+        self._usage_log = UsageLog(logger)
         self._series_max = max(1, config.metrics_otel_cardinality_limit)
         valid = r"(?!le$)[a-zA-Z][a-zA-Z0-9_.-]*"
         labels = pairs("metricsLabel", config.metrics_label, valid) | pairs("metricsLabelExtra", config.metrics_label_extra, valid)
@@ -85,6 +88,10 @@ class Collector:
                 if pace.due():
                     await trio.lowlevel.checkpoint()
             write((DROPPED, (), sum(max(0, count - self._series_max) for count in series.values())))
+            usage = Usage("series", max(series.values()), self._series_max, SERIES_ADVICE)
+            write((LIMIT_USED, (usage.name,), usage.share))
+            if source is self.sources[0]:
+                self._usage_log.note([usage])
 
     def _points(self, source: Source) -> Points:
         yield READY, (), int(self.started and not source.problem() and not self._expiry())

@@ -26,6 +26,7 @@ Point: TypeAlias = tuple[Family, tuple[str, ...], float | Histogram]
 Points: TypeAlias = Generator[Point | Wait | None, None, None]
 """Other tasks may run after each item. None only allows that, and a `Wait` must end before the next item."""
 WORD = {False: "false", True: "true"}
+LIMIT_USED = Family("gauge", "trmq_limit_used_ratio", "The used share of a limit that clients can fill", "limit")
 
 
 class Source(Protocol):

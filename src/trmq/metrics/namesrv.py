@@ -6,8 +6,9 @@ import trio
 
 from trmq.remoting.meter import RequestMeter
 from trmq.route import NameServer
+from trmq.route.capacity import usages
 
-from .family import Family, Points
+from .family import LIMIT_USED, Family, Points
 from .process import request_points
 
 TOPICS = Family("gauge", "trmq_namesrv_topics", "Topics that have a route")
@@ -26,6 +27,7 @@ class NameServerSource:
     def points(self) -> Points:
         registry = self._server.registry
         yield TOPICS, (), len(registry.queues.topics)
+        yield from ((LIMIT_USED, (usage.name,), usage.share) for usage in usages(registry))
         for name, group in registry.cluster_info(with_down=True).broker_addr_table.items():
             masters = int(0 in group.broker_addrs)
             yield BROKERS, (group.cluster or "", name, "master"), masters

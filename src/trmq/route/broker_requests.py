@@ -10,18 +10,21 @@ import attrs
 import trio
 
 from trmq.common.record import CRC_MASK
+from trmq.common.usage import UsageLog
 from trmq.remoting import Connection, HandlerSteps
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body, in_order
 from trmq.wire.bodies.route import DataVersion, TopicConfigSerializeWrapper, TopicQueues
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers import route as headers
 
-from .capacity import refusal, topic_refusal
+from .capacity import refusal, topic_refusal, usages
 from .config_requests import ConfigRequests
 from .parts import read_topics, registration_parts
 from .registry import Registry
+from .unlisted import UnlistedTopics
 from .values import BrokerMember, Notice, Registered
 from .views import MASTER_ID
 from .watch import LivenessWatch
@@ -37,6 +40,7 @@ class BrokerRequests:
     _order_topics: Callable[[], fastjson.Steps[bytes]]
     _new_master: Callable[[str, str], None]
     _configuration: ConfigRequests
+    _usage_log: UsageLog = attrs.field(factory=lambda: UsageLog(log), init=False)
 
     def register(self, conn: Connection, command: Command) -> HandlerSteps:
         header = command.header(headers.RegisterBroker)
@@ -61,6 +65,9 @@ class BrokerRequests:
         self._configuration.enrol(member.broker_name, member.cluster, has_new_master=is_new_master)
         if is_new_master:
             self._new_master(member.broker_name, member.address)
+        if command.language == OWN_LANGUAGE:  # Apache's broker may split its table in another way
+            yield from conn.state_of(UnlistedTopics).follow(self._registry, member, topics.topic_config_table)
+        self._usage_log.note(usages(self._registry))
         return (yield from self._registered(command, member, done, new=new))
 
     def _register_part(

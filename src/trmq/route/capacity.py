@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from trmq.common.usage import Usage
 from trmq.wire.bodies.route import TopicConfigSerializeWrapper
 
 from .registry import Registry
@@ -31,6 +32,16 @@ USUAL_BYTES = 256
 """When `GROUPS_BYTES_MAX` is reached, a known broker may still change its zone and HA address, up to this size."""
 NAMES_BYTES_MAX = 256 * 1024 * 1024
 """The names of all (topic, broker) pairs: ninety characters each at `QUEUES_MAX`."""
+
+
+def usages(registry: Registry) -> list[Usage]:
+    """The limits that clients can fill, by the topics that they create."""
+    table, advice = registry.queues, "brokers cannot register new topics: delete unused topics"
+    return [
+        Usage("routes", len(table.topics), TOPICS_MAX, advice),
+        Usage("route_parts", sum(map(len, table.topics_of.values())), QUEUES_MAX, advice),
+        Usage("route_name_bytes", table.names_bytes, NAMES_BYTES_MAX, advice),
+    ]
 
 
 def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -> str | None:

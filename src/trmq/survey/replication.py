@@ -8,6 +8,7 @@ from typing import Any
 
 from trmq.client.admin.elections import ControllerReport
 from trmq.common.plain_text import amount
+from trmq.common.usage import FULL_FIELD, NEARLY_FULL_FIELD
 from trmq.wire.bodies.report import HARuntimeInfo
 
 from .disks import describe_deletions, disk_problem
@@ -33,9 +34,10 @@ def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str
         problems = problems_of(described) + voter_problems([report.config for report in mine])
         disks = [(report.info, disk_problem(report.runtime, report.config)) for report in mine]
         problems += [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
+        problems += [report.runtime[FULL_FIELD] for report in mine if FULL_FIELD in report.runtime]
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
-        missed = [report.runtime["haMissedMaster"] for report in mine if "haMissedMaster" in report.runtime]
-        if warnings := missed + setup_warnings(mine):
+        reported = [report.runtime[key] for report in mine for key in ("haMissedMaster", NEARLY_FULL_FIELD) if key in report.runtime]
+        if warnings := reported + setup_warnings(mine):
             group["warnings"] = warnings
         controller = (controllers or {}).get(name)
         if controller is not None and controller.is_hidden:

@@ -29,7 +29,7 @@ RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
 DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
-BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed"}
+BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
 """These are tested with given series. Their metrics have tests of their own."""
 
 
@@ -148,6 +148,14 @@ def test_a_stuck_group_has_one_alert_for_all_broker_groups_and_a_short_finding_n
     alert = {"consumer_group": "billing"}, "Group billing is stuck."
     checks = [expected("TrmqConsumerStuck", 5, alert), expected("TrmqConsumerStuck", 12)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_a_limit_alerts_before_it_is_full_but_not_for_a_burst(tmp_path):
+    shares = {"topics": "0.85x10", "offsets": "0.7x10", "held_pulls": "0x5 0.9x2 0"}
+    series = [{"series": f'trmq_limit_used_ratio{{instance="a",limit="{name}"}}', "values": values} for name, values in shares.items()]
+    alert = {"instance": "a", "limit": "topics"}, "The limit topics of a is 85% full."
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": [expected("TrmqLimitNearlyFull", 8, alert)]})
 
 
 @pytest.mark.slow

@@ -108,6 +108,7 @@ class Census:
         self._blocks: dict[Hashable, _Block] = {}
         self._totals = Counter[int]()
         self._numbers: dict[str, int] = {}
+        self._last_number = NO_TOPIC
         self._deleted_at: dict[str, int | None] = {}
         """The last deletion of each topic, as it was when the topic got its number."""
         self._done: trio.Event | None = None
@@ -142,8 +143,7 @@ class Census:
 
     async def _update(self, parts: Callable[[], Iterable[Part]], done: trio.Event) -> None:
         try:
-            if any([self._deleted.table.get(topic) != at async for topic, at in paced(self._deleted_at.items())]):
-                self._blocks, self._totals, self._numbers, self._deleted_at = {}, Counter(), {}, {}
+            await self._follow_deletions()
             now = {part.name: part async for part in paced(parts())}
             async for name in paced(self._blocks.keys() - now.keys()):
                 self._totals.subtract(self._blocks.pop(name).counts)
@@ -158,6 +158,15 @@ class Census:
         finally:
             self._done, self.uncounted = None, 0
             done.set()
+
+    async def _follow_deletions(self) -> None:
+        """All records are read again only if some were counted for a deleted topic."""
+        async for topic, at in paced(list(self._deleted_at.items())):
+            if not self.count(topic):
+                del self._totals[self._numbers.pop(topic)], self._deleted_at[topic]
+            elif self._deleted.table.get(topic) != at:
+                self._blocks, self._totals, self._numbers, self._deleted_at = {}, Counter(), {}, {}
+                return
 
     def _has_changed(self, part: Part) -> bool:
         return part.name not in self._blocks or self._blocks[part.name].part.version != part.version
@@ -213,7 +222,8 @@ class Census:
         if (topic := properties.get(REAL_TOPIC)) is None or self._deleted.covers(topic, phy):
             return NOTHING
         if topic not in self._numbers:
-            self._numbers[topic], self._deleted_at[topic] = len(self._numbers) + 1, self._deleted.table.get(topic)
+            self._last_number += 1
+            self._numbers[topic], self._deleted_at[topic] = self._last_number, self._deleted.table.get(topic)
         if part.topic != TIMER_TOPIC:
             return Judged(self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, is_rolled=False)
         if not CODE_MIN <= code <= CODE_MAX:  # Apache's broker has written the unit

@@ -8,6 +8,8 @@ This module also closes connections that send no heartbeats, or whose `Connectio
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import trio
 
 from trmq.broker.tables.groups import GroupTable
@@ -47,6 +49,8 @@ class ClientHousekeeping:
         self.offset_watch = OffsetWatch(offsets, clients)
         self.histories: dict[Connection, ConnectionHistory] = {}
         """The history of each open connection."""
+        self.on_scan: Callable[[], None] = lambda: None
+        """Called every `CLIENT_SCAN_S`."""
         self._unfinished: list[Connection] = []
         self._work = Signal()
 
@@ -83,6 +87,7 @@ class ClientHousekeeping:
             await close_by_turns(self._clients.silent(trio.current_time()), "no heartbeat")
             await close_by_turns(self._largest_histories(), "it has asked for too many different queues")
             self._offsets.limit_pulled()
+            self.on_scan()
             for _ in self.offset_watch.sample(trio.current_time()):
                 await trio.lowlevel.checkpoint()
 

@@ -94,6 +94,12 @@ class QueueLocks:
             self._groups.pop(group, None)
         return wanted
 
+    def count(self, now_ms: int) -> int:
+        """What counts against `LOCKS_MAX`. Expired locks are removed first if that matters, because no request may come to do it."""
+        if self._count > LOCKS_MAX // 2 and now_ms - self._swept_ms >= SWEEP_MS:
+            self._sweep(now_ms)
+        return self._count
+
     def _sweep(self, now_ms: int) -> None:
         """Remove up to `SWEPT_AT_ONCE` expired locks. After a complete sweep, the next is due when the table has doubled."""
         before = self._count

@@ -210,6 +210,16 @@ class Clients(Generic[C]):
         self._weight = 0
         self._asked = 0
 
+    @property
+    def member_count(self) -> int:
+        """What counts against `MEMBERS_MAX`."""
+        return self._members
+
+    @property
+    def weight(self) -> int:
+        """What counts against `WEIGHT_MAX`."""
+        return self._weight
+
     @contextmanager
     def asking(self, size: int, count: int = 1) -> Iterator[None]:
         """Reserve memory for `count` requests of `size` bytes to clients. Raises `RemoteProtocolError` at the limit."""

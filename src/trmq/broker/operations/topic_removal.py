@@ -87,13 +87,18 @@ async def _delete(broker: BrokerState, name: str, removal: Callable[[str], Steps
     if unused and name in broker.topics:
         broker.metadata.mark(offsets.PATH)
         return
+    remove_offsets()
+    drop_topic(broker, name, None if "/" in name else broker.store.max_phy)
+
+
+def drop_topic(broker: BrokerState, name: str, end: int | None) -> None:
+    """The last step of a deletion. The topic's records below log offset `end` become void. None is for a topic that has no queue."""
     queues = broker.topics.table[name].read_queue_nums if name in broker.topics else 0
     broker.topics.delete(name)
-    remove_offsets()
     broker.stats.forget(name)
-    if "/" not in name:
+    if end is not None:
         broker.store.delete_topic(name)
-        broker.deleted.heard(name, broker.store.max_phy, broker.now_ms())
+        broker.deleted.heard(name, end, broker.now_ms())
         for queue_id in range(queues):
             broker.holds.arrived(name, queue_id, 0)
 

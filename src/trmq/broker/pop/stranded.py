@@ -97,12 +97,14 @@ class StrandedRetries:
     def forget(self, group: str) -> None:
         """The group is deleted."""
         self._readers.pop(group, None)
+        self._waiting.pop(group, None)
 
     def _readers_of(self, group: str) -> Readers:
         if (readers := self._readers.get(group)) is None:
             groups = self._broker.groups.table
             if len(self._readers) > 2 * len(groups):  # unused auto-created groups vanish without a deletion
                 self._readers = {name: one for name, one in self._readers.items() if name in groups}
+                self._waiting = {name: None for name in self._waiting if name in groups}  # no task of a slave empties it
             readers = self._readers[group] = Readers()
         return readers
 

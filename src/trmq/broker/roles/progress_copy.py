@@ -201,6 +201,7 @@ class ProgressCopy:
         pace = Pace()
         for key in list(table):  # a deletion may remove keys meanwhile
             topic, queues = key.rpartition("@")[0], table.get(key, {})
-            self._consumed.setdefault(topic, set()).update([queue_id for queue_id, offset in queues.items() if offset > 0])
+            if consumed := [queue_id for queue_id, offset in queues.items() if offset > 0]:
+                self._consumed.setdefault(topic, set()).update(consumed)
             if pace.due():
                 yield

@@ -55,6 +55,8 @@ RECORD_BYTES = 16 << 10
 """A record ends after this many bytes. One step writes one record."""
 NEW_SLAVE_S = 1.0
 """How long an empty slave waits for the commit of all entries. The group may need that slave for the commit."""
+DUE_MAX = 200_000
+"""With so many entries waiting for their records, no further group replaces an automatic one."""
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
 
 
@@ -104,6 +106,10 @@ class ChangeWriter:
         """The part of the log in which all entries were written again."""
 
     # --- changes
+
+    @property
+    def is_overrun(self) -> bool:
+        return len(self._due) >= DUE_MAX
 
     def _watch(self, on: bool) -> None:
         for table in self._tables:

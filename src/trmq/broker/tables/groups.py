@@ -1,8 +1,10 @@
 """Subscription groups: how a consumer group may consume. Persisted as Apache's config/subscriptionGroup.json.
 
 An unknown group is created with defaults at its first heartbeat or pull, unless autoCreateSubscriptionGroup is off. At
-autoCreateSubscriptionGroupMax such groups, the oldest one without consumers is removed. That loses nothing: its offsets stay, and its next
-request creates it again.
+autoCreateSubscriptionGroupMax such *automatic* groups, the oldest one without consumers is removed. That loses nothing: its next request
+creates it again, and it goes on where it was. `operations/leftovers.py` clears up behind it.
+
+A group is automatic if it has the default settings, and no operator has *declared* it. Slaves learn both, so the limit outlasts a failover.
 
 Source: ref:store#9; `SubscriptionGroupManager`.
 """
@@ -10,15 +12,18 @@ Source: ref:store#9; `SubscriptionGroupManager`.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any, Self
 
+from msgspec import UNSET
+
 from trmq.broker.base.version import next_version
+from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import body_pieces, decode_body, decode_table
 from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupWrapper
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import RequestCode
-from trmq.wire.fastjson import Steps
+from trmq.wire.fastjson import Steps, run
 from trmq.wire.names import BROKER_GROUPS, SYSTEM_GROUP_PREFIX, check_group
 
 from .table import WHOLE, Entry, Key, Table
@@ -27,21 +32,30 @@ PATH = "config/subscriptionGroup.json"
 READ_BIT = 1 << 2
 """The bit of `forbiddenTable` that forbids reading (`PermName.INDEX_PERM_READ`)."""
 LOOKS_MAX = 16
-"""The most groups that are checked to find one without consumers."""
+"""The most groups that are checked to find one without consumers, after a search through all has found none."""
 
 
-class GroupEntry(Entry, tag="group", frozen=True):
+def _has_defaults(config: SubscriptionGroupConfig) -> bool:
+    return config == SubscriptionGroupConfig(group_name=config.group_name)
+
+
+class GroupEntry(Entry, tag="group", frozen=True, omit_defaults=True):
+    """A group that the limit has removed has no `config`, but may have an `idle_since_ms`."""
+
     config: SubscriptionGroupConfig | None
+    declared: bool = False
+    idle_since_ms: int | None = None
 
     @classmethod
     def read(cls, table: GroupTable, name: str, part: None) -> Self:
-        return cls(name, table.get(name))
+        return cls(name, table.get(name), name in table.declared, table.idle_since.get(name))
 
     def apply(self, table: GroupTable) -> None:
         if self.config is None:
             table.delete(self.name)
-        elif self.config != table.get(self.name):
-            table.update(self.config)
+        elif self.config != table.get(self.name) or self.declared != (self.name in table.declared):
+            table.update(self.config, declared=self.declared)
+        table.note_idle(self.name, self.idle_since_ms)
 
 
 class ForbiddenEntry(Entry, tag="forbidden", frozen=True):
@@ -77,6 +91,12 @@ class GroupTable(Table):
         self._made: dict[str, None] = {}  # auto-created groups, oldest first
         self._made_max = made_max
         self._in_use = in_use
+        self._all_in_use = False
+        self.declared: dict[str, bool] = {}
+        """The groups that have the default settings, and are not automatic."""
+        self.idle_since: dict[str, int] = {}
+        """With idleGroupExpirySec: when (ms) a master has first found each group without a consumer. Any use of the group ends that."""
+        self.on_removed: Callable[[str], None] = lambda group: None
         self._now_ms = now_ms
         self._changed = changed
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
@@ -92,43 +112,71 @@ class GroupTable(Table):
 
     def find(self, group: str) -> SubscriptionGroupConfig | None:
         """The group, created with defaults if that is allowed and there is room; None if it neither exists nor may be created."""
+        if self.idle_since:
+            self.note_idle(group, None)
         found = self.table.get(group)
         if found is not None:
             return found
         if not self._may_auto_create(group) or check_group(group) is not None or not self._has_room():
             return None
         config = SubscriptionGroupConfig(group_name=group)
-        self.update(config)
-        self._made[group] = None
+        self.update(config, declared=False)
         return config
+
+    @property
+    def is_at_limit(self) -> bool:
+        return len(self._made) >= self._made_max
+
+    def is_automatic(self, group: str) -> bool:
+        """Whether the group has an entry that its next request would restore."""
+        return group in self._made and group not in self.forbidden and self._may_auto_create(group)
+
+    def note_idle(self, group: str, since_ms: int | None) -> None:
+        """None: the group is in use, or nothing is left of it."""
+        if since_ms == self.idle_since.get(group):
+            return
+        if since_ms is None:
+            del self.idle_since[group]
+        else:
+            self.idle_since[group] = since_ms
+        self._next(group)
 
     def _may_auto_create(self, group: str) -> bool:
         return self.auto_create or group.startswith(SYSTEM_GROUP_PREFIX)
 
     def _has_room(self) -> bool:
         """Whether one more group may be auto-created. At the limit, this removes an old unused group."""
-        if len(self._made) < self._made_max:
+        if not self.is_at_limit:
             return True
-        for oldest in list(islice(self._made, LOOKS_MAX)):
-            del self._made[oldest]
-            if self._in_use(oldest) or oldest in self.forbidden or not self._may_auto_create(oldest):
-                self._made[oldest] = None  # move it to the end
-            else:
-                self.table.pop(oldest, None)
-                return True
-        return False
+        passed = list(takewhile(self._must_stay, islice(self._made, LOOKS_MAX if self._all_in_use else None)))
+        for group in passed:
+            self._made[group] = self._made.pop(group)  # move it to the end
+        self._all_in_use = self._must_stay(oldest := next(iter(self._made)))
+        return not self._all_in_use and self.delete(oldest)
 
-    def update(self, config: SubscriptionGroupConfig) -> None:
-        self.table[config.group_name] = config
-        self._made.pop(config.group_name, None)
-        self._next(config.group_name)
+    def _must_stay(self, group: str) -> bool:
+        return self._in_use(group) or not self.is_automatic(group)
+
+    def update(self, config: SubscriptionGroupConfig, *, declared: bool = True) -> None:
+        name = config.group_name
+        self.table[name] = config
+        self._made.pop(name, None)
+        self.declared.pop(name, None)
+        if _has_defaults(config) and name not in BROKER_GROUPS:
+            if declared:
+                self.declared[name] = True
+            else:
+                self._made[name] = None
+        self._next(name)
 
     def delete(self, group: str) -> bool:
         known = self.table.pop(group, None) is not None
         forbidden = self.forbidden.pop(group, {})
         self._made.pop(group, None)
+        self.declared.pop(group, None)
         if known:
             self._next(group, forbidden)
+            self.on_removed(group)
         else:  # no committed record may have an earlier deletion
             self.on_change(GroupEntry, group)
         return known
@@ -147,26 +195,31 @@ class GroupTable(Table):
             return
         found = decode_body(text, SubscriptionGroupWrapper)
         self.table.update(found.subscription_group_table)
-        self.forbidden = dict(found.forbidden_table)
-        self.version = found.data_version
+        self._take(found, run(_automatic_in(found)))
         for name, config in found.subscription_group_table.items():
-            if config == SubscriptionGroupConfig(group_name=name) and name not in BROKER_GROUPS:
-                self._made[name] = None
-            elif config.attributes:
+            if config.attributes:
                 self.on_attributes(name)
 
     def replace(self, text: bytes) -> Steps[None]:
         """The table changes in one step. This drops the groups that only the slave auto-created."""
         found = yield from decode_table(text, SubscriptionGroupWrapper)
+        made = yield from _automatic_in(found)
         own = {name: self.table[name] for name in BROKER_GROUPS if name in self.table}
         former, self.table = self.table, own | found.subscription_group_table
         for name in {name: None for table in (former, self.table) for name, config in table.items() if config.attributes}:
             if name not in former or name not in self.table or former[name].attributes != self.table[name].attributes:
                 self.on_attributes(name)
+        self._take(found, made)
+        self._changed()
+        for name in former.keys() - self.table.keys():
+            self.on_removed(name)
+
+    def _take(self, found: SubscriptionGroupWrapper, made: dict[str, None]) -> None:
         self.forbidden = dict(found.forbidden_table)
         self.version = found.data_version
-        self._made = {}
-        self._changed()
+        self.declared = found.trmq_declared or {}
+        self.idle_since = found.trmq_idle_since or {}
+        self._made = made
 
     def encode(self) -> Iterator[bytes]:
         """The file's text in pieces, in Apache's shape."""
@@ -181,7 +234,7 @@ class GroupTable(Table):
                     yield (ForbiddenEntry, name), (topic,)
 
     def wrapper(self) -> SubscriptionGroupWrapper:
-        return SubscriptionGroupWrapper(data_version=self.version, subscription_group_table=self.table, forbidden_table=self.forbidden)
+        return SubscriptionGroupWrapper(self.version, self.table, self.forbidden, self.declared or UNSET, self.idle_since or UNSET)
 
     def _next(self, group: str, forbidden: Collection[str] = ()) -> None:
         self.version = next_version(self.version, self._now_ms())
@@ -190,3 +243,15 @@ class GroupTable(Table):
         self.on_change(GroupEntry, group)
         if forbidden:
             self.on_change(ForbiddenEntry, group, forbidden)
+
+
+def _automatic_in(found: SubscriptionGroupWrapper) -> Steps[dict[str, None]]:
+    made, declared, pace = dict[str, None](), found.trmq_declared or {}, Pace()
+    for name, config in found.subscription_group_table.items():
+        if name in BROKER_GROUPS:
+            continue
+        if name not in declared and _has_defaults(config):
+            made[name] = None
+        if pace.due():
+            yield
+    return made

@@ -25,6 +25,7 @@ from trmq.errors import DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
+from trmq.message import RETRY_PREFIX
 from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import paced
 from trmq.wire.names import is_system_topic
@@ -71,6 +72,8 @@ class LogStart:
         self._deletions, self._last, self._last_ms = 0, "", 0
         self.holders_below: Callable[[int], list[str]] = lambda end: []
         """Says for whom the retention of single topics kept the log below an offset."""
+        self.has_left: Callable[[str, str], bool] = lambda group, topic: False
+        """Whether a running group does not subscribe to a topic any more."""
         self.unread_deleted = 0
         self.settings_pending = False
         """This broker is elected, and has not applied the changes in its log yet."""
@@ -139,7 +142,8 @@ class LogStart:
         named = {key: queues async for key, queues in paced(self._named_groups(), pace)} if self._topics.with_retention else {}
         for key in [*table, *(key for key in named if key not in table)]:
             topic, _, group = key.rpartition("@")
-            counts = not is_system_topic(topic) and not is_compacted(self._topics.get(topic))
+            is_left = self.has_left(group, topic) and key not in named and not topic.startswith(RETRY_PREFIX)  # pops read retries
+            counts = not is_left and not is_system_topic(topic) and not is_compacted(self._topics.get(topic))
             async for queue_id, offset in paced(list((dict.fromkeys(range(named.get(key, 0)), 0) | table.get(key, {})).items()), pace):
                 with suppress(DiskFull, *UNUSABLE):
                     if counts and (count := await loaded(self._store.disk, partial(self._missed, topic, queue_id, offset, start, end))):

@@ -56,7 +56,7 @@ QUEUES_MAX = 1_000_000
 """The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
 COUNTED_EVERY = 1_000
 """Requests that are refused before the offsets are counted again. A count visits all keys, which is too slow for each request."""
-BEGAN_MAX = 200_000
+BEGAN_MAX = 1_000_000
 """The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
 TOLD_MAX = 10
 """The most times that a reset is announced. A consumer that still ignores it manages its own offsets."""
@@ -99,6 +99,8 @@ class BeganEntry(Entry, tag="began", frozen=True):
         if self.ms is not None:
             table.began[self.name] = self.ms
             table.dirty = True
+        elif table.began.pop(self.name, None) is not None:
+            table.dirty = True
 
 
 def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int | None) -> None:
@@ -119,14 +121,8 @@ class OffsetTable(Table):
 
     path, kinds, copied_by = PATH, (OffsetEntry, BeganEntry), RequestCode.GET_ALL_CONSUMER_OFFSET
 
-    def __init__(
-        self, now_ms: Callable[[], int], soon: Callable[[], None] = lambda: None, make_room: Callable[[], None] = lambda: None
-    ) -> None:
+    def __init__(self, now_ms: Callable[[], int], soon: Callable[[], None] = lambda: None) -> None:
         self._now_ms = now_ms
-        self._make_room = make_room
-        """Called when the table reaches `QUEUES_MAX`; see `spare_offsets`."""
-        self.may_make_room = True
-        """False from a call of `make_room` until its work and a pause are over."""
         self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
         """Called when a commit or a clone has lowered an offset."""
         self.lowered: dict[str, set[int]] | None = None
@@ -205,6 +201,9 @@ class OffsetTable(Table):
     def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
         """Copy the times of the master's rewinds to this slave."""
         pace = Pace()
+        for key in [key for key in self.rewound if key not in master and key not in self.table]:  # the master has forgotten the group
+            del self.rewound[key]
+            self.dirty = True
         for key, ms in master.items():
             if ms > self.rewound.get(key, 0):
                 self.rewound[key] = ms
@@ -250,15 +249,16 @@ class OffsetTable(Table):
             self._moved(key, settled)
         return bool(settled)
 
+    def count(self) -> int:
+        """The number of offsets. This visits all keys."""
+        return sum(map(len, self.table.values()))
+
     def _has_room(self, count: int = 1) -> bool:
         """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
         if self._room < count:
             self._refusals += 1
             if self._refusals % COUNTED_EVERY == 1:
-                self._room = QUEUES_MAX + self._at_start - sum(map(len, self.table.values()))
-                if self._room < count and self.may_make_room:
-                    self.may_make_room = False
-                    self._make_room()
+                self._room = QUEUES_MAX + self._at_start - self.count()
                 if self._room < count and self._refusals == 1:
                     logger.error(
                         "there is no room for more consumer offsets: new groups cannot save their progress. Delete groups and topics that "
@@ -270,30 +270,17 @@ class OffsetTable(Table):
         self._room -= count
         return True
 
-    def forget_expired(self, begin_of: Callable[[tuple[str, int]], int], living: Container[str]) -> Steps[int]:
-        """Keep only one offset of a topic for each idle group whose consumed messages have all expired. Returns the number removed.
-
-        This must be true of all the topic's queues. Otherwise the returning group would skip the messages left in the others."""
-        forgotten, pace = 0, Pace()
-        for key in list(self.table):
-            queues = self.table.get(key, {})
-            topic, _, group = key.rpartition("@")
-            idle = group not in living and key not in self.resets
-            if idle and all(offset <= begin_of((topic, queue_id)) for queue_id, offset in queues.items()):
-                if spare := list(queues)[1:]:
-                    self.provisional.pop(key, None)
-                    # The one offset that stays shows that the group is not new. Without a start time, it then begins the other queues
-                    # at their first message. With it, the group would skip the remaining messages that are older than itself.
-                    self.began.pop(key, None)
-                for queue_id in spare:
-                    del queues[queue_id]
-                forgotten += len(spare)
-            if pace.due():
-                yield
-        if forgotten:
-            self.dirty = True
-            self._refusals = 0  # count again
-        return forgotten
+    def forget(self, key: str, *, as_new: bool) -> None:
+        """Remove a group's offsets in a topic. Unless it shall return `as_new`, it gets the start time 0, and so begins each queue with the
+        first message."""
+        queue_ids = list(self.table.get(key, ()))
+        for table in self._tables():
+            table.pop(key, None)
+        if not as_new:
+            self.began[key] = 0
+        self._refusals = 0  # count again
+        self._moved(key, queue_ids)
+        self.on_change(BeganEntry, key)  # the log gets the latest change first, so no slave has neither offsets nor a time
 
     def become_slave(self) -> SlaveCommits:
         if self.slave_commits is None:

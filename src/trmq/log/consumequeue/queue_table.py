@@ -100,13 +100,6 @@ class QueueIndexSet:
         found.update((key, (queue.stored_from, queue.max_offset)) for key, queue in self._open.items() if queue.max_offset)
         return found
 
-    def begin_of(self, key: tuple[str, int]) -> int:
-        """One queue's min offset as in `ends`, or 0 if it is unknown."""
-        queue = self._open.get(key)
-        if queue is not None:
-            return queue.stored_from
-        return self._expected[key][0] if key in self._closed and key in self._expected else 0
-
     def get_or_create(self, topic: str, queue_id: int) -> QueueIndex:
         queue = self._open.get((topic, queue_id)) or self.get(topic, queue_id)
         if queue is None:

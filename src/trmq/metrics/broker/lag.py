@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trmq.broker.operations.group_state import StateReader
 from trmq.broker.operations.lag import known_topics
+from trmq.broker.retention.holding import is_kept_for
 from trmq.broker.state import BrokerState
 from trmq.message import RETRY_PREFIX
 from trmq.metrics.family import WORD, Family, Points
@@ -30,11 +31,27 @@ class Lag:
 
     def points(self) -> Points:
         known, reader = (yield from known_topics(self._broker)), StateReader(self._broker)
-        names, first, self._first = sorted({*known, *self._broker.clients.consumers}), self._first, ""
-        for name in [name for name in names if name >= first] + [name for name in names if name < first]:
+        first, self._first = self._first, ""
+        turns: dict[tuple[int, bool], list[str]] = {}
+        for name in sorted({*known, *self._broker.clients.consumers}):
+            if (rank := self._rank(name, known.get(name, []))) is not None:
+                turns.setdefault((rank, name < first), []).append(name)
+            yield None
+        for name in (name for turn in sorted(turns) for name in turns[turn]):
             if not reader.may_read and not self._first:
                 self._first = name
             yield from _of_group((yield from reader.group(name, known.get(name, ()))))
+
+    def _rank(self, group: str, topics: list[str]) -> int | None:
+        """A metric with too many series leaves out the highest ranks. None for a removed group that has no offsets."""
+        broker = self._broker
+        if group in broker.clients.consumers:
+            return 0
+        if any(is_kept_for(broker.topics, group, topic) for topic in topics):
+            return 1
+        if group in broker.groups.table:
+            return 2 if broker.groups.is_automatic(group) else 1
+        return 3 if any(broker.offsets.queues_of(group, topic) for topic in topics) else None
 
 
 def _of_group(state: GroupState) -> Points:

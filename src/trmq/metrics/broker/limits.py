@@ -1,9 +1,10 @@
-"""The rate limits and pauses that are set, and how often they have applied. A topic, user or group without one has no series."""
+"""How full the broker's limits are, the rate limits and pauses that are set, and how often these have applied."""
 
 from __future__ import annotations
 
+from trmq.broker.operations.capacity import usages
 from trmq.broker.state import BrokerState
-from trmq.metrics.family import Family, Points
+from trmq.metrics.family import LIMIT_USED, Family, Points
 from trmq.wire.limits import SEND_RATE, number_of
 
 GROUP_RATE = Family("gauge", "trmq_consumer_group_rate_limit", "Messages a second that the group may get here", "consumer_group")
@@ -14,6 +15,7 @@ REFUSED = Family("counter", "trmq_sends_refused_by_limit_total", "Sends that thi
 
 
 def limit_points(broker: BrokerState) -> Points:
+    yield from ((LIMIT_USED, (usage.name,), usage.share) for usage in usages(broker))
     for group in list(broker.throttles.table):
         if (throttle := broker.throttles.get(group)) is not None:
             yield (GROUP_RATE, (group,), throttle.limit.rate) if throttle.limit.rate else None

@@ -11,7 +11,7 @@ from simulated.broker.limits.large import short_steps
 from simulated.broker.pair import OK, pair, put
 from support.patching import costly_items
 from trmq.broker.cluster import cluster_lookup
-from trmq.broker.tables.spare_offsets import make_room
+from trmq.broker.operations.sweep import Sweep
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
 
@@ -79,13 +79,10 @@ async def test_many_deletions_are_noted_by_turns(autojump_clock: MockClock) -> N
 async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock, monkeypatch) -> None:
     costly_items(monkeypatch, 5)
     async with running() as lab:
-        for queue_id in range(6_000):
-            lab.broker.store.indexes.get_or_create("T", queue_id).max_offset = 1
         lab.broker.offsets.table = {f"T@g{number}": dict.fromkeys(range(100), 0) for number in range(100)}
-        with short_steps(5_000), trio.move_on_after(0.01):
-            await make_room(lab.broker.offsets, lab.broker.store, lab.broker.clients.consumers)
-        lab.broker.store.delete_topic("T")
-        assert list(lab.broker.offsets.table.values()) == [{0: 0}] * 100
+        with short_steps(5_000):
+            await Sweep(lab.broker).run()
+        assert not lab.broker.offsets.table
 
 
 @pytest.mark.slow

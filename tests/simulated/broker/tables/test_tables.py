@@ -7,10 +7,7 @@ from collections.abc import Iterable
 
 import attrs
 import pytest
-import trio
-from trio.testing import MockClock
 
-from simulated.broker.harness import running
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.tables.offsets import OffsetTable
@@ -224,34 +221,6 @@ def test_offsets_have_a_limit_and_what_is_known_moves_on(monkeypatch: pytest.Mon
     assert table.query("g", "T", 0) == 2
     run(table.removal(of_any({"T"})))()
     assert [table.commit("g", "U", queue, 1) for queue in range(5)].count(True) == 3
-
-
-async def test_groups_that_were_left_long_ago_make_room_for_new_ones(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some companies rename a group each day. Regression: after a million offsets, new groups could not commit."""
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 8)
-    async with running() as lab:
-        client, offsets = await lab.client(), lab.broker.offsets
-        assert (await client.send("T")).code == 0
-        for group in ("old", "older"):
-            for queue in range(4):
-                assert offsets.commit(group, "T", queue, 0)
-        offsets.reset("older", "T", 1, 0)
-        assert not offsets.commit("new", "T", 0, 1)
-        await trio.sleep(1)
-        assert offsets.commit("new", "T", 0, 1)
-        assert offsets.table == {"T@old": {0: 0}, "T@older": dict.fromkeys(range(4), 0), "T@new": {0: 1}}
-        await trio.sleep(100)
-        assert offsets.since_ms("old", "T") is not None, "it goes on where its queues begin"
-
-
-def test_no_offset_is_forgotten_of_a_group_that_may_still_need_it() -> None:
-    """If the group is, or will be, further in its other queues, it would not continue at the beginning of this queue."""
-    table = OffsetTable(lambda: 0)
-    for group, offsets in (("behind", (5, 9)), ("living", (5, 5)), ("gone", (5, 5))):
-        for queue, offset in enumerate(offsets):
-            table.commit(group, "T", queue, offset)
-    assert run(table.forget_expired(lambda queue: 5, {"living"})) == 1
-    assert table.table == {"T@behind": {0: 5, 1: 9}, "T@living": {0: 5, 1: 5}, "T@gone": {0: 5}}
 
 
 def test_a_slave_reads_offsets_as_standard_json() -> None:

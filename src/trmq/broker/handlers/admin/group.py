@@ -21,6 +21,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.exponents import count_fractions
 from trmq.wire.fastjson import read_standard
+from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers.admin import (
     ONLY_GROUP,
     DeleteSubscriptionGroup,
@@ -155,6 +156,7 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
             yield
         if group not in broker.groups.table and (complaint := check_group(group)) is not None:
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
+    broker.deleted.expire(broker.store.min_phy)
     retry_topics = yield from broker.pops.retries.of_groups(set(groups))
     for index, group in enumerate(groups):
         if index and pace.due():
@@ -162,7 +164,7 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
         is_lite = (known := broker.groups.get(group)) is not None and BIND_TOPIC in known.attributes  # Apache always removes its offsets
         remove_offsets = (yield from removal(GROUP + group)) if clean_offsets or is_lite else None
         broker.groups.delete(group)
-        broker.stats.forget(group)
+        broker.stats.forget_group(group)
         broker.pops.stranded.forget(group)
         if remove_offsets is not None:
             remove_offsets()
@@ -194,6 +196,9 @@ def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Handl
         subscription_group_table={name: table[name] for name in names},
         forbidden_table={name: forbidden[name] for name in names if name in forbidden},
     )
+    if only is None and command.language == OWN_LANGUAGE:  # for a slave
+        body.trmq_declared = broker.groups.declared.copy() or msgspec.UNSET
+        body.trmq_idle_since = broker.groups.idle_since.copy() or msgspec.UNSET
     text = yield from encode_in_steps(body)
     return encode_response(command, ResponseCode.SUCCESS, GetAllSubscriptionGroupResponse(len(table)), body=text)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trmq.broker.operations import late_log
+from trmq.broker.operations import capacity, late_log
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
@@ -36,7 +36,7 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
         return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: reading})))
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts()
     table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
-    table |= broker.guard.report() | broker.log_start.report() | broker.retention.report()
+    table |= broker.guard.report() | broker.log_start.report() | broker.retention.report() | capacity.report(broker)
     for feature in broker.features:
         table |= feature.report()
     if broker.failover is not None:

@@ -88,6 +88,8 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
     client choose. A group that starts at a time or at the first message chooses, unless the whole queue is newer than the group."""
     if _young(broker, topic, queue_id) or topic.startswith(RETRY_PREFIX):
         return 0
+    if broker.offsets.began.get(f"{topic}@{group}") == 0:  # its offsets have expired, and it may ask before its heartbeat
+        return broker.compaction.min_offset(topic, queue_id)
     known, queue = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id)
     since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
     if known is None or queue is None or since_ms is None:
@@ -184,6 +186,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
         broker.groups.find(header.consumer_group)  # the group may have begun at the slave, while this master was away
     if header.consumer_group not in broker.groups.table:
         raise RemoteProtocolError(f"Group {header.consumer_group} not exist!", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    broker.groups.note_idle(header.consumer_group, None)
     if header.topic not in broker.topics.table:
         raise RemoteProtocolError(f"Topic {header.topic} not exist!", ResponseCode.TOPIC_NOT_EXIST)
     if header.queue_id < 0 or header.commit_offset < 0:
