@@ -24,14 +24,14 @@ import struct
 from array import array
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import compress, groupby
+from itertools import groupby
 from typing import NamedTuple
 
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
-from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk
-from trmq.log.index.slots import ABSENT, CLEAN, DIRTY, PAGE_SLOTS, Slots
+from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk, slots_to_disk
+from trmq.log.index.slots import ABSENT, CLEAN, DIRTY, PAGE_SLOTS, Slots, count_used, slots_from
 
 HEADER = struct.Struct(">qqqqii")
 HEADER_SIZE = 40
@@ -50,7 +50,7 @@ WRITE_PAGES = 512
 """Pages of slots, or as many bytes of entries, that one step copies or writes."""
 REMEDY = "the index is built again from the log"
 _SECONDS_MAX = 0x7FFFFFFF
-_EMPTY_PAGE = array("i", bytes(4 * PAGE_SLOTS))
+_EMPTY_PAGE = bytes(4 * PAGE_SLOTS)
 _pack = ENTRY.pack
 
 
@@ -346,28 +346,22 @@ class IndexFile:
         floor = self.count if not verify else self.count & ~0xFFFF if self.count < 1 << 24 else 1 << 24
         used = 0
         changed = set()
-        empty = bytes(PAGE_SLOTS * 4)
         if not self._pending:
             size = min((limit - floor) * ENTRY_SIZE, NEAR_BYTES)
             self._near = floor, bytes(self._file().read_at(self._entries_at + floor * ENTRY_SIZE, size))
         for number in range((self.slots + PAGE_SLOTS - 1) // PAGE_SLOTS):
-            page = self._slots.page(number)
-            if page is None:
-                raw = self._page_bytes(number)
-                if raw == empty:
-                    continue
-                page = slots_from_disk(raw)
-            taken = list(filter(None, page))
-            if taken and (max(taken) >= floor or min(taken) < 0):
-                for at, index in zip(compress(range(len(page)), page), taken, strict=True):
-                    if index < 0 or index >= floor:
-                        resolved = self._resolve(number * PAGE_SLOTS + at, index, limit)
-                        if resolved != index:
-                            page[at] = resolved
-                            changed.add(number)
-                            self._slots.keep(number, page)
-                            used -= not resolved
-            used += len(taken)
+            loaded = self._slots.page(number)
+            raw = self._page_bytes(number) if loaded is None else slots_to_disk(loaded)
+            if raw == _EMPTY_PAGE:
+                continue
+            page = slots_from_disk(raw)
+            for at in slots_from(raw, floor):
+                if (resolved := self._resolve(number * PAGE_SLOTS + at, page[at], limit)) != page[at]:
+                    page[at] = resolved
+                    changed.add(number)
+                    self._slots.keep(number, page)
+                    used -= not resolved
+            used += count_used(raw)
         self._near = 0, b""
         return changed, used
 
@@ -480,12 +474,12 @@ class IndexFile:
         """Does nothing if it is loaded."""
         if self._slots.states[number] != ABSENT:
             return
-        page = self._read_page(number)
+        raw = self._page_bytes(number)
+        page = slots_from_disk(raw)
         if number not in self._checked:
             self._checked.add(number)
-            if page != _EMPTY_PAGE and (max(page) >= self.count or min(page) < 0):
-                for at, index in enumerate(page):
-                    page[at] = index if 0 <= index < self.count else 0  # Apache also treats a damaged slot as empty
+            for at in () if raw == _EMPTY_PAGE else slots_from(raw, self.count):
+                page[at] = 0  # Apache also treats a damaged slot as empty
         self._slots.keep(number, page)
 
     def _slot_on_disk(self, slot: int) -> int:

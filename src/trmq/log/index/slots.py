@@ -16,6 +16,35 @@ from trmq.log.base.index_files import slots_to_disk
 PAGE_SLOTS = 1024
 ABSENT, CLEAN, DIRTY = 0, 1, 2
 """The states of a page: only in the file, loaded, or changed and not yet copied for a write. The kernel knows these numbers."""
+_IS_SET = b"\0" + b"\1" * 255
+
+
+def slots_from(raw: bytes, floor: int) -> list[int]:
+    """The places of the used slots of a page, as the file has it, that are negative or at least `floor`.
+
+    A start searches five million slots. So this compares columns of bytes, and decodes only the few slots that these leave."""
+    first = (32 - max(1, floor).bit_length()) // 8  # the first byte of `floor` that is not zero
+    least = max(1, floor).to_bytes(4)
+    near = int.from_bytes(raw[first::4].translate(bytes(least[first]) + b"\1" * (256 - least[first])))
+    marks = (near | _any_bits(raw, first)).to_bytes(len(raw) // 4).translate(_IS_SET)
+    found, at = [], -1
+    while (at := marks.find(1, at + 1)) >= 0:
+        if raw[4 * at : 4 * at + 4] >= least:
+            found.append(at)
+    return found
+
+
+def count_used(raw: bytes) -> int:
+    """How many slots of such a page are not 0."""
+    return len(raw) // 4 - _any_bits(raw, 4).to_bytes(len(raw) // 4).count(0)
+
+
+def _any_bits(raw: bytes, columns: int) -> int:
+    """A number with one byte for each slot: the OR of its first bytes."""
+    bits = 0
+    for column in range(columns):
+        bits |= int.from_bytes(raw[column::4])
+    return bits
 
 
 class Slots:
