@@ -152,9 +152,9 @@ def decode_properties(text: str | bytes | bytearray | memoryview) -> dict[str, s
 
 def property_of(text: str, name: str) -> str:
     """One value of `decode_properties`, or "". Quicker if the name occurs once."""
-    before, _, after = text.rpartition(f"{name}\x01")
+    before, found, after = text.rpartition(f"{name}\x01")
     value = after.partition("\x02")[0]
-    return value if value and before[-1:] == "\x02" else decode_properties(text).get(name, "")
+    return value if found and value and before[-1:] in ("", "\x02") else decode_properties(text).get(name, "")
 
 
 _HASHED_AT_ONCE = 64

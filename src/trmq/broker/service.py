@@ -17,6 +17,7 @@ from trmq.log.durability.durability import ReopenNeeded
 from trmq.raft.group import parse_group
 from trmq.runtime.nursery import first_cause, unless
 from trmq.runtime.pacing import step_clock
+from trmq.runtime.progress_log import ProgressLog
 
 from .base.reading_rule import remedy, stopping_at_a_failed_read
 from .base.settings import store_config
@@ -115,6 +116,7 @@ class Broker(BrokerState):
     async def _open_and_serve(self) -> None:
         await find_own_ip(self)
         drop_log, self.rounds.drops_log = self.rounds.drops_log, False
+        progress = ProgressLog(trio.current_time)
         opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log)
         try:
             service = await unless(self.rounds.stopping, opening)
@@ -124,6 +126,7 @@ class Broker(BrokerState):
             return
         try:
             with stopping_at_a_failed_read(service, self.rounds.stop):
+                progress.tell("starting: the store is open, and has %d queues", len(service.store.indexes))
                 self.attach(service)
                 self.identity = load_identity(self.host)
                 if warning := self.identity.renamed(self.config):
@@ -132,6 +135,7 @@ class Broker(BrokerState):
                 if not self.is_slave and (refusal := self.replica.refusal_to_lead):
                     raise StoreMismatch(refusal)
                 await load_tables(self)
+                progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
                 async with trio.open_nursery() as nursery:
                     await nursery.start(self.clock_keeper.follow)
                     await Rounds(self, self._round_started).run()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import attrs
+import trio
+
 from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk, Host
 from trmq.log.base.config import StoreConfig
@@ -11,6 +14,7 @@ from trmq.log.durability.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Ma
 from trmq.log.durability.durability import Durability
 from trmq.log.recovery.recovery import Recovered, Recovery
 from trmq.log.service import TRIO_SCHEDULING, StoreService
+from trmq.runtime.progress_log import ProgressLog
 
 FOLDERS = ("consumequeue", "index", "config", "trmq")
 """Folders that are written only later. The start checks that no file has their name."""
@@ -36,11 +40,21 @@ async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False)
             begin_drop(disk)
         await finish_drop(disk, config.commit_log_path)
         await disown_if_foreign(disk)
-        recovered = await recover(Recovery(disk, config, host.wall_ms), TRIO_SCHEDULING)
+        recovered = await _recover_aloud(Recovery(disk, config, host.wall_ms))
         return StoreService(host, await begin_use(recovered, host.process_id, TRIO_SCHEDULING), recovered.report)
     except BaseException:
         disk.unlock(LOCK_PATH)
         raise
+
+
+async def _recover_aloud(recovery: Recovery) -> Recovered:
+    progress = ProgressLog(trio.current_time)
+
+    async def pause() -> None:
+        progress.tell("starting: recovery has read the log up to offset %d", recovery.read_to)
+        await TRIO_SCHEDULING.pause()
+
+    return await recover(recovery, attrs.evolve(TRIO_SCHEDULING, pause=pause))
 
 
 async def recover(recovery: Recovery, scheduling: Scheduling) -> Recovered:

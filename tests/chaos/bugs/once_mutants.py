@@ -22,7 +22,7 @@ CROSS = ("copies_cross_groups_and_the_consumer_remembers",)
 
 @bug("P-ONCE-1", stories=STAYS)
 def window_is_not_read_from_the_log(patch: Patch) -> None:
-    wrap(patch, duplicates, "read_keys", lambda original, store, window, start, end: original(store, window, end, end))
+    wrap(patch, duplicates, "read_keys", lambda original, store, window, start, end, told: original(store, window, end, end, told))
 
 
 @bug("P-ONCE-1", stories=EARLY)

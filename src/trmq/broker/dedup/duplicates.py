@@ -18,11 +18,14 @@ import trio
 from trmq.common.key_window import KeyWindow
 from trmq.config import BrokerConfig
 from trmq.log import StoreService
+from trmq.runtime.progress_log import ProgressLog
 
 from .recent_keys import read_keys
 
 GATHER_S = 0.1
 """New records are handled together after this time. A promoted slave has about this much of the log left to read."""
+SHORT_LOG_BYTES = 4 << 20
+"""The keys of such a log are read in less time than an election takes."""
 STAMPS = 100
 """A master only notes the time of its entries, this often in the window's time."""
 
@@ -34,6 +37,10 @@ class Duplicates:
         self.window = KeyWindow(config.duplicate_window_keys, config.duplicate_window_ms / 1000)
         self.answered = 0
         """The number of sends that got the answer of their first copy."""
+        self.pieces_read = 0
+        self.is_filling = False
+        """This voter has started, and still reads its window. A promotion would wait for that."""
+        self._is_voter = config.enable_dleger_commit_log
         self._service = service
         self._read_to = 0
         self._started = False
@@ -41,12 +48,16 @@ class Duplicates:
         """The broker is the master, and adds its messages itself."""
 
     async def begin(self, *, master: bool) -> None:
-        """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that."""
+        """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that.
+
+        A voter with a long log leaves that to `run`, because its group may need its vote and its copy now."""
         end = self._service.store.max_phy
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
         self._read_to = end if self._appends else min(self._read_to, end)
-        if master or not self._started:
+        if self._is_voter and not self._started:
+            self.is_filling = end - self._service.store.min_phy > SHORT_LOG_BYTES
+        if master or not (self._started or self.is_filling):
             await self._read()
         self._appends, self._started = master, True
 
@@ -82,8 +93,15 @@ class Duplicates:
         while self.window.take_back(self._read_to):  # the end of a round may have interrupted the last call
             await trio.lowlevel.checkpoint()
         end = store.max_phy
-        await read_keys(store, self.window, self._read_to, end)
+        progress = ProgressLog(trio.current_time)
+
+        def on_piece(phy: int) -> None:
+            self.pieces_read += 1
+            progress.tell("the window against duplicates has the keys of the last %d MiB of the log", (end - phy) >> 20)
+
+        await read_keys(store, self.window, self._read_to, end, on_piece)
         self._read_to = end
+        self.is_filling = False
 
 
 async def window_tasks(duplicates: Duplicates | None, *, master: bool) -> list[Callable[[], Awaitable[None]]]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import struct
 from array import array
+from collections.abc import Callable
 from functools import partial
 from itertools import compress, groupby, islice, repeat
 from operator import is_not
@@ -110,8 +111,9 @@ class RecentKeys:
             yield
 
 
-async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> None:
-    """Add the keys of the records in [start, end) to `window`, as far as they belong into it. Damaged records are left out."""
+async def read_keys(store: Store, window: KeyWindow, start: int, end: int, on_piece: Callable[[int], None]) -> None:
+    """Add the keys of the records in [start, end) to `window`, as far as they belong into it. Damaged records are left out.
+    `on_piece` gets the log offset of each piece that was read."""
     log, found, size = store.log, RecentKeys(window), PIECE_BYTES
     while end > max(start, log.min_phy) and not found.full:
         await trio.lowlevel.checkpoint()
@@ -119,6 +121,7 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int) -> No
         low = max(lowest, end - size)
         low, data = await _read_piece(store, lowest, low, end)
         piece = await finished(_keys(data, low))
+        on_piece(low)
         if not piece.offsets and data and low > lowest and size <= store.config.record_bytes_max:
             size *= 2  # the piece lies within one record, or within the blank at a segment's end
             continue
@@ -187,7 +190,12 @@ def _plain_keys(data: bytes, text: str, base: int, at: int, piece: Piece) -> int
         cut = topic_at + data[topic_at - 1]
         topic, properties = text[topic_at:cut], text[cut + 2 : end]
         unique = property_of(properties, UNIQ_KEY)
-        if not (unique and unique.isascii() and topic.isascii()) or REAL_TOPIC in properties or "%" in topic:
+        if REAL_TOPIC in properties:
+            is_new_timer = topic == TIMER_TOPIC and TIMER_ROLL_TIMES not in properties and TRANSACTION_ID not in properties
+            if not is_new_timer:
+                break
+            topic = property_of(properties, REAL_TOPIC)
+        if not (unique and unique.isascii() and topic.isascii()) or "%" in topic:
             break
         hashes.append(key_hash((topic, unique)))
         offsets.append(phy)

@@ -34,12 +34,17 @@ class ElectedRoles:
     def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
         self._broker, self._failover, self._nursery = broker, failover, nursery
         voting = broker.config.enable_dleger_commit_log
-        self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
+        self._elector: Elector = GroupVote(broker, failover, self._work_done) if voting else ControllerLink(broker, failover, nursery)
         failover.elector = self._elector
         self._running = False
         self._disk = DiskWatch(broker, failover)
         self.changes = ChangeReader(broker)
         nursery.start_soon(self.changes.run)
+
+    def _work_done(self) -> tuple[int, int, int]:
+        """How far the log is read for the queues, the tables and the window. A new master must finish all three."""
+        duplicates = self._broker.duplicates
+        return self._broker.store.confirm, self.changes.position, 0 if duplicates is None else duplicates.pieces_read
 
     async def take_role(self) -> None:
         """Call this between two rounds."""

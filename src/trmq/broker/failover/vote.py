@@ -62,7 +62,7 @@ async def forget_vote(disk: Disk) -> None:
 class GroupVote:
     """An `Elector`. Raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store."""
 
-    def __init__(self, broker: BrokerState, failover: Failover) -> None:
+    def __init__(self, broker: BrokerState, failover: Failover, work_done: Callable[[], object]) -> None:
         config, host = broker.config, broker.host
         self._broker, self._failover = broker, failover
         self._group = group = parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id)
@@ -78,7 +78,7 @@ class GroupVote:
         self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms), saved
         self._changing = trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
-        self._voter = Voter(self._election, failover, lambda: broker.public_address)
+        self._voter = Voter(self._election, failover, lambda: broker.public_address, work_done)
         self.on_loss()
         self._sent = Broadcast()
 
@@ -106,6 +106,7 @@ class GroupVote:
             task_status.started()
             await self._settle_file()
             while True:
+                self._decline_while_starting()
                 with trio.move_on_at(min(election.deadline, voters.deadline)):
                     await self._failover.wake.wait()
                 self._stop_if_displaced()
@@ -120,6 +121,11 @@ class GroupVote:
                 if term == election.term:
                     self._voter.act(trio.current_time())
                 self._sent.notify_all()
+
+    def _decline_while_starting(self) -> None:
+        """A working master must not hand over to a voter whose promotion would wait for its window."""
+        if self._broker.duplicates is not None and self._broker.duplicates.is_filling:
+            self._election.decline(trio.current_time() + self._election.timeouts.election, delay_campaign=False)
 
     def _announce(self, peers: VoterPeers, view: View) -> None:
         before, me = peers.group, self._group.me

@@ -48,6 +48,8 @@ class Slices:
     """Keep all index data in memory until the end, without write-backs."""
     void: Marks | None = None
     """Lowered marks, to be saved before indexes that the old marks call durable are written again."""
+    read_to = 0
+    """The log offset of the last record that was scanned."""
     _voided = False
     _gathered = 0
 
@@ -72,6 +74,7 @@ class Slices:
     def between(self, records: Sequence[Scanned | ScannedRun]) -> Generator[Step, None, None]:
         """Called after each slice."""
         self._gathered += sum(map(_records, records))
+        self.read_to = records[-1].phy
         yield None
         if not self.gathers and self._gathered >= (GATHER_RECORDS_MAX if self.void is None else GATHER_RECORDS):
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -225,11 +226,11 @@ async def test_reading_the_window_waits_for_a_file_descriptor(autojump_clock: Mo
         client = await lab.client()
         first = [await put(client, key, bytes(5000)) for key in "abcdef"]
 
-    async def read_at_the_limit(store: Store, window: KeyWindow, start: int, end: int) -> None:
+    async def read_at_the_limit(store: Store, window: KeyWindow, start: int, end: int, on_piece: Callable[[int], None]) -> None:
         disk = world.host("broker").disk
         disk.handles = 0
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(recent_keys.read_keys, store, window, start, end)
+            nursery.start_soon(recent_keys.read_keys, store, window, start, end, on_piece)
             await trio.sleep(2)
             disk.handles = None
 
