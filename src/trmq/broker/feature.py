@@ -37,6 +37,10 @@ from .write.put_hooks import Encoded, PutHooks, PutRequest
 
 NOTHING = 1 << 63
 """The log offset from which a feature needs the log if it needs none of it."""
+HEAD_START_S = 0.5
+"""A new master leaves this time to its slaves' connections and its first sends, before it begins work that grows with the store."""
+FEW_RECORDS = 1000
+"""Reading so many does not delay those."""
 
 
 class BrokerServices(Protocol):
@@ -88,6 +92,7 @@ class Feature:
         """True from `start` until `stop` or the end of the round."""
         self._scope = trio.CancelScope()
         self._ended: trio.Event | None = None
+        self._head_start = trio.CancelScope()
 
     # --- the write path; these must be cheap, and must not wait
 
@@ -106,6 +111,16 @@ class Feature:
     async def run(self) -> None:
         """After `DiskFull` or `WouldBlock` it is called again, when the disk may be ready; a child task needs its own `with_room` for that.
         Any other error stops the broker."""
+
+    async def give_head_start(self, records: int) -> None:
+        """Call this before `run` reads so many records. A first ack takes dozens of steps, and each would wait for one step of that."""
+        if records > FEW_RECORDS:
+            with trio.CancelScope() as self._head_start:
+                await trio.sleep(HEAD_START_S)
+
+    def end_head_start(self) -> None:
+        """A request waits for this feature."""
+        self._head_start.cancel()
 
     def start(self, nursery: trio.Nursery) -> None:
         self.working, self._scope, self._ended = True, trio.CancelScope(), trio.Event()

@@ -70,6 +70,8 @@ class OffsetWatch:
     def __init__(self, offsets: OffsetTable, clients: Clients[Any]) -> None:
         self._offsets, self._clients = offsets, clients
         self._tracks: dict[str, Track] = {}
+        self._times: list[float] = []
+        """Of the finished samples of about the last minute."""
 
     def begin_again(self) -> None:
         """For a new role. The log may have been truncated, and consumers need time to find their broker."""
@@ -79,6 +81,9 @@ class OffsetWatch:
         """`key` is `topic@group`."""
         if (track := self._tracks.get(key)) is None:  # the next sample drops it, unless the group has begun to consume the topic
             track = self._tracks[key] = Track(now, dict(self._offsets.table.get(key, {})), [self._totals(key, now)])
+        elif self._times and (last := track.totals[-1]).at < self._times[-1]:  # it has rested, and gets the samples of that time
+            missed = [last._replace(at=at) for at in self._times if at > last.at]
+            track.totals = [one for one in track.totals if one.at >= self._times[-1] - RATE_S] + missed
         return track
 
     def per_s(self, key: str, now: float, *, is_popped: bool) -> float:
@@ -89,14 +94,26 @@ class OffsetWatch:
 
     def sample(self, now: float) -> Steps[None]:
         table, began, pace = self._offsets.table, self._offsets.began, Pace()
+        seen = set[str]()
         for keys in list(table), list(began), list(self._tracks):
             for key in keys:
-                if key not in table and key not in began:
-                    self._tracks.pop(key, None)
-                elif (track := self.track(key, now)).totals[-1].at < now:
-                    self._compare(key, track, now)
+                if key not in seen:
+                    seen.add(key)
+                    if key not in table and key not in began:
+                        self._tracks.pop(key, None)
+                    elif not self._rests(key) and (track := self.track(key, now)).totals[-1].at < now:
+                        self._compare(key, track, now)
                 if pace.due():
                     yield
+        self._times = [*(at for at in self._times if at >= now - RATE_S), now]
+
+    def _rests(self, key: str) -> bool:
+        """Whether the group is offline, and another sample would equal its last."""
+        track, pulled = self._tracks.get(key), self._offsets.pulled.get(key)
+        if track is None or self._offsets.table.get(key, {}) != track.offsets or key.rpartition("@")[2] in self._clients.consumers:
+            return False
+        last = track.totals[-1]
+        return last.fetched == (last.committed if pulled is None else sum((track.offsets | pulled).values()))
 
     def _compare(self, key: str, track: Track, now: float) -> None:
         topic, _, group = key.rpartition("@")

@@ -19,6 +19,7 @@ from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import broker_config
 from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation_for
 from trmq.broker.cluster.replica_state import Condition
+from trmq.broker.feature import FEW_RECORDS, HEAD_START_S
 from trmq.broker.operations import late_log
 from trmq.broker.roles.apache_master import ApacheMaster
 from trmq.broker.roles.change_reader import ChangeReader
@@ -171,6 +172,7 @@ class ElectedSlave(SlaveRole):
     _joining: ElectedJoining
 
     def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader) -> None:
+        self._linked_at = 0.0
         self._failover = failover
         super().__init__(broker, reader)
 
@@ -207,6 +209,18 @@ class ElectedSlave(SlaveRole):
     async def _apply_below(self, end: int) -> None:
         await super()._apply_below(end)
         self._progress.follows_log(self._reader.applied_end)
+
+    def _link_changed(self) -> None:
+        self._linked_at = trio.current_time()
+        super()._link_changed()
+
+    async def _copy_due(self) -> int:
+        """Encoding large tables would delay the first acks of a new master, and the log brings their changes anyway."""
+        broker = self._broker
+        is_large = len(broker.topics.table) + len(broker.groups.table) + len(broker.offsets.table) > FEW_RECORDS
+        if is_large and not self._joining.apache:
+            await trio.sleep_until(self._linked_at + HEAD_START_S)
+        return await super()._copy_due()
 
     async def _copy_in_turn(self, path: str) -> None:
         try:

@@ -24,9 +24,8 @@ from trmq.wire.bodies.route import TopicConfig
 async def unlisted_queues(broker: BrokerState, table: Mapping[str, TopicConfig]) -> list[tuple[str, int, int]]:
     """Those with messages after their last known removal: topic, queue id, and the log offset of that removal or 0."""
     store, removals, found = broker.store, broker.deleted.removals(), list[tuple[str, int, int]]()
-    async for topic, queue_id in paced(list(store.queues())):
-        if (config := table.get(topic)) is None or topic in broker.topics.system or queue_id < width(config):
-            continue
+    widths = {topic: width(config) for topic, config in table.items() if topic not in broker.topics.system}
+    for topic, queue_id in store.indexes.beyond(widths):
         await trio.lowlevel.checkpoint()
         removed_at = max((end for first, end in removals.get(topic, ()) if first <= queue_id), default=0)
         if await loaded(store.disk, partial(_ends_after, store, topic, queue_id, removed_at)):

@@ -10,6 +10,7 @@ from functools import partial
 import trio
 
 from trmq.broker.base.turns import finished
+from trmq.broker.feature import HEAD_START_S
 from trmq.broker.state import BrokerState
 from trmq.errors import LogError, TrmqError
 from trmq.log.base.cold_reads import loaded
@@ -31,6 +32,8 @@ PAUSE_S = 0.05
 """The topics that are created within this time cost one entry."""
 LOOK_S = 9.0
 """The shortest time between two searches for unfinished messages. It is just below the shortest period of the registrations."""
+OPENED_FIRST, OPENED_LATER = 64, 256
+"""How many queues a master's first search may open, and each later one. After a crash, only its files tell where a quiet queue ends."""
 
 
 async def beside_registration(broker: BrokerState) -> None:
@@ -50,7 +53,7 @@ async def write_last_entry(broker: BrokerState) -> None:
         broker.registration.stop()  # a periodic entry must not follow the last one
         is_empty = False
         with trio.move_on_after(STOP_S):
-            is_empty = await _look(broker, opens_queues=True) is False
+            is_empty = await _look(broker, len(broker.store.indexes)) is False
         with trio.move_on_after(STOP_S):
             await _write_everywhere(broker, is_empty=is_empty)
 
@@ -68,11 +71,12 @@ async def _keep_entry(broker: BrokerState, look_due: Signal) -> None:
 
 async def _keep_looking(broker: BrokerState, due: Signal) -> None:
     """A look may be long, so the entry's topics do not wait for it. Once all queues were found finished, only those in use can change."""
-    registration = broker.registration
+    registration, opened_max = broker.registration, OPENED_FIRST
     while True:
         await due.wait()
         before = registration.has_unfinished
-        await _look(broker, opens_queues=before is not False)
+        await _look(broker, None if before is False else opened_max)
+        opened_max = OPENED_LATER
         if registration.has_unfinished != before:
             registration.accepted.set()  # the entry is written again
 
@@ -131,12 +135,12 @@ def _entry(broker: BrokerState, stored: str | None, is_empty: bool) -> RosterEnt
     return RosterEntry(broker.config.broker_cluster_name, topics, False if is_empty else unfinished or None, state_version)
 
 
-async def _look(broker: BrokerState, *, opens_queues: bool) -> bool | None:
-    """Note and return whether there are unfinished messages. None if it cannot tell. Without `opens_queues`, only those in use count."""
+async def _look(broker: BrokerState, opened_max: int | None) -> bool | None:
+    """Note and return whether there are unfinished messages. None if it cannot tell. Without `opened_max`, only open queues count."""
     with suppress(LogError):  # the readers of a damaged queue report it
         is_loaded = await _is_loaded(broker)
-        found = await _has_waiting(broker) or await _has_unread(broker, opens_queues)
-        if found or is_loaded:
+        found = await _has_waiting(broker) or await _has_unread(broker, opened_max)
+        if found or (is_loaded and found is not None):
             broker.registration.has_unfinished = found
             return found
     return None
@@ -163,19 +167,35 @@ async def _has_waiting(broker: BrokerState) -> bool:
     return sum(-part.size if part.recalls else part.size for part in timers) > 0 or any(broker.transactions.parts())
 
 
-async def _has_unread(broker: BrokerState, opens_queues: bool) -> bool:
+async def _has_unread(broker: BrokerState, opened_max: int | None) -> bool | None:
+    """None if it would have to open more queues."""
+    indexes, unopened = broker.store.indexes, 0
+    is_large = len(indexes) > OPENED_LATER
+    if is_large and not broker.rounds.closes_store:
+        await trio.sleep_until(broker.rounds.serves_since + HEAD_START_S)
     readers, pace = dict[str, list[str]](), Pace()
     async for group, known in paced((await finished(known_topics(broker))).items(), pace):
         for topic in consumed_topics(broker, group, known):
             readers.setdefault(topic, []).append(group)
+    ends = indexes.ends_by_topic()
     async for topic in paced(list(broker.topics.table), pace):
         if (config := broker.topics.table.get(topic)) is None or is_system_topic(topic) or topic.endswith(REPLY_TOPIC_SUFFIX):
             continue
+        if is_large and _is_at_ends(broker, topic, ends.get(topic, {}), readers.get(topic, ())):
+            continue
         async for queue_id in paced(range(max(config.read_queue_nums, config.write_queue_nums)), pace):
-            counts = opens_queues or broker.store.opened_queue((topic, queue_id)) is not None
-            if counts and await _is_unread(broker, topic, queue_id, readers.get(topic, ()), pace):
+            if (topic, queue_id) in indexes.closed:
+                unopened += 1
+                if opened_max is None or unopened > opened_max:
+                    continue
+            if await _is_unread(broker, topic, queue_id, readers.get(topic, ()), pace):
                 return True
-    return False
+    return False if opened_max is None or unopened <= opened_max else None
+
+
+def _is_at_ends(broker: BrokerState, topic: str, ends: dict[int, int], groups: Sequence[str]) -> bool:
+    """Whether the offsets alone show that the topic has no unread message."""
+    return all(ends.items() <= broker.offsets.queues_of(group, topic).items() for group in groups) if groups else not ends
 
 
 async def _is_unread(broker: BrokerState, topic: str, queue_id: int, groups: Sequence[str], pace: Pace) -> bool:
@@ -183,7 +203,8 @@ async def _is_unread(broker: BrokerState, topic: str, queue_id: int, groups: Seq
     disk = broker.host.disk
     if (queue := await loaded(disk, partial(broker.store.find_queue, topic, queue_id))) is None:
         return False
-    if not groups:
+    has_expired = 0 < queue.index.max_offset == queue.index.min_offset and not broker.compaction.used
+    if not groups or has_expired:
         return await loaded(disk, partial(broker.compaction.min_offset, topic, queue_id)) < queue.index.max_offset
     async for group in paced(groups, pace):
         if await loaded(disk, partial(_has_lag, broker, group, topic, queue_id)):

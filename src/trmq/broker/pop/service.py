@@ -125,6 +125,7 @@ class Pops(Feature):
             raise WouldBlock(self.store.paused)
         if self._serving:
             return
+        self.end_head_start()
         if trio.current_time() < self._loading_until:
             raise WouldBlock(self._wait_for_journal)
         raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
@@ -329,6 +330,8 @@ class Pops(Feature):
         lowered = self._lowered = set()
         await self.journal.open()
         self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
+        if not self.broker.is_slave:
+            await self.give_head_start(self.journal.end - (self.offsets.query(READER, self.topic, QUEUE_ID) or 0))
         replay = Replay(self.store, self.offsets, self.deleted, self.now_ms, self._keeps, on_slave=self.broker.is_slave)
         found = await replay.read(self.topic, self.journal.end)
         for place, progress in found.items():

@@ -13,7 +13,7 @@ import trio
 
 from trmq import kernel
 from trmq.broker.base.census import Census
-from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.feature import FEW_RECORDS, BrokerServices, Feature
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS, Event
 from trmq.broker.write.put_hooks import PutRequest, RealTopics
 from trmq.common.record import record_size
@@ -223,6 +223,7 @@ class TimerService(Feature):
         await self._dispatched(QUEUE)
         while not self._queue.next_offset():
             await self._wake.wait()
+        await self.give_head_start(await loaded(self._store.disk, partial(self._to_scan, own_from)))
         pending, from_apache = await self._queue.load(self._clock, own_from)
         worker = Worker(self._service, pending, self.outlet)
         if from_apache:
@@ -238,6 +239,10 @@ class TimerService(Feature):
             may_write = self._store.writable or self._holds_up is not None
             wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
             await self._sleep_until(min(wake_at, known_at + SLEEP_MAX_S) if wake_at < inf else inf, known_at)
+
+    def _to_scan(self, end: int) -> int:
+        """At most so many records below this queue offset are pending."""
+        return end if end <= FEW_RECORDS else end - self._queue.last_progress()[0].floor
 
     async def _sleep_until(self, wake_at: float, known_at: float) -> None:
         if wake_at <= known_at:
@@ -258,6 +263,7 @@ class TimerService(Feature):
 
     async def scanned(self, wait_s: float) -> bool:
         """Wait until `pending` has the timers that the queue shows now. False if that takes longer, as it may at a new master."""
+        self.end_head_start()
         end = self._queue.span().stop
         with trio.move_on_after(wait_s):
             while self.working and (0 if self.pending is None else self.pending.scanned) < end:

@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from math import inf
+from math import ceil, inf
 from typing import TYPE_CHECKING
 
 import trio
@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from trmq.broker.base.census import BLOCK, Census, Part
 from trmq.broker.base.master_work import wait_for_disk
+from trmq.broker.base.reading_rule import must_read
 from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.stats import Event
 from trmq.broker.write.put_hooks import Encoded, PutRequest, RealTopics
@@ -54,6 +55,7 @@ from trmq.wire.transaction import CHECK_TIMES, RELEASED, TRANSACTION_ID, renamed
 
 from . import half
 from .ledger import Copy, Ledger, State
+from .orphans import Orphan, away_max_ms
 from .recovery import Position, recover, shows_commit
 
 if TYPE_CHECKING:
@@ -65,6 +67,10 @@ OPEN_MAX = 200_000
 """Open transactions. At the limit, new half messages are refused."""
 LATER_MAX = 10_000
 """About this many ended transactions may follow one that waits for its producers."""
+ORPHANS_A_STEP = 100
+"""Fewer open transactions than this are simply read at each look."""
+LOOK_GRID_S = 0.125
+"""The looks at orphans within this time share one wake-up."""
 SAVE_S, RETRY_S = 1.0, 1.0
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
@@ -95,6 +101,7 @@ class Transactions(Feature):
         self._checks = 0
         self._repeated: OrderedDict[int, float] = OrderedDict()  # by identity
         self._recent: dict[int, half.Recent] = {}  # by queue offset % RECENT_MAX
+        self._orphans: dict[int, Orphan] = {}  # by queue offset, until the next look
         self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put)
         self._sooner, self._changed, self._progress = Signal(), Signal(), Broadcast()
         self._wake_at = self._hold_until = inf
@@ -160,6 +167,7 @@ class Transactions(Feature):
         ledger = self.ledger
         if ledger is not None and (offset < ledger.end or offset >= self._store.open_queue_nowait(HALF_TOPIC, 0).next_offset):
             return ledger
+        self.end_head_start()
         self._hold_until = until = min(self._hold_until, trio.current_time() + HOLD_S)
         if trio.current_time() >= until:
             why = "the broker is reading its open transactions" if ledger is None else "the half message waits for the disk or a slave"
@@ -317,9 +325,12 @@ class Transactions(Feature):
                 await self._keep_checking(ledger)
         finally:
             self.ledger = None
+            self._orphans.clear()
             self._recent.clear()
 
     async def _recover(self) -> Ledger:
+        if (halves := await must_read(self._store.disk, partial(self._store.queue, HALF_TOPIC, 0))) is not None:
+            await self.give_head_start(halves.max_offset - self.position.start(halves))
         ledger, lacking = await recover(self._store, self.position)
         with suppress(WouldBlock, DiskFull):  # for Apache's broker; the next recovery would find them again
             for offset in lacking:
@@ -347,11 +358,17 @@ class Transactions(Feature):
         return min(config.transaction_time_out, config.transaction_check_interval) / 1000
 
     async def _keep_checking(self, ledger: Ledger) -> None:
+        passed = 0
         while True:
             if (due := ledger.take_due(trio.current_time(), self._first_s)) is None:
                 self._wake_at = ledger.next_due(self._first_s)
                 with trio.move_on_at(self._wake_at):
                     await self._sooner.wait()
+                continue
+            if self._passes_orphan(ledger, *due):
+                passed += 1
+                if not passed % ORPHANS_A_STEP:
+                    await trio.lowlevel.checkpoint()
                 continue
             try:
                 await self._visit(ledger, *due)
@@ -359,6 +376,19 @@ class Transactions(Feature):
                 ledger.look_again(0.0, *due)
                 await wait_for_disk(error)
             await trio.lowlevel.checkpoint()
+
+    def _passes_orphan(self, ledger: Ledger, offset: int, since: float) -> bool:
+        """Plan the next look without a visit, if this half message is known to go on waiting for its producers."""
+        orphan, config, now = self._orphans.pop(offset, None), self.broker.config, trio.current_time()
+        if orphan is None or ledger.state(offset) != State.OPEN:
+            return False
+        has_news = self.broker.clients.producers.get(orphan.group) or self._deleted.covers(orphan.topic, orphan.phy)
+        away_ms = orphan.away_ms(config, now - since)
+        if has_news or away_ms >= away_max_ms(config) or self._needs_copy(ledger, offset, orphan, away_ms):
+            return False
+        self._orphans[offset] = orphan
+        ledger.look_again(ceil(now / LOOK_GRID_S) * LOOK_GRID_S + config.transaction_check_interval / 1000, offset, since)
+        return True
 
     async def _visit(self, ledger: Ledger, offset: int, since: float) -> None:
         """Do what is due for a half message that has waited since this time."""
@@ -407,18 +437,24 @@ class Transactions(Feature):
         return None
 
     def _wait_for_producers(self, ledger: Ledger, message: StoredMessage, since: float) -> None:
-        """This may take days, and a copy at each look would fill the disk. So a message is copied only when its wait has doubled, when
-        retention comes near, or when the next master would have to read many later transactions."""
-        config, now, store, checks = self.broker.config, trio.current_time(), self._store, half.checks_of(message)
-        noted_ms, interval_ms = half.away_ms(message), config.transaction_check_interval
-        away_ms = noted_ms + round((now - since) * 1000) - interval_ms if noted_ms else 0
-        is_old = 2 * message.phy_offset < store.min_phy + store.max_phy
-        if away_ms >= max(config.file_reserved_time * 3_600_000, config.transaction_check_max * interval_ms):
+        config, now, checks = self.broker.config, trio.current_time(), half.checks_of(message)
+        properties, interval_ms = message.properties, config.transaction_check_interval
+        orphan = Orphan(properties.get(PRODUCER_GROUP, ""), properties[REAL_TOPIC], message.phy_offset, half.away_ms(message))
+        away_ms = orphan.away_ms(config, now - since)
+        if away_ms >= away_max_ms(config):
             self._discard(ledger, message, checks)
-        elif away_ms >= 2 * noted_ms or is_old or ledger.end - message.queue_offset > LATER_MAX + 4 * len(ledger):
+        elif self._needs_copy(ledger, message.queue_offset, orphan, away_ms):
             self._move(ledger, message, checks, {CHECK_TIMES: str(checks), half.AWAY_MS: str(away_ms + interval_ms)})
         else:
             ledger.look_again(now + interval_ms / 1000, message.queue_offset, since)
+            if len(ledger) > ORPHANS_A_STEP:
+                self._orphans[message.queue_offset] = orphan
+
+    def _needs_copy(self, ledger: Ledger, offset: int, orphan: Orphan, away_ms: int) -> bool:
+        """The wait may take days, and a copy at each look would fill the disk. So a message is copied only when its wait has doubled, when
+        retention comes near, or when the next master would have to read many later transactions."""
+        is_old = 2 * orphan.phy < self._store.min_phy + self._store.max_phy
+        return away_ms >= 2 * orphan.noted_ms or is_old or ledger.end - offset > LATER_MAX + 4 * len(ledger)
 
     def _producers(self, message: StoredMessage) -> list[Connection]:
         """Those who may be asked. Any user can join the group, and a check shows the message."""

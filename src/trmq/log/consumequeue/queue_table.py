@@ -6,7 +6,8 @@ A start only lists the folders. A queue is read on first use. The shared `FileCa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, count
 
@@ -18,6 +19,8 @@ from trmq.log.consumequeue.queue_index import UNITS_PER_FILE, QueueIndex
 from trmq.log.consumequeue.queue_writer import QUEUES_A_STEP, QueueWriter
 from trmq.log.consumequeue.topic_folders import TopicFolders
 
+UNKNOWN_END = 1 << 63
+"""Beyond all queue offsets."""
 REMOVED = "trmq/removed"
 """The folders of deleted topics are moved here and numbered, until the cleaner removes them."""
 
@@ -46,6 +49,10 @@ class QueueIndexSet:
         """The log offset below which a topic's messages are hidden. When it changes, an open queue needs `hide`."""
         self.check_end: Callable[[QueueIndex, str, int], None] | None = None
         """Checks a queue when it is opened, if its end was not recorded: see `end_check`."""
+        self.on_open: Callable[[str, int, int], None] | None = None
+        """Gets the topic, the id and the max offset of a queue whose files have just been read."""
+        self.closed_below = 1 << 63
+        """No unopened queue has a record from this log offset on. Recovery sets it."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
         self._expected_at = 0  # the log's start when those ends were recorded
 
@@ -72,6 +79,8 @@ class QueueIndexSet:
             self._compare(queue, key)
             self._closed.pop(key, None)
             self._open[key] = queue
+            if self.on_open is not None:
+                self.on_open(topic, queue_id, queue.max_offset)
         return queue
 
     def expect(self, ends: Ends, min_phy: int) -> None:
@@ -99,6 +108,24 @@ class QueueIndexSet:
         found = {key: self._expected[key] for key in self._closed if key in self._expected}
         found.update((key, (queue.stored_from, queue.max_offset)) for key, queue in self._open.items() if queue.max_offset)
         return found
+
+    def ends_by_topic(self) -> dict[str, dict[int, int]]:
+        """Topic -> queue id -> max offset, without a read. After a crash, an unopened queue has `UNKNOWN_END`."""
+        found, expected = defaultdict[str, dict[int, int]](dict), self._expected
+        for key in self._closed:
+            found[key[0]][key[1]] = expected[key][1] if key in expected else UNKNOWN_END
+        for (topic, queue_id), queue in self._open.items():
+            found[topic][queue_id] = queue.max_offset
+        return dict(found)
+
+    @property
+    def closed(self) -> Collection[tuple[str, int]]:
+        """The queues that were not opened yet."""
+        return self._closed.keys()
+
+    def beyond(self, counts: Mapping[str, int]) -> list[tuple[str, int]]:
+        """The queues whose id is at least their topic's count, sorted. A topic without a count is left out."""
+        return sorted([key for key in chain(self._closed, self._open) if key[1] >= counts.get(key[0], UNKNOWN_END)])
 
     def get_or_create(self, topic: str, queue_id: int) -> QueueIndex:
         queue = self._open.get((topic, queue_id)) or self.get(topic, queue_id)

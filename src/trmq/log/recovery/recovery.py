@@ -201,6 +201,7 @@ class Recovery(Slices):
     def _clean(self) -> Recovered:
         if self.ends is not None:
             self.indexes.expect(self._known_ends(), self.ends.min_phy)
+        self.indexes.closed_below = self.marks.flushed
         scan = Scan(self.log, self.marks.flushed)
         scan.last_store_ms = self.marks.last_store_ms
         return self._finish("clean", self.marks.flushed, scan, None)
@@ -228,6 +229,7 @@ class Recovery(Slices):
 
     def _unclean(self) -> Generator[Step, None, Recovered]:
         queues_from, index_from = self._start_points()
+        self.indexes.closed_below = queues_from
         lost = self._queues_to_restore(queues_from)
         least_ends = self._take_batch_queues() if self.foreign else self._take_unsaved_queues()
         start = max(self.log.min_phy, min(queues_from, index_from))
