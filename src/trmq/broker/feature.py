@@ -41,6 +41,8 @@ HEAD_START_S = 0.5
 """A new master leaves this time to its slaves' connections and its first sends, before it begins work that grows with the store."""
 FEW_RECORDS = 1000
 """Reading so many does not delay those."""
+READS_OF_A_RECORD = 4
+"""A record that leads to a queue or to the key index counts so many times."""
 
 
 class BrokerServices(Protocol):

@@ -13,6 +13,7 @@ from trmq.broker.write.put_hooks import RealTopics
 CUTTING = "simulated/broker/replication/test_cutting.py"
 DELAY = "simulated/broker/features/test_delay.py"
 METADATA = "simulated/broker/tables/test_metadata.py"
+OFFSET_FILE = "simulated/broker/tables/test_offset_file.py"
 SENDBACK = "simulated/broker/produce/test_sendback.py"
 SLAVE_TABLES = "simulated/broker/tables/test_slave_tables.py"
 
@@ -47,6 +48,12 @@ def slaves_know_no_resets(patch: Patch) -> None:
 def the_copy_of_a_delayed_message_is_longer(patch: Patch) -> None:
     deliver = RealTopics.deliver
     patch.setattr(RealTopics, "deliver", lambda self, message, own, **changes: deliver(self, message, own | {"WAIT": "false"}, **changes))
+
+
+@bug(tests=[f"{OFFSET_FILE}::test_saved_changes_survive_each_power_cut_and_the_table_alone_skips_nothing"])
+def each_change_of_an_offset_counts_as_forward(patch: Patch) -> None:
+    changed = OffsetTable.changed
+    patch.setattr(OffsetTable, "changed", lambda self, key, forward=False: changed(self, key, True))
 
 
 @bug(tests=[f"{CUTTING}::test_no_table_speaks_of_what_is_cut_off"])

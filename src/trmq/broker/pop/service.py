@@ -22,7 +22,7 @@ import msgspec
 import trio
 
 from trmq.broker.base.master_work import wait_for_disk
-from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.feature import READS_OF_A_RECORD, BrokerServices, Feature
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
@@ -331,7 +331,7 @@ class Pops(Feature):
         await self.journal.open()
         self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
         if not self.broker.is_slave:
-            await self.give_head_start(self.journal.end - (self.offsets.query(READER, self.topic, QUEUE_ID) or 0))
+            await self.give_head_start(READS_OF_A_RECORD * (self.journal.end - (self.offsets.query(READER, self.topic, QUEUE_ID) or 0)))
         replay = Replay(self.store, self.offsets, self.deleted, self.now_ms, self._keeps, on_slave=self.broker.is_slave)
         found = await replay.read(self.topic, self.journal.end)
         for place, progress in found.items():

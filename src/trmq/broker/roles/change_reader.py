@@ -40,6 +40,8 @@ logger = logging.getLogger("trmq.replica")
 PATH = "trmq/tables-position"
 SAVE_S = 10.0
 """A start applies the changes of about this time again."""
+LARGE_TABLE_S = 50.0
+"""A position waits this much longer if a large offset table must be written whole for it (`offset_changes`)."""
 Forget = Callable[[Mapping[str, int]], Awaitable[object]]
 """Deletes topics and groups at the given log offsets."""
 
@@ -142,6 +144,8 @@ class ChangeReader:
         while True:
             await self._moved.wait()
             await trio.sleep(SAVE_S)
+            if self._broker.offsets.supplement.has_jumps:
+                await trio.sleep(LARGE_TABLE_S)
             await self.save()
 
     async def save(self) -> None:
@@ -155,8 +159,9 @@ class ChangeReader:
                 await self._write(min(position, self._saving))
 
     async def _save_tables(self) -> None:
-        metadata = self._broker.metadata
-        if self._broker.offsets.dirty:
+        metadata, table = self._broker.metadata, self._broker.offsets
+        table.dirty |= table.supplement.has_jumps
+        if table.supplement.is_due():
             metadata.mark(offsets.PATH)
         metadata.mark(delay.PATH)
         await metadata.write()

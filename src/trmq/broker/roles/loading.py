@@ -2,7 +2,7 @@
 
 **No consumer offset is beyond the end of its queue.** Otherwise the group would skip the next messages. So if the log lost its end, the
 offsets are lowered. Offsets that this version wrote are durable only after their messages (`metadata`). Offsets that Apache or an earlier
-version wrote are compared once with each queue, which opens the queue.
+version wrote are compared once with each queue, which opens the queue (`offset_fit`).
 
 A missing queue always starts at 0 again. Its messages expired before a slave copied the log, or before the queues were rebuilt. This also
 applies to delay levels.
@@ -16,7 +16,6 @@ Source: `BrokerController#initializeMetadata`; ref:store#9.
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 
 import msgspec
 
@@ -31,10 +30,10 @@ from trmq.broker.tables import offsets, topics
 from trmq.broker.tables.deletion import remove_deleted_queues
 from trmq.broker.tables.old_deletions import unnoted_deletions
 from trmq.errors import RemoteProtocolError, StoreMismatch
-from trmq.log import Store
 from trmq.log.base.config_file import load_json_text
 from trmq.log.base.deleted_topics import read_deleted_topics
-from trmq.log.base.index_files import UNUSABLE
+
+from .offset_fit import lower_offsets
 
 logger = logging.getLogger("trmq.broker")
 COMPACTION_LOGS = "compaction/compactionLog"
@@ -54,7 +53,7 @@ async def load_tables(broker: BrokerState) -> None:
     if had_topics and not from_apache and not broker.identity.offsets_follow_log:
         await _note_old_deletions(broker)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
-    await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
+    await lower_offsets(broker, trusted="all" if how == "trmq" and broker.identity.offsets_follow_log else "none")
     await take_over_pops(broker.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(broker)
     _warn_of_replaced(broker)
@@ -68,7 +67,7 @@ async def refit_tables(broker: BrokerState) -> None:
     await _fit_topics(broker, adopt=False)
     log_end = broker.offsets.log_end
     if not broker.is_slave or (log_end is not None and log_end < broker.store.max_phy):
-        await _lower_offsets(broker, only_missing=False)
+        await lower_offsets(broker, trusted="unopened")
     broker.delay.fit_to_queues()
     await _save_delay(broker)
 
@@ -123,7 +122,7 @@ async def prepare_master_tables(broker: BrokerState) -> None:
     identity, end = broker.identity, broker.store.max_phy
     broker.offsets.become_master()
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
-    if broker.offsets.dirty:  # a slave's file may hold higher offsets than its table
+    if broker.offsets.supplement.is_due():  # a slave's file may hold higher offsets than its table
         broker.metadata.mark(offsets.PATH)
     doubt_as_master(broker)
     if broker.failover is not None:
@@ -133,32 +132,6 @@ async def prepare_master_tables(broker: BrokerState) -> None:
         broker.topics.take_over()
         broker.metadata.mark(topics.PATH)
         logger.info("this broker takes over as the master of %s: its log ends at %d", broker.config.broker_name, end)
-
-
-async def _lower_offsets(broker: BrokerState, *, only_missing: bool) -> None:
-    """Lower each offset to at most the end of its queue, durably. `only_missing` trusts the offsets of existing queues. Then no queue is
-    opened, unless a slave's file is older than its log."""
-    store = broker.store
-    if only_missing:
-        ends = dict.fromkeys(store.queues(), (0, 1 << 63))
-    else:
-        ends = store.indexes.ends()  # after a clean stop this knows them all, and no queue has to be opened
-    written_at = broker.offsets.log_end
-
-    def end_of(topic: str, queue_id: int) -> int | None:
-        if written_at is not None and written_at < store.max_phy and _began_after(store, topic, queue_id, written_at):
-            return 0
-        known = ends.get((topic, queue_id))
-        return _end_of(store, topic, queue_id) if known is None else known[1]
-
-    lowered = await finished(broker.offsets.end_with(end_of))
-    broker.offsets.log_end = None
-    if lowered:
-        logger.warning(
-            "%d consumer offsets were beyond the ends of their queues and were lowered to them: messages have expired or are lost", lowered
-        )
-        broker.metadata.mark(offsets.PATH)
-        await broker.metadata.write_or_wait()
 
 
 def _warn_of_unserved(broker: BrokerState) -> None:
@@ -172,21 +145,6 @@ def _warn_of_unserved(broker: BrokerState) -> None:
         )
 
 
-def _began_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
-    with suppress(*UNUSABLE):
-        queue = store.queue(topic, queue_id)
-        return queue is not None and not queue.holds_below(1, phy)
-    return False
-
-
-def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
-    try:
-        queue = store.queue(topic, queue_id)
-    except UNUSABLE:
-        return None  # its offsets stay unchanged
-    return 0 if queue is None else queue.max_offset
-
-
 async def _adopt_queues(broker: BrokerState) -> None:
     """Make the queues readable that have messages, but are not in the table. Queues that an operator has removed since stay out."""
     counts = {topic: queue_id + 1 for topic, queue_id, _ in sorted(await unlisted_queues(broker, broker.topics.table))}
@@ -197,10 +155,9 @@ async def _adopt_queues(broker: BrokerState) -> None:
 
 def _adopt_topics(broker: BrokerState) -> None:
     """Add the topics that have messages but no entry. This happens after a crash, a stop on a full disk, or a promotion."""
-    found: dict[str, int] = {}
-    for topic, queue_id in broker.store.queues():
-        if topic not in broker.topics:
-            found[topic] = max(found.get(topic, 0), queue_id + 1)
+    indexes = broker.store.indexes
+    unlisted = indexes.topics() - broker.topics.table.keys()
+    found = {topic: queue_ids[-1] + 1 for topic, queue_ids in indexes.of_topics(unlisted).items()} if unlisted else {}
     compacted = broker.compaction.snapshots.topics()
     for topic, count in found.items():
         if (config := broker.topics.adopt(topic, count)) is not None and topic in compacted:

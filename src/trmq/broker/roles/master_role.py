@@ -62,7 +62,7 @@ class MasterRole:
         self._refusal: Callable[[Request], Handler] | None = None
         """Set when this master has been replaced, or is leaving. It refuses the requests that need a master until the round ends."""
         self.master = broker.replication.master = self._new_master(broker.config, new_end)
-        broker.metadata.on_mark = broker.replication.table_changed
+        broker.metadata.on_mark = self._table_marked
         broker.registration.on_replaced = self.give_way
 
     def _new_master(self, config: BrokerConfig, new_end: Callable[[int], MasterEnd]) -> Master:
@@ -79,6 +79,13 @@ class MasterRole:
             answered=broker.acks.answered,
             new_end=new_end,
         )
+
+    def _table_marked(self, path: str) -> None:
+        """A notice makes each slave copy the whole table. For many offsets that is not worth it while the log brings their changes."""
+        broker = self._broker
+        is_in_log = broker.changes is not None and broker.store.writable
+        if not (path == offsets.PATH and is_in_log and broker.offsets.supplement.in_use):
+            self._replication.table_changed(path)
 
     def _members_changed(self) -> None:
         self._look.set()

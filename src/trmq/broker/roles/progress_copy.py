@@ -63,6 +63,7 @@ class ProgressCopy:
         after a truncation. After a crash, such a file would pass as valid for the records that are copied next."""
         broker = self._broker
         if broker.offsets.table:
+            broker.offsets.dirty |= broker.offsets.supplement.in_use and broker.failover is None  # an earlier release needs that end too
             broker.metadata.mark(offsets.PATH)
             await broker.metadata.write_or_wait()
             # Under elections the log itself has the deletions, so an old file does no harm.

@@ -90,6 +90,7 @@ class SlaveRole:
     def _install(self, broker: BrokerState) -> None:
         broker.registration.on_master = self.slave.try_sooner
         broker.metadata.register(offsets.PATH, self._progress.encode_offsets)
+        broker.offsets.supplement.log_end = self._progress.log_end
         broker.replication.slave = self.slave
         broker.clean_as_slave = self.clean_unused
         broker.system_queues[self._reader.topic] = lambda queue_id, max_offset: self._reader.arrival.set()

@@ -19,16 +19,22 @@ import trio
 from trmq.broker.base.turns import finished
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
+from trmq.broker.tables.offset_text import Offsets
 from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
+from trmq.log import Store
 from trmq.log.base.dispatch import UNQUEUED
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import Scan, Scanned, good_after
 from trmq.log.durability.durability import ReopenNeeded
+from trmq.log.durability.index_truncation import queues_of_tail
 from trmq.log.truncate import remove_tail, save_tail
 from trmq.message import TRANSACTION_MASK
 from trmq.replica.slave_session import NewCopyNeeded, TruncationNeeded
 from trmq.runtime.signals import paced
+
+from .offset_fit import FEW_QUEUES
 
 logger = logging.getLogger("trmq.replica")
 
@@ -106,9 +112,21 @@ async def end_tables(broker: BrokerState, at: int) -> None:
 
     for feature in broker.features:
         await feature.truncating(at, _valid_records(broker.store.log, at))
-    await finished(broker.offsets.end_with(end_of))
+    await finished(broker.offsets.end_with(end_of, await _ends_that_stay(broker.store, at)))
+    broker.offsets.dirty = True  # the table's own file may have higher offsets than the table
     broker.metadata.mark(offsets.PATH)
     await broker.metadata.write()
+
+
+async def _ends_that_stay(store: Store, at: int) -> Offsets:
+    """The ends of the queues without a record in the tail. Opening these would make a truncation as slow as the store is large."""
+    if store.confirm < store.max_phy or len(store.indexes.closed) <= FEW_QUEUES:  # a damaged record may belong to any queue
+        return {}
+    of_tail = await queues_of_tail(store, at, checks_until(store.disk, store.log.segment_at(at), at), trio.lowlevel.checkpoint)
+    ends = store.indexes.ends_by_topic()
+    for topic, queue_id in of_tail:
+        ends.get(topic, {}).pop(queue_id, None)
+    return ends
 
 
 async def _first_offsets(log: CommitLog, at: int) -> dict[tuple[str, int], int]:

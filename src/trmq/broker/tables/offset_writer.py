@@ -34,5 +34,5 @@ class OffsetWriter:
                 await self._due.wait()
                 await trio.sleep(PAUSE_S + len(self._offsets.table) * PAUSE_PER_KEY_S)
             self._due.clear()
-            if self._offsets.dirty:
+            if self._offsets.supplement.is_due():
                 self._metadata.mark(PATH)

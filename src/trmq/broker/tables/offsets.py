@@ -2,7 +2,7 @@
 
 An offset names the next message to consume. A commit may lower it. The file is written every 5 s and at a clean stop. A crash loses the
 later commits, so messages are delivered again. A group's first offset of a queue is written at once, because a group without an offset
-would start at the queue's end.
+would start at the queue's end. A large table saves most changes in a small file instead (`offset_changes`).
 
 The table also has the time at which each group began to consume a topic. In a queue without an offset, the group starts at that time.
 Another broker may know an earlier time. So a start that skips messages is *provisional*, until somebody chooses an offset for that queue.
@@ -24,7 +24,7 @@ Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -38,9 +38,10 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps
 
+from .offset_changes import CHANGES_PATH, OffsetChanges
 from .offset_guard import OffsetGuard
 from .offset_keys import LOOKS_A_STEP, Choice, KeysByName, prepared
-from .offset_text import KEYS_MAX, decode_offsets, entries_of, joined
+from .offset_text import KEYS_MAX, Offsets, decode_offsets, entries_of, joined
 from .slave_commits import SlaveCommits
 from .table import WHOLE, Entry, Key, Table
 
@@ -78,12 +79,16 @@ class OffsetEntry(Entry, tag="offset", frozen=True):
         return cls(name, part, table.table.get(name, {}).get(part), part in table.resets.get(name, ()), provisional_ms)
 
     def apply(self, table: OffsetTable) -> None:
+        before = table.table.get(self.name, {}).get(self.queue_id)
+        is_forward = before is not None and self.offset is not None and self.offset >= before
+        keeps_start = table.provisional.get(self.name, {}).get(self.queue_id) == self.provisional_ms
+        is_plain = keeps_start and not self.reset and self.name not in table.resets and self.name not in table.owed
         _put(table.table, self.name, self.queue_id, self.offset)
         _put(table.resets, self.name, self.queue_id, self.offset if self.reset else None)
         _put(table.provisional, self.name, self.queue_id, self.provisional_ms)
         # The master's record is newer than a commit that this slave still owes. Handed back, that commit could undo a reset.
         _put(table.owed, self.name, self.queue_id, None)
-        table.dirty = True
+        table.changed(self.name, forward=is_forward and is_plain)
 
 
 class BeganEntry(Entry, tag="began", frozen=True):
@@ -98,9 +103,9 @@ class BeganEntry(Entry, tag="began", frozen=True):
     def apply(self, table: OffsetTable) -> None:
         if self.ms is not None:
             table.began[self.name] = self.ms
-            table.dirty = True
+            table.changed(self.name)
         elif table.began.pop(self.name, None) is not None:
-            table.dirty = True
+            table.changed(self.name)
 
 
 def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int | None) -> None:
@@ -113,13 +118,14 @@ def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int 
 
 
 class OffsetTable(Table):
-    """The consumer offsets of one broker. `dirty` means that they have changed since the last `encode`.
+    """The consumer offsets of one broker. `dirty` means that the whole table must be written. A change of one key calls `changed`.
 
     Offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of them in one step. A slave
     copies them with `ProgressCopy`, which waits for the log.
     """
 
     path, kinds, copied_by = PATH, (OffsetEntry, BeganEntry), RequestCode.GET_ALL_CONSUMER_OFFSET
+    supplement: OffsetChanges
 
     def __init__(self, now_ms: Callable[[], int], soon: Callable[[], None] = lambda: None) -> None:
         self._now_ms = now_ms
@@ -166,6 +172,15 @@ class OffsetTable(Table):
         """The master has moved a group back, and this slave has not saved that yet."""
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
+        self.supplement = OffsetChanges(self, now_ms)
+
+    def changed(self, key: str, forward: bool = False) -> None:
+        """Have the entries of this key saved. `forward` says that existing offsets have grown, and nothing else has changed."""
+        is_in_log = self.lowered is not None
+        if self.supplement.in_use and (forward or is_in_log):
+            self.supplement.note(key, is_jump=not forward)
+        else:
+            self.dirty = True
 
     def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True, key: str = "") -> bool:
         """Record that `group` consumed up to `offset` (exclusive). Returns False, and changes nothing, if a reset is pending or the table
@@ -186,7 +201,7 @@ class OffsetTable(Table):
             self._soon()
         if (before := queues.get(queue_id)) != offset:
             queues[queue_id] = offset
-            self.dirty = True
+            self.changed(key, before is not None and offset > before)
             self.on_change(OffsetEntry, key, (queue_id,), before is None)
             if self.slave_commits is not None and hand_back:
                 self.owed.setdefault(key, {})[queue_id] = offset
@@ -197,17 +212,18 @@ class OffsetTable(Table):
     def note_rewind(self, key: str) -> None:
         """Record a rewind on the master. Its time always grows: after the clock is set back, slaves must still see it as new."""
         self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
+        self.changed(key)
 
     def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
         """Copy the times of the master's rewinds to this slave."""
         pace = Pace()
         for key in [key for key in self.rewound if key not in master and key not in self.table]:  # the master has forgotten the group
             del self.rewound[key]
-            self.dirty = True
+            self.changed(key)
         for key, ms in master.items():
             if ms > self.rewound.get(key, 0):
                 self.rewound[key] = ms
-                self.dirty = True
+                self.changed(key)
                 self.unsaved_rewind = True
                 # A consumer committed 100 here, and then an operator moved its group back to 10 at the master. Handed back, the 100
                 # would undo that, and the group would skip the messages that it should get again.
@@ -230,7 +246,7 @@ class OffsetTable(Table):
         is_earlier = known_ms is not None and ms < known_ms
         if is_first or is_earlier:
             self.began[key := f"{topic}@{group}"] = ms
-            self.dirty = True
+            self.changed(key)
             self._soon()
             self.on_change(BeganEntry, key)
 
@@ -284,7 +300,7 @@ class OffsetTable(Table):
 
     def become_slave(self) -> SlaveCommits:
         if self.slave_commits is None:
-            self.slave_commits = SlaveCommits(self.owed, self._changed)
+            self.slave_commits = SlaveCommits(self.owed, self.changed)
             self.guard = OffsetGuard()
             self._resets_told = {}
             self.lose_master()
@@ -293,10 +309,11 @@ class OffsetTable(Table):
     def lose_master(self) -> None:
         """Drop a slave's pending resets. It would send their consumers to a master that is gone, and they could read nothing."""
         if not self.keeps_resets:
-            self.resets = {}
+            self.follow_resets({})
 
     def become_master(self) -> None:
         self.slave_commits = None
+        self.supplement.log_end = None
         self.master_offsets = {}
         self.guard = OffsetGuard()
         if self.owed:
@@ -304,25 +321,22 @@ class OffsetTable(Table):
             self.owed = {}
             self.dirty = True
 
-    def _changed(self) -> None:
-        self.dirty = True
-
     def _moved(self, key: str, queue_ids: Iterable[int]) -> None:
-        self.dirty = True
+        self.changed(key)
         self.on_change(OffsetEntry, key, queue_ids)
 
-    def end_with(self, end_of: Callable[[str, int], int | None]) -> Generator[None, None, int]:
+    def end_with(self, end_of: Callable[[str, int], int | None], at_least: Offsets) -> Steps[int]:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
-        many offsets were lowered.
+        many offsets were lowered. `at_least` has ends by topic and queue id: for an offset up to these, `end_of` is not called.
 
         A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there."""
         lowered, pace = 0, Pace()
         for table in (self.table, self.resets, self.owed):
             for key, queues in list(table.items()):
                 topic = key.rpartition("@")[0]
+                known = at_least.get(topic, {})
                 for queue_id, offset in queues.items():
-                    end = end_of(topic, queue_id)
-                    if end is not None and offset > end:
+                    if offset > known.get(queue_id, 0) and (end := end_of(topic, queue_id)) is not None and offset > end:
                         queues[queue_id] = end  # adds no key, so the iteration is safe
                         lowered += 1
                         if self.lowered is not None:
@@ -331,6 +345,16 @@ class OffsetTable(Table):
                     yield
         self.dirty = self.dirty or lowered > 0
         return lowered
+
+    def lower(self, key: str, queue_id: int, end: int) -> None:
+        """`end_with` for one offset of a master that may be serving."""
+        for table in (self.table, self.resets):
+            if table.get(key, {}).get(queue_id, 0) > end:
+                table[key][queue_id] = end
+                if self.lowered is not None:
+                    self.lowered.setdefault(key, set()).add(queue_id)
+                self._moved(key, (queue_id,))
+                self._soon()
 
     def query(self, group: str, topic: str, queue_id: int) -> int | None:
         """The pending reset, or else the committed offset. None if the group never committed."""
@@ -379,6 +403,8 @@ class OffsetTable(Table):
 
     def follow_resets(self, master: dict[str, dict[int, int]]) -> None:
         """Copy the master's pending resets to this slave."""
+        if self.supplement.in_use and master != self.resets:  # a small table saves them with its next change
+            self.dirty = True
         self.resets = master
 
     def follow_start_times(self, master: OffsetsAndResets) -> Steps[None]:
@@ -393,13 +419,14 @@ class OffsetTable(Table):
                     del self.began[key]
                 else:
                     self.began[key] = ms
-                self.dirty = True
+                self.changed(key)
             if pace.due():
                 yield
+        differs = False
         for some in self._parts(master.provisional):
-            self.dirty |= any(queues != self.provisional.get(key) for key, queues in some.items())
+            differs |= any(queues != self.provisional.get(key) for key, queues in some.items())
             yield
-        self.dirty |= len(self.provisional) != len(master.provisional)
+        self.dirty |= differs or len(self.provisional) != len(master.provisional)
         self.provisional = master.provisional
 
     def reset_pending(self, group: str, topic: str, queue_id: int) -> bool:
@@ -506,6 +533,9 @@ class OffsetTable(Table):
         yield from (((OffsetEntry, key), set(self.table.get(key, ()))) for key in list(self.table))
         yield from (((BeganEntry, key), WHOLE) for key in list(self.began))
 
+    def files(self) -> dict[str, Callable[[bytes | None], None]]:
+        return {PATH: self.load, CHANGES_PATH: self.supplement.load}
+
     def load(self, text: bytes | None) -> None:
         if text is not None:
             found = decode_offsets(text)
@@ -518,9 +548,12 @@ class OffsetTable(Table):
             self.owed.clear()  # `slave_commits` shares it
             self.owed.update(found.owed)
             self.version = found.data_version or self.version
+            self.supplement.table_loaded(found.trmq_serial)
             self._at_start = sum(map(len, self.table.values()))
 
-    def pieces(self, *, complete: bool = False, quoted_keys: bool = False, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
+    def pieces(
+        self, *, complete: bool = False, quoted_keys: bool = False, log_end: Callable[[], int] | None = None, serial: int | None = None
+    ) -> Iterator[bytes]:
         """Encode the table in Apache's format (unquoted integer keys), `KEYS_MAX` keys at a time. `complete` adds trmq's own fields, which
         Apache ignores. `quoted_keys` gives standard JSON, which a trmq slave decodes much faster."""
         yield b'{"dataVersion":' + encode_body(self.version) + b',"offsetTable":{'
@@ -533,7 +566,8 @@ class OffsetTable(Table):
             if complete and times:
                 yield b'},"%b":{' % name
                 yield from joined(msgspec.json.encode(part)[1:-1] for part in self._parts(times))
-        yield b"}}" if log_end is None else b'},"logEnd":%d}' % log_end()
+        last = b"}" if serial is None else b',"trmqSerial":%d}' % serial
+        yield b"}" + last if log_end is None else b'},"logEnd":%d' % log_end() + last
 
     def _parts(self, table: dict[str, T]) -> Iterator[dict[str, T]]:
         """The table in parts of `KEYS_MAX` keys, without the topics and groups that are being deleted."""
@@ -541,16 +575,17 @@ class OffsetTable(Table):
         for first in range(0, len(keys), KEYS_MAX):
             part = {key: table[key] for key in keys[first : first + KEYS_MAX] if key in table}
             if self.unwritten:
+                self.dirty |= self.supplement.in_use  # if the deletion fails, only the whole table brings them back
                 part = {key: part[key] for key in part if self.unwritten.isdisjoint((key[: key.rfind("@")], key[key.rfind("@") :]))}
             if part:
                 yield part
 
     def encode(self, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
         """The text of the file. A slave passes `log_end`, which is called after the last offset. Clears `dirty`."""
-        if self.dirty:
+        if self.dirty or self.supplement.in_use:
             self.version = next_version(self.version, self._now_ms())
             self.dirty = False
-        return self.pieces(complete=True, log_end=log_end)
+        return self.pieces(complete=True, log_end=log_end, serial=self.supplement.begin_anew(self.count()))
 
     def _tables(self) -> tuple[dict[str, Any], ...]:
         """All dictionaries with keys `topic@group`. A deletion must clear each, or a new topic of that name would inherit the entry."""

@@ -11,7 +11,7 @@ class SlaveCommits:
     """`owed` has the commits that the master may not know. `changed` is called when they or the slave's table change, because both are
     saved. A commit that stayed in the file would be handed back again after a restart, and could undo a reset."""
 
-    def __init__(self, owed: Offsets, changed: Callable[[], None]) -> None:
+    def __init__(self, owed: Offsets, changed: Callable[[str, bool], None]) -> None:
         self._owed = owed
         self.last_merged: Offsets = {}
         self._changed = changed
@@ -30,6 +30,9 @@ class SlaveCommits:
         self.last_merged = master
 
     def _merge_key(self, table: Offsets, key: str, queues: dict[int, int], first: bool) -> dict[int, int]:
+        before = table.get(key, {})
+        if queues and queues == before and key not in self._owed:
+            return {}
         told, owed = self.last_merged.get(key, {}), self._owed.get(key, {})
         ahead = {
             queue_id: own
@@ -39,8 +42,9 @@ class SlaveCommits:
         for queue_id in owed.keys() - ahead.keys():
             self._forget(key, queue_id)
         now = queues | ahead
-        if now != table.get(key, {}):
-            self._changed()
+        if now != before:
+            is_forward = now.keys() == before.keys() and all(now[queue_id] >= offset for queue_id, offset in before.items())
+            self._changed(key, is_forward)
         if now:
             table[key] = now
         else:
@@ -56,4 +60,4 @@ class SlaveCommits:
         del self._owed[key][queue_id]
         if not self._owed[key]:
             del self._owed[key]
-        self._changed()
+        self._changed(key, False)

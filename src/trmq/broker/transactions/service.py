@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from trmq.broker.base.census import BLOCK, Census, Part
 from trmq.broker.base.master_work import wait_for_disk
 from trmq.broker.base.reading_rule import must_read
-from trmq.broker.feature import BrokerServices, Feature
+from trmq.broker.feature import READS_OF_A_RECORD, BrokerServices, Feature
 from trmq.broker.stats import Event
 from trmq.broker.write.put_hooks import Encoded, PutRequest, RealTopics
 from trmq.common.record import decode_record, record_size
@@ -69,6 +69,8 @@ LATER_MAX = 10_000
 """About this many ended transactions may follow one that waits for its producers."""
 ORPHANS_A_STEP = 100
 """Fewer open transactions than this are simply read at each look."""
+UNNOTED_SHARE = 0.02
+"""Many orphans are not copied again for a wait below this share of their limit. A failover may lengthen their wait by that much."""
 LOOK_GRID_S = 0.125
 """The looks at orphans within this time share one wake-up."""
 SAVE_S, RETRY_S = 1.0, 1.0
@@ -330,7 +332,7 @@ class Transactions(Feature):
 
     async def _recover(self) -> Ledger:
         if (halves := await must_read(self._store.disk, partial(self._store.queue, HALF_TOPIC, 0))) is not None:
-            await self.give_head_start(halves.max_offset - self.position.start(halves))
+            await self.give_head_start(READS_OF_A_RECORD * (halves.max_offset - self.position.start(halves)))
         ledger, lacking = await recover(self._store, self.position)
         with suppress(WouldBlock, DiskFull):  # for Apache's broker; the next recovery would find them again
             for offset in lacking:
@@ -454,7 +456,9 @@ class Transactions(Feature):
         """The wait may take days, and a copy at each look would fill the disk. So a message is copied only when its wait has doubled, when
         retention comes near, or when the next master would have to read many later transactions."""
         is_old = 2 * orphan.phy < self._store.min_phy + self._store.max_phy
-        return away_ms >= 2 * orphan.noted_ms or is_old or ledger.end - offset > LATER_MAX + 4 * len(ledger)
+        is_too_soon = len(ledger) > ORPHANS_A_STEP and orphan.noted_ms > 0 and away_ms < away_max_ms(self.broker.config) * UNNOTED_SHARE
+        has_doubled = away_ms >= 2 * orphan.noted_ms and not is_too_soon
+        return has_doubled or is_old or ledger.end - offset > LATER_MAX + 4 * len(ledger)
 
     def _producers(self, message: StoredMessage) -> list[Connection]:
         """Those who may be asked. Any user can join the group, and a check shows the message."""

@@ -23,7 +23,7 @@ from typing import Any
 import attrs
 import trio
 
-from trmq.broker.tables.topics import CHANGES_PATH
+from trmq.broker.tables import offset_changes, topics
 from trmq.cli.base.common import amount, folder_of
 from trmq.cli.base.exit_codes import EXIT_FAILED
 from trmq.cli.base.store_folder import must_be_store
@@ -33,7 +33,7 @@ from trmq.real_host import RealDisk
 
 ROLE = "trmq/role.json"
 TAILS = "trmq/tail-*.log"
-STAY = (ROLE, CHANGES_PATH, updates.PATH, TAILS)
+STAY = (ROLE, topics.CHANGES_PATH, offset_changes.CHANGES_PATH, updates.PATH, TAILS)
 PARTS = ("brokerIdentity", "trmq", "epochFileCheckpoint", "consumequeue", "batchconsumequeue", "index", "checkpoint", "abort")
 """These move first, in this order. The commit log follows. Without its id and its vote, a broker is not elected before it has a log."""
 MOUNT_ERRORS = (errno.EBUSY, errno.EXDEV, errno.EACCES, errno.EROFS)

@@ -87,6 +87,8 @@ class OffsetsAndResets(ConsumerOffsetWrapper):
     """Only in a slave's file: the end offset of its log when the file was written."""
     owed: dict[str, dict[int, int]] = field(default_factory=dict)
     """Only in a slave's file: the commits of clients that its master may not know."""
+    trmq_serial: int | None = None
+    """Only in the file of a large table: the number by which `trmq/offset-changes.json` names it."""
 
 
 class DelayOffsetWrapper(Body):

@@ -1,0 +1,111 @@
+"""Lowers the consumer offsets to the ends of their queues, and opens as few queues as it can.
+
+After a crash, only its files tell where a quiet queue ends. But this version saves and copies an offset only after its messages. So the
+offsets of an existing queue are *trusted*, and a promoted master compares them when it first opens that queue, before the next message.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Literal
+
+from trmq.broker.base.turns import finished
+from trmq.broker.state import BrokerState
+from trmq.broker.tables import offsets
+from trmq.log import Store
+from trmq.log.base.index_files import UNUSABLE
+from trmq.log.commitlog.scan import Scan, Scanned, ScannedRun
+from trmq.log.consumequeue.queue_table import UNKNOWN_END
+from trmq.runtime.signals import paced
+
+logger = logging.getLogger("trmq.broker")
+
+OPENING_BYTES = 32 << 10
+"""Opening a queue takes about as long as reading this much of the log."""
+FEW_QUEUES = 64
+"""So many are opened sooner than the log's first piece is read."""
+
+
+async def lower_offsets(broker: BrokerState, *, trusted: Literal["none", "unopened", "all"]) -> None:
+    """Lower each offset to at most the end of its queue, durably. `trusted` names the existing queues that need no comparison."""
+    store, written_at = broker.store, broker.offsets.log_end
+    maybe_new = set() if written_at is None or written_at >= store.max_phy else await _may_begin_after(store, written_at)
+    ends = store.indexes.ends_by_topic()
+    if trusted == "all":
+        ends = {topic: {queue_id: UNKNOWN_END if end else 0 for queue_id, end in queues.items()} for topic, queues in ends.items()}
+    elif trusted == "none":
+        ends = {topic: {queue_id: end for queue_id, end in queues.items() if end != UNKNOWN_END} for topic, queues in ends.items()}
+    else:
+        _compare_at_opening(broker)
+    for topic, queue_id in maybe_new:
+        ends.get(topic, {}).pop(queue_id, None)
+
+    def end_of(topic: str, queue_id: int) -> int | None:
+        if written_at is not None and (topic, queue_id) in maybe_new and _began_after(store, topic, queue_id, written_at):
+            return 0
+        known = ends.get(topic, {}).get(queue_id)
+        return _end_of(store, topic, queue_id) if known is None else known
+
+    lowered = await finished(broker.offsets.end_with(end_of, ends))
+    broker.offsets.log_end = None
+    if lowered:
+        logger.warning(
+            "%d consumer offsets were beyond the ends of their queues and were lowered to them: messages have expired or are lost", lowered
+        )
+        broker.metadata.mark(offsets.PATH)
+        await broker.metadata.write_or_wait()
+
+
+def _compare_at_opening(broker: BrokerState) -> None:
+    """The former master may have been Apache's, whose offsets can be beyond its own queues."""
+    keys: dict[str, list[str]] = {}
+    for key in broker.offsets.table if broker.store.indexes.closed else ():
+        keys.setdefault(key.rpartition("@")[0], []).append(key)
+
+    def compare(topic: str, queue_id: int, end: int) -> None:
+        if not broker.is_slave:  # a slave's offsets may count records that wait for their dispatch
+            for key in keys.get(topic, ()):
+                broker.offsets.lower(key, queue_id, end)
+
+    broker.store.indexes.on_open = compare
+
+
+async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:
+    """The queues that may have got their first message at this log offset or later."""
+    indexes = store.indexes
+    start, end = max(phy, store.min_phy), min(indexes.closed_below, store.max_phy)
+    found = set[tuple[str, int]]()
+    if len(indexes.closed) > FEW_QUEUES and 0 < end - start <= OPENING_BYTES * len(indexes.closed):
+        scan = Scan(store.log, start, check_body=False)
+        async for records in paced(scan.in_runs((end,))):
+            found.update(_begun_by(records))
+            if scan.end >= end:
+                break
+        start = scan.end
+    if start < end:  # that part of the log is too long, or damaged
+        found.update(indexes.closed)
+    return found.union(indexes.open_beyond(phy))
+
+
+def _begun_by(records: Scanned | ScannedRun) -> Iterator[tuple[str, int]]:
+    if isinstance(records, ScannedRun):
+        yield from ((topic.decode(), queue_id) for topic, queue_id, first, _, _, _ in records.units if not first)
+    elif not records.queue_offset:
+        yield records.topic, records.queue_id
+
+
+def _began_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
+    with suppress(*UNUSABLE):
+        queue = store.queue(topic, queue_id)
+        return queue is not None and not queue.holds_below(1, phy)
+    return False
+
+
+def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
+    try:
+        queue = store.queue(topic, queue_id)
+    except UNUSABLE:
+        return None  # its offsets stay unchanged
+    return 0 if queue is None else queue.max_offset
