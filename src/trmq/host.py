@@ -17,6 +17,7 @@ from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio.abc
 
+from trmq.common.disk_meter import DiskMeter
 from trmq.errors import Unreadable
 
 T = TypeVar("T")
@@ -173,11 +174,31 @@ class Disk(Protocol):
         ...
 
 
+class Descriptors(Protocol):
+    """The descriptors of a process. A broker sets some aside, so that it can change its role and delete files when no other is free."""
+
+    def are_short(self) -> bool:
+        """Whether none is free beside the reserve, or new connections are not accepted."""
+        ...
+
+    def keep_reserve(self) -> None:
+        """Set the reserve aside, as far as descriptors are free."""
+        ...
+
+    def lend_reserve(self, *, only_for_files: bool = False) -> None:
+        """Free the reserve, until the next `keep_reserve`."""
+        ...
+
+
 class Host(Protocol):
     @property
     def name(self) -> str: ...
     @property
     def disk(self) -> Disk: ...
+    @property
+    def disk_meter(self) -> DiskMeter: ...
+    @property
+    def descriptors(self) -> Descriptors: ...
     @property
     def random(self) -> random.Random: ...
     @property
@@ -185,6 +206,11 @@ class Host(Protocol):
     @property
     def boot_id(self) -> str:
         """Changes each time the machine starts. While it stays the same, no write was lost, synced or not. Empty if unknown."""
+        ...
+
+    async def probe_disk(self, log_folder: str) -> bool:
+        """Do a little of each kind of work, so that `disk_meter` knows an idle disk too. Returns whether all succeeded. It changes no file
+        of the store, and can be cancelled."""
         ...
 
     def step_clock(self) -> float:

@@ -14,13 +14,14 @@ import pytest
 from support.source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
-VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "usage"}
+VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "disk_meter", "usage"}
 """Modules that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules that only the shell may use."""
 ARROWS: dict[str, set[str]] = {
     "errors": set(),
-    "host": {"errors"},
+    "disk_meter": set(),
+    "host": {"errors", "disk_meter"},
     "message": {"errors"},
     "record": {"errors", "message"},
     "inner_batch": {"message", "record"},
@@ -40,7 +41,7 @@ ARROWS: dict[str, set[str]] = {
     "plain_text": set(),
     "option_names": set(),
     "log_output": {"errors", "plain_text"},
-    "real_host": {"host", "errors", "credentials", "signals"},
+    "real_host": {"host", "errors", "credentials", "signals", "disk_meter"},
     "wire": VALUES,
     "log": VALUES | WAITING,
     "replica": VALUES | WAITING | {"log"},

@@ -56,6 +56,21 @@ groups:
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
             Broker group {{ $labels.node_id }} changes its master again and again.
           runbook: docs/monitoring.md#alerts
+      - alert: TrmqUnfit
+        # TrmqDiskNearlyFull tells of a full disk.
+        expr: trmq_unfit{reason!="no_room"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The broker at {{ $labels.instance }} is unfit: {{ $labels.reason }}."
+          runbook: docs/monitoring.md#alerts
+      - alert: TrmqMasterUnreachable
+        expr: trmq_proxy_master_unreachable == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} cannot reach the master of {{ $labels.broker_group }}."
+          runbook: docs/monitoring.md#alerts
       - alert: TrmqSendsFailing
         expr: >-
           sum by (namespace, trmq_release, cluster, node_id)

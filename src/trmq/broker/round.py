@@ -98,6 +98,7 @@ class Rounds:
                 text = "the last writes did not end within %g s, so consumers may repeat messages as after a crash: check the disk's speed"
                 logger.warning(text, STOP_GRACE_S)
         finally:
+            broker.host.descriptors.lend_reserve()
             if self._role is not None:
                 with trio.move_on_after(STOP_GRACE_S / 2, shield=True):
                     await self._role.finish()
@@ -144,9 +145,9 @@ class Rounds:
         if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
             requests.repair()
         if not requests.closes_store:
-            await self._tables.fit_tables()
+            await broker.reserve.with_descriptors(self._tables.fit_tables)
         if (change or truncation or not first) and not requests.closes_store:
-            await refit_tables(broker)
+            await broker.reserve.with_descriptors(partial(refit_tables, broker))
         return change
 
     async def _round(self, change: RoleChange | None) -> None:
@@ -188,10 +189,12 @@ class Rounds:
                 outward.start_soon(self._register)
             outward.start_soon(role.run)
             broker.rounds.serving = broker.rounds.count = broker.rounds.count + 1
+            broker.reserve.keep_descriptors()
             try:
                 await broker.rounds.leaving.wait()
             finally:
                 broker.rounds.serving = 0
+            broker.reserve.lend_for_role()
             await self._leave(role)
 
     @asynccontextmanager

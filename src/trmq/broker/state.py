@@ -22,7 +22,7 @@ from trmq.common.inner_batch import inner_count
 from trmq.config import BrokerConfig, Loaded, updates
 from trmq.config.load import attributes
 from trmq.errors import ConfigError, DiskFull, MessageIllegal, RemoteProtocolError
-from trmq.host import Address, Host, WouldBlock
+from trmq.host import Address, Host
 from trmq.log import Put, Store, StoreService, index_keys
 from trmq.log.base.config_file import load_json_text
 from trmq.log.commitlog.scan import LOST_SECTOR
@@ -46,7 +46,7 @@ from trmq.message import (
 from trmq.remoting import Answer, Budget, Connection, RemotingClient
 from trmq.remoting.local import LocalPort
 from trmq.remoting.lookup import fixed_ip
-from trmq.runtime.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast
 from trmq.tls import server_host
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import VERSION, ResponseCode
@@ -78,6 +78,8 @@ from .dedup.duplicates import Duplicates
 from .dedup.first_copies import FirstCopies
 from .delay.service import DelayService
 from .feature import Features
+from .fitness.check import FitnessCheck
+from .fitness.reserve import Reserve
 from .kernel_writer import KernelWriter
 from .lite.service import LiteTopics
 from .pop import modes
@@ -160,6 +162,7 @@ class BrokerState:
         self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
         """The IP address of brokerIP1; see `addresses`."""
         self.rounds = Transitions()
+        self.reserve = Reserve(self.host, self.rounds)
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
         self.lost_tail = LostTail(host.disk)
@@ -210,7 +213,6 @@ class BrokerState:
         self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name, self.clients.consumers)
         self.registration = Registration(self.host, config, self.topics)
         self.disk_full = DiskFullReporter(lambda: self.store.refuse_writes)
-        self.write_blocked = Signal()
         self.batcher = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
@@ -238,6 +240,7 @@ class BrokerState:
         self.use_store_host(self.store.config.store_host)
         self.store.on_arrival = self._arrived
         self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None
+        self.fitness: FitnessCheck = FitnessCheck(self)
         self.put_hooks = PutHooks()
         self.features = Features(self)
         self._add_features(self.features)
@@ -265,7 +268,7 @@ class BrokerState:
         self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self.note_hidden, self._deletions_shared)
         self.log_start.has_left = self.clients.has_left
         self.log_start.holders_below = self.retention.holders_below
-        self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention)
+        self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention, self.reserve)
 
     def note_hidden(self, name: str, end: int) -> None:
         """Enter a purge or an expiry into the table of deletions. An elected master does that when its group has committed it."""
@@ -432,9 +435,6 @@ class BrokerState:
                 self.duplicates.refused()
             for feature in self.features:
                 feature.refused()
-            raise
-        except WouldBlock:
-            self.write_blocked.set()
             raise
         finally:
             self.holds.quiet = False

@@ -12,6 +12,7 @@ import trio
 
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
+from trmq.client.core.master_check import unreached_masters
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.survey.cluster import down_groups
 from trmq.survey.elections import ask_controllers
@@ -86,8 +87,9 @@ class Watcher:
         listed = [BrokerInfo(group.cluster, name, *member) for name, group in known.items() for member in group.broker_addrs.items()]
         reports, unlisted = await self._ask_brokers(listed, may_forget=not all(name_servers.values()))
         controllers = await ask_controllers(self.mq, [report.config for report in reports])
+        unreached = await unreached_masters(servers, self._wall_ms()) if listed else {}
         now, self.name_servers = self._wall_ms(), name_servers
-        groups = describe(reports, now, controllers)
+        groups = describe(reports, now, controllers, unreached)
         for group in groups:
             if missing := [info.address for info in unlisted if info.broker_name == group["broker"]]:
                 group["problems"].append(f"no name server lists {', '.join(missing)} now")

@@ -9,12 +9,13 @@ import shutil
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from functools import cache, partial
+from contextlib import AbstractContextManager, suppress
+from functools import cache, cached_property, partial
 from typing import cast
 
 import trio
 
+from trmq.common.disk_meter import PIECE_BYTES, Work
 from trmq.errors import DiskFailed, Unreadable
 from trmq.host import File, NotInMemory, reported
 
@@ -24,7 +25,8 @@ from .limits import files_max
 from .locks import FileLocks
 from .os_errors import REFUSED, raise_translated, translated_errors
 from .positional import calls
-from .threads import SYNCS_MAX, DiskThreads
+from .probe import probe
+from .threads import SYNCS_MAX, DiskThreads, unless_no_thread
 from .writes import WriteScheduler
 
 SYNC_ALL_MIN = 64
@@ -43,6 +45,7 @@ class RealDisk:
         self.memory_only = False
         self.on_unreadable: Callable[[str, Unreadable], None] | None = None
         self._threads = DiskThreads(self.root)
+        self.meter = self._threads.meter
         self._writes = WriteScheduler(self.root, self._threads)
         self._folders = Folders(self.root)
         self._locks = FileLocks(self.root)
@@ -55,6 +58,22 @@ class RealDisk:
     async def load(self, missing: NotInMemory) -> None:
         file = cast("RealFile", missing.file)
         await self._threads.run_in_pool(partial(file.load, missing.offset, missing.size), self._threads.load_limiter)
+        self.meter.note_bulk(1 + missing.size // PIECE_BYTES)
+
+    @cached_property
+    def _probing(self) -> trio.CapacityLimiter:
+        """A cancelled probe keeps its place until its thread ends."""
+        return trio.CapacityLimiter(1)
+
+    async def probe(self, log_folder: str) -> bool:
+        """See `Host.probe_disk`."""
+        work = partial(probe, self.meter, self.root, self._full(log_folder))
+        with unless_no_thread():
+            return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._probing)
+        return False
+
+    def _changing_names(self) -> AbstractContextManager[None]:
+        return self.meter.timing(Work.SAVE, is_proof=False, blocks_loop=True)
 
     def _full(self, path: str) -> str:
         return os.path.join(self.root, path) if path else self.root
@@ -68,7 +87,7 @@ class RealDisk:
     def open(self, path: str, size: int = 0) -> RealFile:
         """Open for reading and writing; a missing file is created, sparse, with `size` zero bytes."""
         full = self._full(path)
-        with translated_errors(f"open {full}", self.root):
+        with translated_errors(f"open {full}", self.root), self._changing_names():
             try:
                 fd = os.open(full, OPEN_FLAGS | os.O_RDWR)
             except FileNotFoundError:
@@ -125,7 +144,7 @@ class RealDisk:
 
     def remove(self, path: str) -> None:
         full = self._full(path)
-        with translated_errors(f"remove {full}", self.root):
+        with translated_errors(f"remove {full}", self.root), self._changing_names():
             try:
                 if os.path.isdir(full):
                     os.rmdir(full)
@@ -157,7 +176,7 @@ class RealDisk:
             await self._threads.run_in_pool(self._freeing.pop().join, self._threads.sync_limiter)
 
     def rename(self, old: str, new: str) -> None:
-        with translated_errors(f"rename {self._full(old)}", self.root):
+        with translated_errors(f"rename {self._full(old)}", self.root), self._changing_names():
             self._folders.make(os.path.dirname(self._full(new)))
             os.replace(self._full(old), self._full(new))
 
@@ -165,6 +184,7 @@ class RealDisk:
 
     async def sync_all(self, files: Sequence[File], folders: Sequence[str]) -> None:
         """For many files, sync the whole file system once: each single sync costs a device flush."""
+        self.meter.note_bulk(len(files))
         if len(files) + len(folders) < SYNC_ALL_MIN or not await self._sync_file_system(files, folders):
             await self.sync_files(files)
             for folder in folders:
@@ -192,7 +212,11 @@ class RealDisk:
 
     async def sync_directory(self, folder: str) -> None:
         """Make the names in `folder` durable, and the names of its newly created parents."""
-        await self._threads.run(lambda: self._folders.sync(self._full(folder)))
+        await self._threads.run(partial(self._sync_names, folder))
+
+    def _sync_names(self, folder: str) -> None:
+        with self.meter.timing(Work.SAVE, is_proof=False):
+            self._folders.sync(self._full(folder))
 
     def _devices(self, files: Sequence[File], folders: Sequence[str]) -> set[int]:
         real = cast("Sequence[RealFile]", files)

@@ -12,8 +12,12 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import closing, suppress
+from time import perf_counter
 from typing import TYPE_CHECKING
 
+import trio
+
+from trmq.common.disk_meter import NOTED_S, TimedCall, Work, work_of_sync
 from trmq.errors import DiskFailed, Unreadable
 from trmq.host import Buffer, Disk, NotInMemory, reported
 
@@ -33,6 +37,7 @@ SEEK_DATA: int | None = getattr(os, "SEEK_DATA", None)
 FULL_SYNC: int | None = None
 if sys.platform == "darwin":  # pragma: no cover
     FULL_SYNC = fcntl.F_FULLFSYNC
+_WRITE = Work.WRITE  # each message needs it, and a member of an enum is slow to look up
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
 
@@ -81,13 +86,19 @@ class RealFile:
         return os.fstat(self._fd).st_dev
 
     def read_at(self, offset: int, size: int) -> memoryview:
-        disk = self._disk
-        if disk.memory_only and not self._in_memory:
-            return self._read_cached(offset, size)
+        began = perf_counter()
         try:
+            if self._disk.memory_only and not self._in_memory:
+                return self._read_cached(offset, size)
             return memoryview(calls.pread(self._fd, size, offset))
         except OSError as error:
             raise self._unreadable(offset, size, error) from error
+        finally:
+            if perf_counter() - began >= NOTED_S:
+                self._note_slow(Work.READ, began)
+
+    def _note_slow(self, work: Work, began: float) -> None:
+        self._threads.meter.note(TimedCall(work, began, perf_counter(), blocks_loop=trio.lowlevel.in_trio_run()))
 
     def _unreadable(self, offset: int, size: int, error: OSError) -> Unreadable:
         sentence = f"the disk cannot read {size} bytes at {offset} of {self.path}: {error.strerror}"
@@ -142,6 +153,7 @@ class RealFile:
         """Write all of `data` at `offset`, extending the file if needed. Raises `DiskFull`, `DiskFailed`."""
         size = len(data) if type(data) is bytes else memoryview(data).nbytes
         done = 0
+        began = perf_counter()
         try:
             done = calls.pwrite(self._fd, data, offset)
             while done < size:  # a nearly full disk, or more than 2 GiB
@@ -151,6 +163,10 @@ class RealFile:
         finally:
             if offset + done > self._size and done:
                 self._size = offset + done
+            if perf_counter() - began >= NOTED_S:
+                self._note_slow(_WRITE, began)
+            else:
+                self._threads.meter.in_a_row[_WRITE] = 0
 
     def truncate(self, size: int) -> None:
         """Cut or extend (with zeros)."""
@@ -159,18 +175,25 @@ class RealFile:
         self._size = size
 
     async def sync(self) -> None:
-        await self._threads.run(self.sync_blocking)
+        await self._threads.run(self._timed_sync)
+
+    def _timed_sync(self) -> None:
+        call = self._threads.meter.begin(work_of_sync(self.path))
+        try:
+            self.sync_blocking()
+        finally:
+            self._threads.meter.end(call)
 
     def sync_blocking(self) -> None:
         with self:
             try:
-                _full_sync(self._fd)
+                full_sync(self._fd)
             except OSError as error:
                 raise DiskFailed(f"cannot make {self.path} durable: {error.strerror}") from error
 
     def load(self, offset: int, size: int) -> None:
         """Load a part of the file into the page cache. Runs in a thread. The next read reports an error."""
-        with suppress(DiskFailed), self:
+        with suppress(DiskFailed), self, self._threads.meter.timing(Work.READ):
             try:
                 loaded = len(calls.pread(self._fd, size, offset))
                 if self._pages is not None and loaded:
@@ -204,7 +227,7 @@ class RealFile:
                 os.close(self._fd)
 
 
-def _full_sync(fd: int) -> None:
+def full_sync(fd: int) -> None:
     """On macOS, fsync does not flush the drive's cache. But network and shared folders have nothing better."""
     if FULL_SYNC is not None:
         try:

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import trio
 
+from .descriptors import RealDescriptors
 from .limits import files_max, open_files_max
 from .stream import fast_stream
 
@@ -25,7 +26,8 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
     this listener accepts a few at a time.
     """
 
-    def __init__(self, listener: trio.SocketListener) -> None:
+    def __init__(self, listener: trio.SocketListener, descriptors: RealDescriptors) -> None:
+        self._descriptors = descriptors
         self._listener = listener
         self.socket = listener.socket
         self._descriptors_max = open_files_max() - files_max()
@@ -39,10 +41,16 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
         """The next connection. A new connection is closed at once if only the descriptors reserved for files are left."""
         while True:
             if not self._taken:
-                self._taken.append(await self._listener.accept())
+                try:
+                    self._taken.append(await self._listener.accept())
+                except OSError:
+                    self._descriptors.note_accept(succeeded=False)
+                    raise
                 self._take_more()
             stream = self._taken.popleft()
-            if stream.socket.fileno() < self._descriptors_max:  # the system assigns the lowest free number
+            has_room = stream.socket.fileno() < self._descriptors_max  # the system assigns the lowest free number
+            self._descriptors.note_accept(succeeded=has_room)
+            if has_room and not (self._descriptors.only_for_files and self._descriptors.are_short()):
                 self._full = False
                 self.on_accept(accepted := fast_stream(stream))
                 return accepted

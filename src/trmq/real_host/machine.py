@@ -18,6 +18,7 @@ import trio
 from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
 
+from .descriptors import RealDescriptors
 from .disk import RealDisk
 from .forks import keep_from_children, notice_fork
 from .limits import open_files_max
@@ -36,10 +37,15 @@ class RealHost:
         notice_fork()
         self.name = name or socket.gethostname()
         self.disk = RealDisk(root)
+        self.disk_meter = self.disk.meter
+        self.descriptors = RealDescriptors()
         self.random = random.Random()
         self.process_id = os.getpid()
         self.boot_id = _boot_id()
         self._calculating: trio.CapacityLimiter | None = None
+
+    async def probe_disk(self, log_folder: str) -> bool:
+        return await self.disk.probe(log_folder)
 
     def step_clock(self) -> float:
         return time.perf_counter()
@@ -81,7 +87,9 @@ class RealHost:
         if not 0 <= port <= 65535:  # getaddrinfo would take it modulo 65536
             raise ConfigError(f"{key} {port} is not a port: give a number from 0 to 65535")
         try:
-            return [RealListener(each) for each in await trio.open_tcp_listeners(port, host=ip or "0.0.0.0", backlog=BACKLOG)]
+            return [
+                RealListener(each, self.descriptors) for each in await trio.open_tcp_listeners(port, host=ip or "0.0.0.0", backlog=BACKLOG)
+            ]
         except socket.gaierror as error:
             raise ConfigError(f"bindAddress {ip!r} cannot be resolved: give an address of this machine") from error
         except OSError as error:

@@ -12,6 +12,8 @@ from functools import cached_property
 
 import trio
 
+from trmq.common.disk_meter import DiskMeter
+
 SYNCS_MAX = 16
 """Syncs that may run at the same time, for all files together."""
 LOADS_MAX = 8
@@ -31,6 +33,7 @@ class DiskThreads:
 
     def __init__(self, root: str) -> None:
         self._root = root
+        self.meter = DiskMeter(time.perf_counter)
         self._dedicated: DedicatedThread | None = None
         self.in_rare_sync = False
         """A sync is running, and syncs are rare. Writes go to a thread meanwhile, because a sync often blocks them."""

@@ -18,6 +18,7 @@ from typing import cast
 
 import trio
 
+from trmq.common.disk_meter import DiskMeter, Work
 from trmq.host import WouldBlock, Write
 
 from .file import OPEN_FLAGS, RealFile
@@ -85,7 +86,7 @@ class WriteScheduler:
 
     def start_thread(self) -> WriteThread:
         if self._writer is None:
-            self._writer = WriteThread(f"writes to {self._root}")
+            self._writer = WriteThread(f"writes to {self._root}", self._threads.meter)
         return self._writer
 
     async def ready(self) -> None:
@@ -95,7 +96,7 @@ class WriteScheduler:
             with suppress(OSError, AttributeError):  # a system that has no such files, or a full disk
                 self._probe = os.open(self._root, os.O_TMPFILE | os.O_RDWR | OPEN_FLAGS)
         if self._probe >= 0:
-            await self._threads.run(lambda: _try_write(cast("int", self._probe)))
+            await self._threads.run(lambda: _try_write(cast("int", self._probe), self._threads.meter))
 
     def __del__(self) -> None:
         if self._writer is not None:
@@ -109,7 +110,8 @@ class WriteScheduler:
 class WriteThread:
     """A thread for writes that the system may block."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, meter: DiskMeter) -> None:
+        self._meter = meter
         self._asked: SimpleQueue[tuple[Sequence[Write], WouldBlock, threading.Lock] | None] = SimpleQueue()
         self.delayed_by_disk = False
         """The disk delayed the last write, and not a busy machine."""
@@ -138,12 +140,14 @@ class WriteThread:
     def _loop(self) -> None:
         while (work := self._asked.get()) is not None:
             writes, held, running = work
+            call = self._meter.begin(Work.WRITE)
             try:
                 for file, offset, data in writes:
                     with cast("RealFile", file):
                         file.write_at(offset, data)
             except Exception as error:
                 held.error = error.with_traceback(None)
+            self._meter.forget(call)  # each file has reported its own write
             held.done = True
             running.release()
 
@@ -203,6 +207,6 @@ class ProcessorWaits:
         self._seen = self._so_far()
 
 
-def _try_write(fd: int) -> None:
-    with suppress(OSError):  # the next real write reports the error
+def _try_write(fd: int, meter: DiskMeter) -> None:
+    with suppress(OSError), meter.timing(Work.WRITE, is_proof=False):  # the next real write reports the error
         calls.pwrite(fd, b"\0", 0)

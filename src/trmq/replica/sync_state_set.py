@@ -40,6 +40,8 @@ class SyncStateSet(CommitRule):
         self.epoch = -1
         """The epoch of the set, not of the master."""
         self.learners: Callable[[], Collection[int]] = tuple
+        self.slow: Callable[[], Collection[int]] = tuple
+        """The slaves whose disks would slow each send. They count as learners while enough other members keep up."""
         self.stuck = False
         """Sends wait for a lost slave that the controller may have added. Only a new election can settle that."""
         self._config, self._clock, self._wake = config, clock, wake
@@ -117,6 +119,7 @@ class SyncStateSet(CommitRule):
         now, end, acks, learners = self._clock(), self._own_end(), self.replicas.identified, self.learners()
         self._goals = {slave: self._goals.get(slave, (end, now)) for slave in acks}
         self._awaited, self._serves_since = {}, min(self._serves_since, now)
+        learners = {*learners, *self._spared(now)}
         for slave, (goal, since) in self._goals.items():
             outside = slave not in self.members and slave not in learners
             if acks[slave] >= goal:
@@ -130,6 +133,12 @@ class SyncStateSet(CommitRule):
         self._joining -= lagging
         self._count()
         return lagging
+
+    def _spared(self, now: float) -> Collection[int]:
+        if not (slow := self.slow()):
+            return ()
+        others = [slave for slave in self.members & self._arrived if slave not in slow and not self._lags(slave, now)]
+        return slow if 1 + len(others) >= max(2, self._copies, self._config.min_in_sync_replicas) else ()
 
     def _lags(self, slave: int, now: float) -> bool:
         ack = self.replicas.identified.get(slave)

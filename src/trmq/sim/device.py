@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import trio
 
+from trmq.common.disk_meter import INDEXES, DiskMeter, Work, work_of_sync
 from trmq.errors import DiskFailed, DiskFull, TooManyFiles, Unreadable
 from trmq.sim.platter import Platter
 
@@ -61,6 +62,9 @@ class SimDevice:
         self.inodes: int | None = None
         self.handles: int | None = None
         self.handles_open = 0
+        self.handles_lent = 0
+        """The reserve of the process, while it is free. It is beyond `handles`."""
+        self.meter = DiskMeter(trio.current_time)
         self.mounts: set[str] = set()
         self.memory_only = False
         self.on_unreadable: Callable[[str, Unreadable], None] | None = None
@@ -123,6 +127,8 @@ class SimDevice:
         if not self._dead:
             self._interrupted.set()
             self._interrupted = trio.Event()
+            for held in self.meter.noted(Work.WRITE):
+                held.ended = min(held.ended, self.meter.clock())
 
     # --- inspecting
 
@@ -149,7 +155,7 @@ class SimDevice:
     def _need_handle(self, path: str) -> None:
         """Raises `TooManyFiles` at the limit. Like a real system, it does so even if `path` does not exist."""
         self._alive()
-        if self.handles is not None and self.handles_open >= self.handles:
+        if self.handles is not None and self.handles_open >= self.handles + self.handles_lent:
             self.struck["too-many-files"] += 1
             raise TooManyFiles(f"cannot open {path}: too many open files")
 
@@ -194,8 +200,22 @@ class SimDevice:
 
     async def _wait(self, op: str, path: str) -> None:
         """Wait for the latency of an operation. Like a system call, this cannot be cancelled. A crash ends it with `Dead`."""
-        seconds = self.latency(op, path) if callable(self.latency) else self.latency
-        if seconds > 0:
+        if op == "load":
+            with self.meter.timing(Work.READ):
+                await self._delay(op, path)
+            self.meter.note_bulk(1)
+        elif op == "sync" and path.startswith(INDEXES):
+            self.meter.note_bulk(1)
+            await self._delay(op, path)
+        else:
+            with self.meter.timing(work_of_sync(path) if op == "sync" else Work.SAVE, is_proof=op == "sync"):
+                await self._delay(op, path)
+
+    def _latency_of(self, op: str, path: str) -> float:
+        return self.latency(op, path) if callable(self.latency) else self.latency
+
+    async def _delay(self, op: str, path: str) -> None:
+        if (seconds := self._latency_of(op, path)) > 0:
             self.struck["slow-disk"] += 1
             with trio.move_on_after(seconds, shield=True):
                 await self._interrupted.wait()

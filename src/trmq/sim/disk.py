@@ -19,11 +19,12 @@ from __future__ import annotations
 
 import errno
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 import trio
 
+from trmq.common.disk_meter import TABLES, TimedCall, Work
 from trmq.errors import DiskFailed, DiskFull, StoreLocked
 from trmq.host import File, NotInMemory, WouldBlock, Write
 from trmq.sim.device import Call, Dead, SimDevice, text_of
@@ -78,11 +79,13 @@ class SimDisk(SimDevice):
     def write(self, writes: Sequence[Write]) -> None:
         seconds = self.hold() if self.hold is not None else 0.0
         if seconds <= 0:
+            self.meter.in_a_row[Work.WRITE] = 0
             for file, offset, data in writes:
                 file.write_at(offset, data)
             return
         self.struck["held-write"] += 1
         due = trio.current_time() + seconds
+        self.meter.note(TimedCall(Work.WRITE, trio.current_time(), due))
         for file, offset, data in writes[: self.random.randrange(len(writes) + 1)]:  # a crash may find only a part of them done
             file.write_at(offset, data)
 
@@ -109,6 +112,19 @@ class SimDisk(SimDevice):
         node = self._platter.names.get(missing.file.path)
         if node is not None:
             node.cold = False
+
+    async def probe(self, log_folder: str) -> bool:
+        """See `Host.probe_disk`."""
+        delays_s: dict[Work, Callable[[], float]] = {
+            Work.WRITE: lambda: 0.0 if self.hold is None else self.hold(),
+            Work.FLUSH: lambda: self._latency_of("sync", f"{log_folder}/probe"),
+            Work.READ: lambda: self._latency_of("load", f"{log_folder}/probe"),
+            Work.SAVE: lambda: self._latency_of("sync", f"{TABLES}/probe"),
+        }
+        for work, delay_s in delays_s.items():
+            with self.meter.timing(work), trio.move_on_after(delay_s()):
+                await self._interrupted.wait()
+        return self.space(log_folder)[1] > 0
 
     def open(self, path: str, size: int = 0) -> SimFile:
         self._need_handle(path)

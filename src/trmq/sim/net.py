@@ -129,7 +129,7 @@ class SimNet(Links):
         """Connect as a kernel does: the target refuses, accepts into its backlog, or does not answer. Raises `OSError`."""
         await checkpoint()
         host.alive()
-        if host.sockets_exhausted:
+        if not host.take_socket():
             raise OSError(errno.EMFILE, "too many open files")
         if address[0] in self.names:
             address = self.resolve(address[0])[0], address[1]

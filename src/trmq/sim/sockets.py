@@ -27,6 +27,8 @@ class Endpoint:
         self.streams: dict[SimStream, None] = {}
         self.listeners: dict[int, SimListener] = {}
         self.sockets_exhausted = False
+        self.sockets_lent = 0
+        """How many it can open all the same, from its reserve."""
         self._port = 40_000
 
     def exhaust_sockets(self, *, exhausted: bool) -> None:
@@ -34,6 +36,14 @@ class Endpoint:
         self.sockets_exhausted = exhausted
         for listener in self.listeners.values():
             listener._arrived.unpark_all()
+
+    def take_socket(self) -> bool:
+        """Returns whether a descriptor was free."""
+        if not self.sockets_exhausted:
+            return True
+        is_free = self.sockets_lent > 0
+        self.sockets_lent -= is_free
+        return is_free
 
     def alive(self) -> None:
         if self.dead:
@@ -223,7 +233,7 @@ class SimListener(trio.abc.Listener[SimStream]):
                 self.host.alive()
                 if self.closed:
                     raise trio.ClosedResourceError("this listener was closed")
-                if self._waiting and not self.host.sockets_exhausted:
+                if self._waiting and self.host.take_socket():
                     return self._waiting.popleft()
                 await self._arrived.park()
         finally:

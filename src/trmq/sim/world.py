@@ -22,6 +22,7 @@ from typing import Literal
 
 import trio
 
+from trmq.common.disk_meter import DiskMeter
 from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
 from trmq.runtime.pacing import STEP_S
@@ -32,6 +33,7 @@ from trmq.sim.platter import Kept
 from trmq.sim.sockets import Endpoint, SimListener, SimStream
 
 START_MS = 1_700_000_000_000
+RESERVED_FILES = RESERVED_SOCKETS = 16
 
 
 class Clock:
@@ -116,6 +118,27 @@ class World:
         return self._hash.hexdigest()
 
 
+class SimDescriptors:
+    """Implements `host.Descriptors`."""
+
+    def __init__(self, host: SimHost) -> None:
+        self._host = host
+        self._has_reserve = False
+
+    def are_short(self) -> bool:
+        disk = self._host.disk
+        return self._host.sockets_exhausted or (disk.handles is not None and disk.handles_open >= disk.handles)
+
+    def keep_reserve(self) -> None:
+        self._has_reserve = True
+        self._host.disk.handles_lent = self._host.sockets_lent = 0
+
+    def lend_reserve(self, *, only_for_files: bool = False) -> None:
+        if self._has_reserve:
+            self._host.disk.handles_lent = RESERVED_FILES
+            self._host.sockets_lent = 0 if only_for_files else RESERVED_SOCKETS
+
+
 class SimHost(Endpoint):
     """One incarnation of a node. Implements `host.Host`."""
 
@@ -126,6 +149,7 @@ class SimHost(Endpoint):
         self.clock = clock
         self.disk = disk
         self.next_disk = disk
+        self.descriptors = SimDescriptors(self)
         self.random = world.rng(f"host {name} {incarnation}")
         self._pace_random, self._worked_s = world.rng(f"pace {name} {incarnation}"), 0.0
         self._stalls = world.rng("stalls").random() < 1 / 8
@@ -186,6 +210,13 @@ class SimHost(Endpoint):
             self.paused = None
 
     # --- host.Host
+
+    @property
+    def disk_meter(self) -> DiskMeter:
+        return self.disk.meter
+
+    async def probe_disk(self, log_folder: str) -> bool:
+        return await self.disk.probe(log_folder)
 
     def step_clock(self) -> float:
         """Work takes no simulated time. A loop gives way after about 32 items; with an eighth of the seeds also at random before."""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from trmq.client import Client
+from trmq.client.core.master_check import unreached_masters
 from trmq.real_host import RealHost
 from trmq.wire.bodies.route import BrokerData
 
@@ -21,7 +22,8 @@ async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     unasked = known.keys() - {info.broker_name for info in members}
     down = down_groups({name: BrokerData(name, {}, known[name].cluster) for name in unasked}, broker)
     reports = await ask_all(mq, members if members or down else await members_of(mq, broker))  # which refuses an unknown name
-    groups = describe(reports, now_ms(), await ask_controllers(mq, [report.config for report in reports])) + down
+    unreached = await unreached_masters(mq.admin.name_servers, mq.admin._instance.host.wall_ms())
+    groups = describe(reports, now_ms(), await ask_controllers(mq, [report.config for report in reports]), unreached) + down
     return [group | {"problems": group["problems"] + name_server_problems(errors)} for group in groups]
 
 

@@ -7,12 +7,14 @@ from itertools import groupby
 from typing import Any
 
 from trmq.client.admin.elections import ControllerReport
+from trmq.client.core.master_check import Unreached
 from trmq.common.plain_text import amount
 from trmq.common.usage import FULL_FIELD, NEARLY_FULL_FIELD
 from trmq.wire.bodies.report import HARuntimeInfo
 
 from .disks import describe_deletions, disk_problem
 from .elections import controller_problems, describe_controller, voter_problems
+from .fitness import fitness_problems
 from .reports import BrokerReport, is_read_only
 from .settings import setup_warnings
 
@@ -24,7 +26,12 @@ FOLLOWING = "following"
 """The `haState` of a trmq slave that is connected to its master."""
 
 
-def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str, ControllerReport] | None = None) -> list[dict[str, Any]]:
+def describe(
+    reports: Sequence[BrokerReport],
+    now: int,
+    controllers: Mapping[str, ControllerReport] | None = None,
+    unreached: Mapping[str, Unreached] | None = None,
+) -> list[dict[str, Any]]:
     """One object per broker group, as `-o json` prints it. `controllers` has the report of each group that has a controller."""
     groups = []
     for (cluster, name), members in groupby(reports, lambda report: (report.info.cluster, report.info.broker_name)):
@@ -35,6 +42,7 @@ def describe(reports: Sequence[BrokerReport], now: int, controllers: Mapping[str
         disks = [(report.info, disk_problem(report.runtime, report.config)) for report in mine]
         problems += [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
         problems += [report.runtime[FULL_FIELD] for report in mine if FULL_FIELD in report.runtime]
+        problems += fitness_problems(mine, (unreached or {}).get(name))
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
         reported = [report.runtime[key] for report in mine for key in ("haMissedMaster", NEARLY_FULL_FIELD) if key in report.runtime]
         if warnings := reported + setup_warnings(mine):

@@ -17,6 +17,7 @@ from trmq.entry import OFFSETS_FOLDERS
 from trmq.errors import ConfigError
 from trmq.host import Address, Buffer, T
 from trmq.real_host import RealHost, RealStream
+from trmq.real_host.descriptors import RealDescriptors
 from trmq.real_host.listener import RealListener
 from trmq.real_host.temporary import unmade_folder
 from trmq.sim.disk import Dead, SimDisk
@@ -71,6 +72,8 @@ class LoopbackHost(RealHost):
     def __init__(self, name: str, disk: SimDisk) -> None:
         super().__init__(".", name=name)
         self.disk = self.next_disk = disk  # type: ignore[assignment]  # both are a `host.Disk`
+        self.disk_meter = disk.meter
+        self.descriptors = RealDescriptors(reserve_max=0)  # the process belongs to the user's tests
         self.dead = False
         self._sockets: WeakSet[trio.socket.SocketType] = WeakSet()
         self._listeners: list[RealListener] = []

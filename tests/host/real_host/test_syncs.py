@@ -24,7 +24,7 @@ async def test_a_failed_sync_is_named(disk: RealDisk, monkeypatch: pytest.Monkey
         raise OSError(errno.EIO, "Input/output error")
 
     file = disk.open("log/7")
-    monkeypatch.setattr(real_file, "_full_sync", fail)
+    monkeypatch.setattr(real_file, "full_sync", fail)
     with pytest.raises(DiskFailed, match="log/7"):
         await file.sync()
     file.close()
@@ -41,7 +41,7 @@ async def test_closing_waits_for_a_sync_under_way(disk: RealDisk, monkeypatch: p
         release.wait(10)
         os.fsync(fd)  # EBADF if it was closed
 
-    monkeypatch.setattr(real_file, "_full_sync", slow)
+    monkeypatch.setattr(real_file, "full_sync", slow)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(file.sync)
         await started.wait()
@@ -65,7 +65,7 @@ async def test_syncs_at_the_same_time_all_happen(disk: RealDisk, monkeypatch: py
         if fd == files[3]._fd:
             raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(real_file, "_full_sync", sync)
+    monkeypatch.setattr(real_file, "full_sync", sync)
     failed: list[str] = []
 
     async def one(file: RealFile) -> None:
@@ -98,13 +98,13 @@ async def test_a_cancelled_sync_ends_when_the_disk_is_done(disk: RealDisk, monke
             await file.sync()
         assert ended == [file._fd]
 
-    monkeypatch.setattr(real_file, "_full_sync", slow)
+    monkeypatch.setattr(real_file, "full_sync", slow)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(sync)
         await started.wait()
         nursery.cancel_scope.cancel()
         release.set()
-    monkeypatch.setattr(real_file, "_full_sync", ended.append)
+    monkeypatch.setattr(real_file, "full_sync", ended.append)
     await next_file.sync()
     assert ended == [file._fd, next_file._fd]
 
@@ -119,7 +119,7 @@ async def test_a_sync_that_waits_for_a_thread_is_not_cancelled_either(disk: Real
         synced.append(fd)
 
     monkeypatch.setattr(disk_threads, "SYNCS_MAX", 1)
-    monkeypatch.setattr(real_file, "_full_sync", slow)
+    monkeypatch.setattr(real_file, "full_sync", slow)
     async with trio.open_nursery() as nursery:
         for file in files:
             nursery.start_soon(file.sync)
@@ -143,7 +143,7 @@ async def test_where_no_more_threads_can_be_started_the_disk_is_used_all_the_sam
     def refuse(thread: object) -> None:
         raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr(real_file, "_full_sync", synced.append)
+    monkeypatch.setattr(real_file, "full_sync", synced.append)
     monkeypatch.setattr(trio.to_thread, "run_sync", refused)
     await disk.sync_files(files)
     assert len(synced) == 3

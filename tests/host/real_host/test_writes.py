@@ -195,7 +195,7 @@ async def test_a_write_that_a_sync_holds_up_keeps_nobody_waiting_even_in_a_strea
         return real(fd, data, offset)
 
     async with trio.open_nursery() as nursery:
-        monkeypatch.setattr(real_file, "_full_sync", slow_sync)
+        monkeypatch.setattr(real_file, "full_sync", slow_sync)
         nursery.start_soon(file.sync)
         await begun.wait()
         monkeypatch.setattr(os, "pwrite", frozen)
@@ -214,7 +214,7 @@ async def test_the_end_of_a_held_write_is_seen_while_names_are_looked_up_in_vain
     shared = trio.to_thread.current_default_thread_limiter()
     shared.total_tokens = 1
     disk_goes_on = threading.Event()
-    writer = real_writes.WriteThread("writer")
+    writer = real_writes.WriteThread("writer", MagicMock())
     with pytest.raises(WouldBlock) as caught:
         writer.write([(MagicMock(write_at=lambda *_: disk_goes_on.wait()), 0, b"")])
     async with shared, trio.open_nursery() as nursery:

@@ -29,7 +29,7 @@ RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
 DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
-BY_PROMTOOL = {"ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
+BY_PROMTOOL = {"Unfit", "MasterUnreachable", "ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
 """These are tested with given series. Their metrics have tests of their own."""
 
 
@@ -168,6 +168,16 @@ def test_a_certificate_alerts_from_two_weeks_before_its_end_until_it_is_renewed(
     over = {"instance": "over", "use": "server"}, "The server certificate of over has expired."
     checks = [expected("TrmqCertificateExpiring", 8, soon, over), expected("TrmqCertificateExpiring", 15, over)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_an_unfit_broker_and_an_unreachable_master_alert_while_that_lasts(tmp_path):
+    names = [f'trmq_unfit{{instance="b",reason="{reason}"}}' for reason in ("slow_flush", "no_room")]
+    series = [{"series": name, "values": "1x10 stale"} for name in (*names, 'trmq_proxy_master_unreachable{instance="p",broker_group="a"}')]
+    unfit = {"instance": "b", "reason": "slow_flush"}, "The broker at b is unfit: slow_flush."
+    checks = [expected("TrmqUnfit", 5, unfit), expected("TrmqUnfit", 15), expected("TrmqMasterUnreachable", 15)]
+    firing = {"expr": 'count(ALERTS{alertname="TrmqMasterUnreachable"})', "eval_time": "5m", "exp_samples": [{"labels": "{}", "value": 1}]}
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks, "promql_expr_test": [firing]})
 
 
 @pytest.mark.slow

@@ -41,7 +41,7 @@ async def test_a_stop_does_not_hide_that_one_of_several_syncs_failed(tmp_path: P
         trio.from_thread.run_sync(stop.cancel)
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr("trmq.real_host.file._full_sync", fails)
+    monkeypatch.setattr("trmq.real_host.file.full_sync", fails)
     with pytest.raises(DiskFailed), stop:
         await disk.sync_files(files)
     for file in files:

@@ -115,6 +115,8 @@ class Failover:
         """Asks the elector to look at the group now."""
         self.on_master: Callable[[RoleAssignment], None] = lambda former: None
         """Tells the present role that the master of the former assignment is no longer the master."""
+        self.on_beat: Callable[[], None] = lambda: None
+        """The elector calls this at least once for each of its heartbeats."""
         self.voters = ""
         """Under a vote: the list that counts now, in the form of dLegerPeers."""
         self.problem = "no election yet"

@@ -68,6 +68,9 @@ class Link:
         """An operator has removed it. After a lookup it is not: a new link may lead to the same server, and must stay registered."""
         self.registrations = 0
         self.last_error: str | None = None
+        self.waits_since = math.inf
+        """When the first attempt began that has not succeeded."""
+        self.accepted_at = -math.inf
         self._pending: dict[str, None] = {}
         self._all_at = -math.inf
         """When everything is registered next."""
@@ -122,6 +125,7 @@ class Link:
 
     async def _register(self, topics: list[str] | None) -> bool:
         """Register `topics` (None: everything). False, with `last_error` set, if the server did not take it."""
+        self.waits_since = min(self.waits_since, trio.current_time())
         try:
             await self._send(await self._collect(topics))
         except (TrmqError, OSError) as error:
@@ -135,6 +139,7 @@ class Link:
                 logger.info("registered at name server %s", self.address)
             self.registered = True
         self.registrations += 1
+        self.waits_since, self.accepted_at = math.inf, trio.current_time()
         self.last_error = None
         return True
 

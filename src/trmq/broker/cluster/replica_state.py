@@ -40,8 +40,8 @@ class Condition(Enum):
     """It is catching up after a reboot or a move, and has won no election since. So it probably does lack records."""
     LACKS_OLDER_RECORDS = auto()
     """group.json: the log began with its master's last file, and the group still has the records before that."""
-    BAD_DISK = auto()
-    """The disk is too full, too slow or unreadable, as `DiskWatch` judges it."""
+    UNFIT = auto()
+    """Its disk is too full or unreadable, or it has given up the role for another ailment: see `FitnessCheck.avoids_role`."""
     STOPPING = auto()
     """The broker drains its producers before a stop: it only hands over, and forwards their sends until they have moved."""
     UNCOMMITTED_VISIBLE = auto()
@@ -79,8 +79,8 @@ FORBIDDEN_BY: dict[Permission, tuple[Condition, ...]] = {
     # The broker acknowledged the lost records. As the master it would make the others truncate their copies, which may be the last.
     Permission.LEAD: (Condition.LOST_TAIL,),
     # Neither forbids LEAD: this log may be the only one with the newest committed records. It wins, lets a slave copy, and hands over.
-    Permission.STAY_LEADER: (Condition.LACKS_OLDER_RECORDS, Condition.BAD_DISK),
-    Permission.TAKE_OVER: (Condition.LACKS_OLDER_RECORDS, Condition.BAD_DISK, Condition.STOPPING),
+    Permission.STAY_LEADER: (Condition.LACKS_OLDER_RECORDS, Condition.UNFIT),
+    Permission.TAKE_OVER: (Condition.LACKS_OLDER_RECORDS, Condition.UNFIT, Condition.STOPPING),
     # A and B had a record, B lost it in a power cut, and A is down. B and C are a majority, and would elect a log without that record.
     Permission.DECIDE_ELECTION: (Condition.REBOOTED,),
     # Consumers may have read a record that this log has lost. The winner would give its queue offset to a message that they then skip.
@@ -147,8 +147,8 @@ class ReplicaState:
         self.lost_tail = files.lost_tail
         self.committed = EVERYTHING
         """The log offset below which all records are known to be committed. It can be beyond the end of a slave's log."""
-        self.disk_is_bad: Callable[[], bool] = lambda: store.refuse_writes is not None
-        """`DiskWatch` replaces this with its own judgement."""
+        self.is_unfit: Callable[[], bool] = lambda: store.refuse_writes is not None
+        """Under elections, `FitnessCheck` replaces this."""
         self._intact_at: int | None = 0
         """The log is intact when it reaches this offset. None from a possible loss until the broker hears of a commit."""
         self._rebooted = False
@@ -174,8 +174,8 @@ class ReplicaState:
                 return self._rebooted and not self.intact
             case Condition.LACKS_OLDER_RECORDS:
                 return self._files.group_file.lacks_from is not None
-            case Condition.BAD_DISK:
-                return self.disk_is_bad()
+            case Condition.UNFIT:
+                return self.is_unfit()
             case Condition.STOPPING:
                 return self._stopping
             case Condition.UNCOMMITTED_VISIBLE:

@@ -387,6 +387,7 @@ class ControllerLink(ControllerSession):
     async def _send_heartbeats(self, listed: str | None) -> None:
         """None stands for a leader that controllerAddr lacks. Without heartbeats, it would take all brokers for dead."""
         while True:
+            self._failover.on_beat()
             if self._beats and (address := listed or self._controller.unlisted):
                 await self._heartbeat(address)
             with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):

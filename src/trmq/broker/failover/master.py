@@ -31,7 +31,9 @@ from trmq.replica.sync_state_set import SyncStateSet
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 
-from .disk_watch import DiskWatch
+from .disk_room import DiskRoom
+from .sick_slaves import SickSlaves
+from .succession import Succession
 
 logger = logging.getLogger("trmq.replica")
 
@@ -62,9 +64,12 @@ CHANGING = [
 class ElectedMaster(MasterRole):
     """One round as the master of `failover.serving`. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskWatch) -> None:
+    def __init__(
+        self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskRoom, sick: SickSlaves
+    ) -> None:
         super().__init__(broker, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed))
         self._failover, self._rule, self._reader, self._disk = failover, rule, reader, disk
+        self._succession = Succession(broker, failover, rule, sick)
         self._resumed = trio.Event()
         broker.locks = QueueLocks()
         locks = LockJournal(broker.config, broker.store_service, broker.batcher, rule, broker.locks, broker.clock_ms)
@@ -99,6 +104,7 @@ class ElectedMaster(MasterRole):
 
     async def start(self, nursery: trio.Nursery) -> None:
         self._disk.start(nursery, self._rule)
+        self._succession.start(nursery)
         await nursery.start(self._count_own_copy)
         if self._broker.replica.may(Permission.SERVE_AS_MASTER):
             await nursery.start(self._writer.run)

@@ -10,6 +10,7 @@ import trio
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.assignment import Elector, Failover, RoleAssignment, forget_epochs
 from trmq.broker.cluster.replica_state import Condition, Loss, Permission, ReplicaState, loss_at_start
+from trmq.broker.fitness.rule import delaying_acks
 from trmq.broker.roles.change_reader import ChangeReader, forget_position
 from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
@@ -18,8 +19,9 @@ from trmq.runtime.nursery import unless
 
 from .broker_id import forget_id
 from .controller_link import ControllerLink
-from .disk_watch import DiskWatch
+from .disk_room import DiskRoom
 from .master import ElectedMaster, give_up
+from .sick_slaves import SickSlaves
 from .slave import ElectedSlave
 from .vote import GroupVote, forget_vote
 
@@ -37,7 +39,9 @@ class ElectedRoles:
         self._elector: Elector = GroupVote(broker, failover, self._work_done) if voting else ControllerLink(broker, failover, nursery)
         failover.elector = self._elector
         self._running = False
-        self._disk = DiskWatch(broker, failover)
+        self._disk = DiskRoom(broker, failover)
+        self._sick = SickSlaves(delaying_acks(sync_flush=broker.store.config.sync_flush))
+        broker.replica.is_unfit = broker.fitness.avoids_role
         self.changes = ChangeReader(broker)
         nursery.start_soon(self.changes.run)
 
@@ -92,8 +96,8 @@ class ElectedRoles:
     def role(self) -> ElectedMaster | ElectedSlave:
         broker, failover, rule = self._broker, self._failover, self._failover.serving.rule
         if rule is None:
-            return ElectedSlave(broker, failover, self.changes)
-        return ElectedMaster(broker, failover, rule, self.changes, self._disk)
+            return ElectedSlave(broker, failover, self.changes, self._sick)
+        return ElectedMaster(broker, failover, rule, self.changes, self._disk, self._sick)
 
     async def listening(self) -> None:
         """The broker's address is known now."""

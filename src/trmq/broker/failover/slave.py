@@ -28,7 +28,7 @@ from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
 from trmq.log.follower import Follower
-from trmq.remoting import Connection, parse_address
+from trmq.remoting import Answer, Connection, parse_address
 from trmq.replica.epoch_slave import EpochSlave
 from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave import Slave
@@ -38,6 +38,9 @@ from trmq.wire.bodies.controller import EpochEntryCache
 from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
+
+from .comparison import answer_master
+from .sick_slaves import SickSlaves
 
 logger = logging.getLogger("trmq.replica")
 
@@ -171,7 +174,8 @@ class ElectedSlave(SlaveRole):
     slave: EpochSlave
     _joining: ElectedJoining
 
-    def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader) -> None:
+    def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader, sick: SickSlaves) -> None:
+        self._sick = sick
         self._linked_at = 0.0
         self._failover = failover
         super().__init__(broker, reader)
@@ -202,6 +206,14 @@ class ElectedSlave(SlaveRole):
                 await self._broker.group_file.save()
             if self.slave.master is not None and await self._joining.may_copy():
                 self.slave.reconnect()
+
+    def _on_request(self, conn: Connection, command: Command) -> Answer:
+        if command.code != RequestCode.TRMQ_COMPARE_FITNESS:
+            return super()._on_request(conn, command)
+        master, answer = answer_master(self._broker, command)
+        if master.successor:
+            self._sick.note_report(master.broker_id, master, self._broker.fitness.measure(), trio.current_time())
+        return answer
 
     def _applicable_end(self) -> int:
         return min(self._broker.store.confirm, self._broker.replica.committed)

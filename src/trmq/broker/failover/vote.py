@@ -111,6 +111,7 @@ class GroupVote:
                     await self._failover.wake.wait()
                 self._stop_if_displaced()
                 self._voter.tick(trio.current_time())
+                self._failover.on_beat()
                 self._follow_settings()
                 term, view, (vote, messages) = election.term, voters.view, election.ready()
                 messages += voters.calls(trio.current_time())
@@ -173,6 +174,7 @@ class GroupVote:
                 return await self._file.save(vote, view)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
+                self._broker.reserve.lend_for_role()
                 await trio.sleep(FULL_DISK_S)
                 vote = self._election.ready().vote or vote
 

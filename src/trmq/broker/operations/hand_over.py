@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from math import inf
 
 import trio
 
@@ -34,22 +35,30 @@ OWN_CLIENTS_S = 1.0
 LOOK_S = 0.25
 
 
-async def transfer(broker: BrokerState, broker_id: int) -> None:
-    """Returns when the elector has begun to move the role to this slave. It must run within the master's round. Raises `TrmqError`."""
+async def transfer(broker: BrokerState, broker_id: int, *, is_urgent: bool = False) -> None:
+    """Returns when the elector has begun to move the role to this slave. It must run within the master's round. Raises `TrmqError`.
+
+    An urgent transfer hardly waits for this broker's disk. So sends may fail, and consumers may repeat the last second, as after a crash.
+    """
     assert broker.failover is not None
     failover, rule, master = broker.failover, broker.failover.serving.rule, broker.replication.master
     assert rule is not None
     assert master is not None
-    if broker.changes is not None:
-        await broker.changes.write()
-    await broker.replication.tables_copied((offsets.PATH, delay.PATH), TELL_S)
+    if not is_urgent:
+        if broker.changes is not None:
+            await broker.changes.write()
+        await broker.replication.tables_copied((offsets.PATH, delay.PATH), TELL_S)
     if rule.draining:
         raise ConfigError("this master is handing over already: try again later")
     rule.set_draining(True)
     try:
         with trio.move_on_after(COPY_S):
             await master.log_copied()
-        await broker.acks.answered(broker.store.log.next_phy)
+        with trio.move_on_after(COPY_S if is_urgent else inf):
+            await broker.acks.answered(broker.store.log.next_phy)
+        # Without allAckInSyncStateSet, a controller would elect a member that lacks committed records.
+        if is_urgent and rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
+            raise ConfigError("it has not copied the whole log yet")
         with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
             await failover.elector.transfer(broker_id)
     except BaseException:

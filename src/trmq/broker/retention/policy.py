@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from trmq.broker.feature import Features
+from trmq.broker.fitness.reserve import Reserve
 from trmq.broker.tables.log_start import LogStart
 from trmq.log.durability.retention_policy import RetentionPolicy
 
@@ -12,7 +13,7 @@ from .service import TopicRetention
 
 
 class ElectedDisk(Protocol):
-    """In a group that elects its master, a broker with a full disk rather hands over than deletes. See `failover.disk_watch`."""
+    """In a group that elects its master, a broker with a full disk rather hands over than deletes. See `failover.disk_room`."""
 
     async def before_round(self) -> None: ...
     async def may_force(self) -> bool: ...
@@ -21,8 +22,9 @@ class ElectedDisk(Protocol):
 class BrokerRetention(RetentionPolicy):
     """`RetentionPolicy` describes the methods."""
 
-    def __init__(self, features: Features, log_start: LogStart, topics: TopicRetention) -> None:
+    def __init__(self, features: Features, log_start: LogStart, topics: TopicRetention, reserve: Reserve) -> None:
         super().__init__()
+        self._reserve = reserve
         self._features = features
         self._log_start = log_start
         self._topics = topics
@@ -37,6 +39,7 @@ class BrokerRetention(RetentionPolicy):
     async def before_round(self) -> None:
         if self.elected is not None:
             await self.elected.before_round()
+        self._reserve.lend_for_cleaning()
 
     def on_pressure(self) -> None:
         self._features.disk_is_filling()
@@ -60,4 +63,5 @@ class BrokerRetention(RetentionPolicy):
         await self._log_start.removed(start, unexpired)
 
     async def after_round(self) -> None:
+        self._reserve.keep_descriptors()
         await self._topics.after_round()

@@ -9,7 +9,8 @@ from pathlib import Path
 
 from trmq.broker.base import reading_rule
 from trmq.broker.cluster import assignment
-from trmq.broker.failover import disk_watch, vote
+from trmq.broker.failover import vote
+from trmq.broker.fitness import reserve
 from trmq.broker.pop import apache_database
 from trmq.broker.roles import change_reader
 from trmq.broker.tables import group_file, topics
@@ -31,7 +32,7 @@ FIRST = (change_reader.PATH, topics.CHANGES_PATH, f"{topics.CHANGES_PATH}.bak")
 """These say how the tables continue. They are right for newer tables, but not for older ones."""
 OF_THE_GROUP = (vote.PATH, assignment.NEWCOMER_PATH, assignment.REBOOTED_PATH, group_file.PATH)
 """A restored store has forgotten records and votes, so it must not count as the old member. Id and epochs are not in `TOPS` either."""
-LEFT_OUT = {*OF_THE_GROUP, reading_rule.NOTE_PATH, disk_watch.RESERVE_PATH, REMOVED, OWN_PATH, checksums.FOLDER}
+LEFT_OUT = {*OF_THE_GROUP, reading_rule.NOTE_PATH, reserve.PATH, REMOVED, OWN_PATH, checksums.FOLDER}
 """The last two are copied with the log."""
 SCRAPS = ("*.new", ".*", "lost+found", "aside-????????-??????")
 

@@ -11,6 +11,7 @@ import attrs
 import trio
 
 from trmq.cli.base.common import text_of
+from trmq.client.core.master_check import MasterCheck
 from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.errors import ConfigError
 from trmq.grpc import check_installed
@@ -50,6 +51,8 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
     if grpc is None and not config.remoting_tls_ends_at_proxy:  # else other tasks carry messages too
         give_copying_priority()
 
+    check = MasterCheck(configured_host(host, config), config.namesrv_addresses)
+
     def problem() -> str:
         return next((found for server in (grpc, relay) if server is not None and (found := server.problem())), "")
 
@@ -59,11 +62,14 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
 
             counts = ({}, {}) if grpc is None else (grpc.meter.requests, grpc.meter.refusals)
             address = config.bind_address, config.remoting_listen_port if grpc is None else config.grpc_server_port
-            await monitoring.start(nursery, address, ProxySource(config.broker_cluster_name, host.name, problem, *counts))
+            source = ProxySource(config.broker_cluster_name, host.name, problem, *counts, unreached=lambda: check.unreached)
+            await monitoring.start(nursery, address, source)
         lines = [] if grpc is None else [grpc_line(await nursery.start(grpc.run))]
         lines += [] if relay is None else [relay_line(await nursery.start(relay.run))]
         print("\n".join(lines), flush=True)
         monitoring.started()
+        if config.namesrv_addresses:
+            nursery.start_soon(check.run)
         settle_memory()
         await stop.wait()
         async with trio.open_nursery() as draining:

@@ -17,6 +17,7 @@ from .storage import age_ms, read_number
 MASTER = Family("gauge", "trmq_master", "1 on the master of a group")
 EPOCH = Family("gauge", "trmq_epoch", "The newest epoch that the broker knows")
 ELECTIONS = Family("counter", "trmq_elections_total", "Elected masters that the broker has known")
+UNFIT = Family("gauge", "trmq_unfit", "1 for each reason why the broker would serve badly as a master", "reason")
 CLOCK_SKEW = Family("gauge", "trmq_clock_skew_seconds", "How far the wall clock is ahead of the group's clock")
 IN_SYNC = Family("gauge", "trmq_replicas_in_sync", "The master, and its connected slaves within haMaxGapNotInSync")
 EXPECTED = Family("gauge", "trmq_replicas_expected", "The voters; else the registered brokers, or those that a send needs")
@@ -83,6 +84,8 @@ def replication_points(broker: BrokerState) -> Points:
     replication, failover, store = broker.replication, broker.failover, broker.store
     yield MASTER, (), int(is_master := not broker.is_slave and not replication.newer)
     yield CLOCK_SKEW, (), broker.store_service.clock.skew_ms() / 1000
+    for ailment in broker.fitness.reasons():
+        yield UNFIT, (ailment.value,), 1
     if failover is not None:
         yield EPOCH, (), failover.assignment.epoch
         yield ELECTIONS, (), failover.elections

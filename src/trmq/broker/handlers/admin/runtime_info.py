@@ -37,6 +37,7 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts()
     table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
     table |= broker.guard.report() | broker.log_start.report() | broker.retention.report() | capacity.report(broker)
+    table |= broker.fitness.report()
     for feature in broker.features:
         table |= feature.report()
     if broker.failover is not None:

@@ -1,69 +1,56 @@
-"""`DiskWatch`: an elected master makes way for a broker with a better disk.
+"""`DiskRoom`: whether a broker under elections lacks room (`Ailment.NO_ROOM`), and so rather hands over than deletes.
 
 its disk                               the master
-hangs in a write or a flush            resigns
 refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
-still fails the read that stopped it   offers its role, and takes no transfer until that file is gone
 is so full that unexpired files go     offers its role if a slave has more room, because all would delete these files
-lacks the group's older records        offers its role, and takes no transfer (`late_log`); even a slave with a full disk takes over
+
+If the master lacks the group's older records (`late_log`), even a slave with a full disk takes over.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from hashlib import shake_128
 from math import inf
 
 import trio
 
-from trmq.broker.base.reading_rule import unreadable_file
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.cluster.join_protocol import ASK_S
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.errors import DiskFull, TrmqError
 from trmq.log.base.retention import Pressure
 from trmq.replica.commit import CommitRule
-from trmq.runtime.durable_file import replace_file
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode
 
-logger = logging.getLogger("trmq.replica")
-
 LOOK_S = 1.0
 """The time between an event and the look at its outcome. So no task wakes for each write."""
-STALLED_S = 5.0
-"""A write or a flush that takes longer hangs."""
 JOIN_S = 10.0
 """A new master deletes no unexpired file for this time, because its slaves may not have joined yet."""
 OFFER_S = 60.0
 """How long a master that refuses sends waits for an emptier slave to take over. While it takes sends, it waits without a limit."""
 EMPTIER = 0.02
 """A slave must have this much more of its disk free. Equal disks pass the ratio with each new file, which must not move the role."""
-UNFIT_S = 30.0
-"""How long a broker avoids the master's role after a write that hung or was refused."""
-RESERVE_PATH, RESERVE_BYTES = "trmq/reserve", 256 << 10
+REFUSED_S = 30.0
+"""How long a broker avoids the master's role after a write that was refused."""
 
 
-class DiskWatch:
+class DiskRoom:
     """Lives as long as the store is open."""
 
     def __init__(self, broker: BrokerState, failover: Failover) -> None:
         self._broker, self._failover = broker, failover
         self._service, self._store = broker.store_service, broker.store
-        self._unfit_until = -inf
-        self._unreadable = unreadable_file(self._store.disk)
+        self._refused_until = -inf
         self._began: tuple[CommitRule | None, float] = None, 0.0
         self._offered_at: float | None = None
         """Since when a deletion waits for an emptier slave."""
-        failover.replica.disk_is_bad = self._disk_is_bad
+        broker.fitness.lacks_room = self._lacks_room
         broker.retention_policy.elected = self
 
-    def _disk_is_bad(self) -> bool:
-        if self._unreadable is not None or trio.current_time() < self._unfit_until:
+    def _lacks_room(self) -> bool:
+        if trio.current_time() < self._refused_until:
             return True
         if self._failover.late_epoch == self._failover.assignment.epoch:
             return False
@@ -103,27 +90,18 @@ class DiskWatch:
     async def before_round(self) -> None:
         if self._service.cleaner.level is not Pressure.FORCE:
             self._offered_at = None
-        if self._unreadable is not None and not self._store.disk.exists(self._unreadable):
-            self._unreadable = None
-        await self._keep_reserve()
-
-    async def _keep_reserve(self) -> None:
-        """An election writes a few bytes. A broker with a compaction topic cannot delete a file for them, so it sets some room aside."""
-        disk, assignment = self._store.disk, self._failover.assignment
-        with suppress(DiskFull):
-            if disk.exists(RESERVE_PATH):
-                is_electing = not assignment.master or assignment.epoch > self._failover.epochs.last_number
-                if is_electing and disk.space("")[1] < ELECTION_BYTES:
-                    disk.remove(RESERVE_PATH)
-            elif self._broker.compaction.holds_files and disk.space("")[1] > 4 * RESERVE_BYTES:
-                await replace_file(disk, RESERVE_PATH, shake_128().digest(RESERVE_BYTES))  # a file system would compress zeros
+        assignment = self._failover.assignment
+        if not assignment.master or assignment.epoch > self._failover.epochs.last_number:
+            self._broker.reserve.free_space()
+        # A file system that reports no usage has no size. But with a compaction topic, no file could be deleted for an election.
+        if self._store.disk.usage("") or self._broker.compaction.holds_files:
+            with suppress(DiskFull):
+                await self._broker.reserve.keep_space()
 
     def start(self, nursery: trio.Nursery, rule: CommitRule) -> None:
         """Watch one round as the master."""
         self._began, self._offered_at = (rule, trio.current_time()), None
         nursery.start_soon(self._watch_refusals)
-        nursery.start_soon(self._resign_after, self._until_a_write_hangs, "write", rule)
-        nursery.start_soon(self._resign_after, self._until_a_flush_hangs, "flush", rule)
 
     async def _watch_refusals(self) -> None:
         """Retention measures the disk only now and then, and sees neither a quota nor a lack of inodes."""
@@ -134,33 +112,5 @@ class DiskWatch:
             end = self._store.max_phy
             await trio.sleep(LOOK_S)
             if self._store.max_phy == end and self._store.refuse_writes is None:
-                self._unfit_until = trio.current_time() + UNFIT_S
+                self._refused_until = trio.current_time() + REFUSED_S
                 self._failover.wake.set()
-
-    async def _resign_after(self, hang: Callable[[], Awaitable[None]], what: str, rule: CommitRule) -> None:
-        await hang()
-        logger.error("a %s takes more than %g s, so this master lets the group elect again: check its disk", what, STALLED_S)
-        self._unfit_until = trio.current_time() + UNFIT_S
-        self._failover.resign(rule)
-
-    async def _until_a_write_hangs(self) -> None:
-        while True:
-            await self._broker.write_blocked.wait()
-            await trio.sleep(LOOK_S)
-            if (blocked := self._store.log.blocked) is not None:
-                with trio.move_on_after(STALLED_S):
-                    await blocked.over()
-                if not blocked.done:
-                    return
-
-    async def _until_a_flush_hangs(self) -> None:
-        """Under ASYNC_FLUSH sends succeed meanwhile, and the look costs a flush. So it is rarer."""
-        service, store = self._service, self._store
-        while True:
-            await service.written.reach(store.flushed + 1)
-            await trio.sleep(LOOK_S if store.config.sync_flush else STALLED_S)
-            service.request_flush(end := store.max_phy)
-            with trio.move_on_after(STALLED_S):
-                await service.flushed.reach(end)
-            if store.flushed < end:
-                return

@@ -1,0 +1,78 @@
+"""`Reserve`: the descriptors and the disk space that a broker keeps, so that it can change its role and delete files without free ones.
+
+Retention needs no reserved space: the cleaner uses the blocks of a segment's checksums.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from hashlib import shake_128
+from math import inf
+
+import trio
+
+from trmq.broker.base.transitions import Transitions
+from trmq.broker.tables.log_start import ELECTION_BYTES
+from trmq.errors import DiskFull, TooManyFiles
+from trmq.host import Host
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.runtime.durable_file import replace_file
+
+logger = logging.getLogger("trmq.broker")
+
+PATH, SPACE_BYTES = "trmq/reserve", 256 << 10
+CHANGE_S = 10.0
+"""A change of the role may use the descriptors for this long. Master and slaves connect after their rounds have begun."""
+
+
+class Reserve:
+    def __init__(self, host: Host, rounds: Transitions) -> None:
+        self._host, self._rounds = host, rounds
+        self._lent_until = -inf
+
+    def lend_for_role(self) -> None:
+        """A vote must be saved, or the role is about to change."""
+        self._lent_until = trio.current_time() + CHANGE_S
+        self._host.descriptors.lend_reserve()
+        if not self._rounds.closes_store:  # another program could take the space before the next start
+            self.free_space()
+
+    def lend_for_cleaning(self) -> None:
+        if not self._is_changing() and self._host.descriptors.are_short():
+            self._host.descriptors.lend_reserve(only_for_files=True)
+
+    def keep_descriptors(self) -> None:
+        if self._rounds.serving and not (self._is_changing() and self._host.descriptors.are_short()):
+            self._host.descriptors.keep_reserve()
+
+    def _is_changing(self) -> bool:
+        return not self._rounds.serving or trio.current_time() < self._lent_until
+
+    async def with_descriptors(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Repeat a step between two rounds for which even the reserve is too small. Raises `TooManyFiles` if the broker is stopping."""
+        told = False
+        while True:
+            try:
+                return await step()
+            except TooManyFiles as error:
+                if self._rounds.closes_store:
+                    raise
+                if not told:
+                    logger.warning("the change of the role waits, because the broker %s", error)
+                told = True
+            await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
+
+    async def keep_space(self) -> None:
+        """Raises `DiskFull`."""
+        disk = self._host.disk
+        if not disk.exists(PATH) and disk.space("")[1] > 4 * SPACE_BYTES:
+            await replace_file(disk, PATH, shake_128().digest(SPACE_BYTES))  # a file system would compress zeros
+
+    def free_space(self) -> None:
+        """Only if the few bytes of an election find no other room."""
+        disk = self._host.disk
+        if disk.exists(PATH) and disk.space("")[1] < ELECTION_BYTES:
+            with suppress(DiskFull):  # some file systems need room even for that
+                disk.remove(PATH)

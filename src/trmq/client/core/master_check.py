@@ -1,0 +1,108 @@
+"""A proxy checks that it reaches each master, and tells the name servers of those that it does not. An operator's tool reads that there.
+
+Such a report moves no role: other clients reach the master, and the next master might be out of reach for another proxy.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+
+import msgspec
+import trio
+
+from trmq.errors import ConnectionLost, TrmqError
+from trmq.host import Host
+from trmq.remoting import RemotingClient, parse_address
+from trmq.route.views import MASTER_ID
+from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.route import ClusterInfo, KVTable
+from trmq.wire.codes import RequestCode
+
+from .name_servers import NameServers
+from .parallel import ask_each
+
+logger = logging.getLogger("trmq.relay")
+
+NAMESPACE = "TRMQ_UNREACHED"
+CHECK_S, ASK_S = 2.0, 2.0
+FAILURES = 2
+"""A master that dies fails one check, and then has a successor."""
+RENEW_S, VALID_MS = 30.0, 90_000
+"""The report of a proxy that has stopped expires."""
+
+
+class Unreached(msgspec.Struct, frozen=True):
+    """The name servers keep one for each broker group. So proxies that come and go leave nothing behind that grows."""
+
+    proxy: str
+    master: str
+    error: str
+    at_ms: int
+
+
+async def unreached_masters(names: NameServers, now_ms: int) -> dict[str, Unreached]:
+    """The valid reports, by broker group."""
+    found: dict[str, Unreached] = {}
+    with suppress(TrmqError):  # also if there is none
+        answer = await names.ask(RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": NAMESPACE}, timeout=ASK_S)
+        for group, text in decode_body(answer.body, KVTable).table.items():
+            with suppress(msgspec.DecodeError, RecursionError):
+                found[group] = msgspec.json.decode(text, type=Unreached)
+    return {group: report for group, report in found.items() if abs(now_ms - report.at_ms) < VALID_MS}
+
+
+class MasterCheck:
+    def __init__(self, host: Host, name_servers: Sequence[str]) -> None:
+        self._host, self._addresses = host, [parse_address(one) for one in name_servers]
+        self.unreached: dict[str, Unreached] = {}
+        self._failures = Counter[str]()
+        self._answered: set[str] = set()
+        self._told_at: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Check until cancelled. No event reports a link that has fallen silent."""
+        async with trio.open_nursery() as nursery:
+            self._remoting = RemotingClient(self._host, nursery, connect_timeout=ASK_S)
+            self._names = NameServers(self._host, self._remoting, self._addresses, 0, lambda: False)
+            while True:
+                await trio.sleep(CHECK_S)
+                with suppress(TrmqError):
+                    await self._check()
+                    await self._tell()
+
+    async def _check(self) -> None:
+        groups = decode_body((await self._names.ask(RequestCode.GET_BROKER_CLUSTER_INFO)).body, ClusterInfo).broker_addr_table
+        masters = {group.broker_addrs[MASTER_ID]: name for name, group in groups.items() if MASTER_ID in group.broker_addrs}
+        _, errors = await ask_each(masters, self._ping)
+        self._answered &= masters.keys()
+        self._failures = Counter({address: self._failures[address] + 1 for address in errors})
+        lasting = [address for address, count in self._failures.items() if count >= FAILURES]
+        self.unreached = {masters[one]: Unreached(self._host.name, one, str(errors[one]), self._host.wall_ms()) for one in lasting}
+
+    async def _ping(self, address: str) -> None:
+        """Any answer will do. This request needs no credentials."""
+        conn = await self._remoting.connection(address, timeout=ASK_S)
+        try:
+            await conn.request(RequestCode.TRMQ_NONCE, timeout=ASK_S)
+        except TrmqError as error:
+            self._remoting.abandon(address)
+            # A broker that demands TLS always hangs up on a proxy that only passes its clients' TLS on.
+            if address in self._answered or not isinstance(error, ConnectionLost):
+                raise
+        else:
+            self._answered.add(address)
+
+    async def _tell(self) -> None:
+        for group in sorted(self._told_at.keys() - self.unreached.keys()):
+            del self._told_at[group]
+            await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": NAMESPACE, "key": group})
+        for group, report in self.unreached.items():
+            if trio.current_time() >= self._told_at.get(group, -inf) + RENEW_S:
+                self._told_at[group] = trio.current_time()
+                logger.warning("this proxy does not reach the master of %s: %s", group, report.error)
+                value = msgspec.json.encode(report).decode()
+                await self._names.ask_all(RequestCode.PUT_KV_CONFIG, {"namespace": NAMESPACE, "key": group, "value": value})

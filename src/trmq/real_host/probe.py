@@ -1,0 +1,62 @@
+"""The probe of a real disk: one page is written, flushed and read, and one is saved like a table."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from contextlib import suppress
+
+from trmq.common.disk_meter import TABLES, DiskMeter, Work
+
+from .file import OPEN_FLAGS, full_sync
+from .positional import calls
+
+PAGE_BYTES = 4096
+FIRST_NAME, SECOND_NAME = "probe.new", "probed.new"
+"""A kill may leave one of them. The next probe replaces it, and a backup leaves it out."""
+
+
+def probe(meter: DiskMeter, root: str, log_folder: str) -> bool:
+    """Runs in a thread. Returns whether all calls succeeded."""
+    page, tables = os.urandom(PAGE_BYTES), os.path.join(root, TABLES)
+    try:
+        _probe_log(meter, _unnamed_file(root, log_folder), page)
+        _probe_tables(meter, tables if os.path.isdir(tables) else root, page)
+    except OSError:
+        return False
+    return True
+
+
+def _unnamed_file(root: str, log_folder: str) -> int:
+    """The log may have a volume of its own. But a name in its folder, if a kill left it, would keep Apache's broker from starting."""
+    with suppress(OSError, AttributeError):
+        return os.open(log_folder, os.O_TMPFILE | os.O_RDWR | OPEN_FLAGS, 0o600)
+    with tempfile.TemporaryFile(dir=root) as file:
+        return os.dup(file.fileno())
+
+
+def _probe_log(meter: DiskMeter, fd: int, page: bytes) -> None:
+    try:
+        with meter.timing(Work.WRITE):
+            calls.pwrite(fd, page, 0)
+        with meter.timing(Work.FLUSH):
+            full_sync(fd)
+        with suppress(OSError, AttributeError):
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        with meter.timing(Work.READ):
+            calls.pread(fd, len(page), 0)
+    finally:
+        os.close(fd)
+
+
+def _probe_tables(meter: DiskMeter, folder: str, page: bytes) -> None:
+    first, second = os.path.join(folder, FIRST_NAME), os.path.join(folder, SECOND_NAME)
+    with meter.timing(Work.SAVE):
+        fd = os.open(first, os.O_CREAT | os.O_RDWR | OPEN_FLAGS, 0o600)
+        try:
+            calls.pwrite(fd, page, 0)
+            full_sync(fd)
+        finally:
+            os.close(fd)
+        os.replace(first, second)
+    os.unlink(second)
