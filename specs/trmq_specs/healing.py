@@ -6,8 +6,11 @@ file that the group still needs.
 
 A group must also regain its copies without an operator, and must say what it cannot mend. P-LCK-4 covers the locks of orderly consumers.
 
+A master that lives can still serve badly. It has a *grey fault* if it reaches no name server, has no free descriptor, or has a slow disk.
+
 **Not promised**:
 
+- That the role moves if only some clients cannot reach the master, or if the master lacks CPU time.
 - That no message comes twice. A broker that doubts an offset moves the consumer back.
 - A message that the master's retention has deleted.
 - That a consumer without a trail is moved back, if it stays away for over ten minutes after the group has lost records.
@@ -16,13 +19,16 @@ A group must also regain its copies without an operator, and must say what it ca
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from .clause import ELECTED, MODES, PAIRS, Witnesses, clause
 from .elections import FAULTS, HEALS_S, is_listed
-from .history import History, MessageHandled, QueueListed, SendAcknowledged, TopicDrained
+from .history import History, MasterBegan, MessageHandled, QueueListed, SendAcknowledged, TopicDrained
 from .history.event import FeatureEvent, event
 
 GROUPS, EVERYWHERE = (*PAIRS, *ELECTED), (*MODES, *ELECTED)
 SAVED_S = 6.0
+RELIEVED_S, QUICK_S, FIRST_PAUSE_S = 10.0, 0.1, 15.0
 
 
 @event
@@ -92,6 +98,31 @@ class StatusChecked(FeatureEvent):
     """The problems that `trmq ha status --check` found while these name servers (by address) and groups (by name) were down."""
 
     down: tuple[str, ...]
+    problems: tuple[str, ...]
+
+
+@event
+class GreyFault(FeatureEvent):
+    """The only fault of a group of three in this period. `of` is "master", "all", "load" for overload, or "role" if it follows the role."""
+
+    of: str
+    began: float
+    ended: float
+
+
+@event
+class SendTimed(FeatureEvent):
+    """A new client asked for the route and sent one message. `took_s` is infinite unless it got SEND_OK."""
+
+    began: float
+    took_s: float
+
+
+@event
+class ReasonSought(FeatureEvent):
+    """The problems that `trmq ha status` found during a grey fault. `cause` is the word for that fault."""
+
+    cause: str
     problems: tuple[str, ...]
 
 
@@ -256,3 +287,69 @@ def the_status_names_the_dead(history: History) -> Witnesses:
     for checked in history.all(StatusChecked):
         for name in checked.down:
             yield (name, checked), any(name in problem for problem in checked.problems)
+
+
+# --- a sick master
+
+
+def _moves(history: History, fault: GreyFault, after_s: float = 0.0) -> list[float]:
+    return [one.at for one in history.all(MasterBegan) if fault.began < one.at <= fault.ended + after_s]
+
+
+@clause(
+    "P-HEAL-9",
+    f"A master with a grey fault gives way to one of two sound slaves. After {RELIEVED_S:g} s, the fault fails or slows no send.",
+    source="ref:ha#5.4",
+    upstream="a master keeps its role while it sends heartbeats",
+    kind="eventually",
+    modes=ELECTED,
+    mutants=("a_master_never_doubts_itself", "a_slow_former_master_stays_in_the_set"),
+)
+def a_sick_master_gives_way(history: History) -> Witnesses:
+    for fault in (one for one in history.all(GreyFault) if one.of == "master"):
+        yield fault, len(_moves(history, fault)) == 1
+        for send in history.all(SendTimed):
+            if fault.began + RELIEVED_S <= send.began < fault.ended:
+                yield send, send.took_s <= QUICK_S
+
+
+@clause(
+    "P-HEAL-10",
+    "A grey fault that all brokers have moves no role, not even at its end. Neither does a disk that the master's readers keep busy.",
+    source="ref:ha#5.4",
+    modes=ELECTED,
+    mutants=("any_slave_is_better", "a_busy_disk_counts_as_slow"),
+)
+def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
+    for fault in history.all(GreyFault):
+        if fault.of in ("all", "load"):
+            yield fault, not _moves(history, fault, RELIEVED_S)
+
+
+@clause(
+    "P-HEAL-11",
+    f"If a grey fault follows the role, the pause between two moves begins at about {FIRST_PAUSE_S:g} s, and doubles up to half an hour.",
+    source="ref:ha#5.4",
+    upstream="the role does not move",
+    modes=ELECTED,
+    mutants=("the_back_off_stays_with_the_former_master",),
+)
+def useless_moves_become_rare(history: History) -> Witnesses:
+    """A pause begins with the decision, up to two seconds before the next master."""
+    for fault in (one for one in history.all(GreyFault) if one.of == "role"):
+        for number, (earlier, later) in enumerate(pairwise(_moves(history, fault))):
+            yield (earlier, later), later - earlier + 2 >= min(FIRST_PAUSE_S * 2**number, 1800)
+
+
+@clause(
+    "P-HEAL-12",
+    "`trmq ha status` names the cause of a master's grey fault, also in a manual group. It names a proxy that cannot reach a master.",
+    source="ref:client#1",
+    upstream="no tool knows of these faults",
+    modes=GROUPS,
+    visible="client",
+    mutants=("the_status_ignores_fitness",),
+)
+def the_status_names_the_cause(history: History) -> Witnesses:
+    for sought in history.all(ReasonSought):
+        yield sought, any(sought.cause in problem for problem in sought.problems)

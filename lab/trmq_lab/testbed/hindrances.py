@@ -9,6 +9,7 @@ from math import inf
 
 import trio
 
+from trmq.common.disk_meter import Work
 from trmq.sim.disk import Dead
 from trmq.sim.sockets import SimStream
 from trmq_lab import bad_input
@@ -56,6 +57,15 @@ def client_cut(strike: Strike) -> bool:
     some = [client for client in clients if strike.rng.random() < 0.7] or clients
     strike.faults.in_force.lasts(strike.seconds, Fault("cut", (strike.node, *some)))
     return _cut_links(strike, [(strike.node, client) for client in some])
+
+
+def no_names(strike: Strike) -> bool:
+    """The name server sees the end of the connection, and drops the broker at once."""
+    if strike.node not in strike.bed.brokers:
+        return False
+    strike.faults.cut(strike.node, "names", seconds=strike.seconds)
+    strike.bed.world.net.reset(strike.node, "names")
+    return True
 
 
 def reset(strike: Strike) -> bool:
@@ -197,6 +207,15 @@ def wrong_clock(strike: Strike) -> bool:
 
 def slow_disk(strike: Strike) -> bool:
     return _delay_the_disk(strike, strike.rng.choice((0.2, 1.0, 4.0)), HELD_SHARE)
+
+
+def slow_work(strike: Strike, work: Work | None = None, delay_s: float | None = None) -> bool:
+    """Each call of one kind is slow, and the others are quick."""
+    if strike.node not in strike.bed.brokers:
+        return False
+    strike.bed.slow_work(strike.node, work or strike.rng.choice(list(Work)), delay_s or strike.rng.choice((0.3, 2.0)))
+    strike.lasts("slow-disk", partial(strike.bed.quick_disk, strike.node))
+    return True
 
 
 def hung_disk(strike: Strike) -> bool:

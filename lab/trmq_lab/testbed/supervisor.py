@@ -10,6 +10,7 @@ from math import inf
 import trio
 
 from trmq.broker.service import Broker
+from trmq.common.disk_meter import Work, work_of_sync
 from trmq.errors import DiskFailed, DiskFull, ReadFailed, Unreadable
 from trmq.sim.platter import Kept
 from trmq.sim.world import SimHost, World
@@ -149,6 +150,16 @@ class Supervisor(Nodes):
     def slow_disk(self, node: str, seconds: float, held_share: float = 0.0) -> None:
         self._slow_disks.add(node)
         super().slow_disk(node, seconds, held_share)
+
+    def slow_work(self, node: str, work: Work, seconds: float) -> None:
+        """For slow reads, the log also leaves the page cache."""
+        self._slow_disks.add(node)
+        disk = self.disk_of(node)
+        disk.latency = lambda op, path: seconds if {"load": Work.READ, "sync": work_of_sync(path)}.get(op) is work else 0.0
+        disk.hold = lambda: seconds if work is Work.WRITE else 0.0
+        for path in disk.paths():
+            if work is Work.READ and path.startswith("commitlog/"):
+                disk.evict(path)
 
     def quick_disk(self, node: str) -> None:
         self._slow_disks.discard(node)

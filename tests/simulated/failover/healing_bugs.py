@@ -1,4 +1,4 @@
-"""Seeded bugs for the page `healing`. An earlier release had each of them."""
+"""Seeded bugs for the page `healing`. An earlier release had most of them."""
 
 from __future__ import annotations
 
@@ -6,14 +6,17 @@ from support.patching import after, nothing, pin
 from support.seeded import Patch, bug
 from trmq.broker.cluster.join_protocol import SlaveJoin
 from trmq.broker.cluster.replica_state import ReplicaState
+from trmq.broker.failover.sick_slaves import SickSlaves
 from trmq.broker.failover.slave import ElectedJoining
+from trmq.broker.fitness import lateness, rule
+from trmq.broker.fitness.check import FitnessCheck
 from trmq.broker.handlers.admin import replica
 from trmq.broker.handlers.consume import pull
 from trmq.broker.tables.log_start import LogStart
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.timers.service import TimerService
 from trmq.replica.slave_session import CannotFollow
-from trmq.survey import cluster
+from trmq.survey import cluster, replication
 from trmq.wire.headers.pull import PULL_COMMIT_OFFSET
 
 DISK_FILLS = "a_disk_fills_while_a_timer_waits_in_the_first_of_two_files"
@@ -74,3 +77,33 @@ def an_emptied_master_waits_for_the_operator(patch: Patch) -> None:
 @bug("P-HEAL-8", stories=("a_name_server_and_a_group_are_down",))
 def the_status_ignores_dead_name_servers(patch: Patch) -> None:
     patch.setattr(cluster, "name_server_problems", lambda errors: [])
+
+
+@bug("P-HEAL-9", stories=("a_masters_flushes_are_slow",))
+def a_master_never_doubts_itself(patch: Patch) -> None:
+    patch.setattr(FitnessCheck, "is_in_doubt", lambda self: False)
+
+
+@bug("P-HEAL-9", stories=("a_masters_flushes_are_slow",))
+def a_slow_former_master_stays_in_the_set(patch: Patch) -> None:
+    patch.setattr(SickSlaves, "slowing_acks", lambda self: set())
+
+
+@bug("P-HEAL-10", stories=("all_reads_are_slow",))
+def any_slave_is_better(patch: Patch) -> None:
+    patch.setattr(rule, "cured", lambda own, other: rule.ailments(own))
+
+
+@bug("P-HEAL-10", stories=("readers_keep_the_disk_busy",))
+def a_busy_disk_counts_as_slow(patch: Patch) -> None:
+    patch.setattr(lateness, "BUSY_FACTOR", 1)
+
+
+@bug("P-HEAL-11", stories=("a_fault_follows_the_role",))
+def the_back_off_stays_with_the_former_master(patch: Patch) -> None:
+    patch.setattr(rule.Backoff, "merged", lambda self, other: self)
+
+
+@bug("P-HEAL-12", stories=("a_proxy_is_cut_off",))
+def the_status_ignores_fitness(patch: Patch) -> None:
+    patch.setattr(replication, "fitness_problems", lambda reports, unreached: [])

@@ -11,6 +11,7 @@ import trmq
 from simulated.broker.pair import pair, put
 from simulated.broker.timed import after
 from simulated.client.lab import NAMES, ClusterRig, running
+from simulated.failover import grey_stories
 from simulated.failover.group import MODES, OK, group
 from simulated.failover.steps import SMALL, outlive
 from simulated.failover.stories import new_master, roles
@@ -24,7 +25,7 @@ from trmq_specs import healing
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import Event, History
 
-SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
+SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = dict(grey_stories.SCENARIOS)
 SEEDS = 200
 """A patient caller stops at the first run that shows its bug."""
 Told = Callable[[], Awaitable[list[Event]]]

@@ -86,7 +86,7 @@ async def test_a_slow_write_and_a_passing_refusal_keep_the_master(autojump_clock
         disk.fail("write", errno.ENOSPC, path="commitlog/*")
         assert [code == OK for code in await made.send(old, b"2", b"3")] == [False, True]
         disk.hold = lambda: 2
-        await made.send(old, *[b"slow"] * 8)
+        await made.send(old, b"slow")
         disk.hold = None
         await trio.sleep(10)
         assert made[old].failover.assignment.epoch == epoch
