@@ -117,6 +117,9 @@ class Failover:
         """Tells the present role that the master of the former assignment is no longer the master."""
         self.on_beat: Callable[[], None] = lambda: None
         """The elector calls this at least once for each of its heartbeats."""
+        self.work_done: Callable[[], object] = tuple
+        """Its result changes while the broker reads its log for a promotion."""
+        self._work_seen: object = None
         self.voters = ""
         """Under a vote: the list that counts now, in the form of dLegerPeers."""
         self.problem = "no election yet"
@@ -142,6 +145,7 @@ class Failover:
             self._last_elected_epoch = assignment.epoch
         if is_master:
             self.replica.election_won()
+            self._work_seen = self.work_done()
         # The deposed master's round runs for some more steps, and this broker may vote for another one meanwhile. A late ack of a slave
         # must not commit a record then: its producer would get a success, and the winner may lack it.
         if former.rule is not None:
@@ -164,6 +168,13 @@ class Failover:
         """The next round serves under this assignment."""
         self.serving = assignment
         self.replica.role_taken(assignment.rule)
+
+    def has_advanced(self) -> bool:
+        """For a winner that does not serve yet: whether its promotion has advanced since the last call. Then it is busy, and does not hang.
+
+        After a kill of all brokers, each may have much of its log to read. The next winner would begin that work anew."""
+        before, self._work_seen = self._work_seen, self.work_done()
+        return self._work_seen != before
 
     def is_current(self, epoch: int) -> bool:
         return self.assignment.epoch == epoch

@@ -296,6 +296,8 @@ class ControllerSession(ABC):
         if rule.on_change is not None:
             self._serve_s, self._serve_by, self._decline_s = SERVE_S, math.inf, DECLINE_S
             rule.on_change()
+        elif failover.has_advanced():
+            self._serve_by = max(self._serve_by, self._clock() + self._serve_s)
         elif self._clock() > self._serve_by and alive - {failover.own_id}:
             logger.error("this broker was elected, but does not serve yet, so it lets the group elect again: check its disk")
             self._serve_s *= 2

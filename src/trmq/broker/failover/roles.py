@@ -36,13 +36,14 @@ class ElectedRoles:
     def __init__(self, broker: BrokerState, failover: Failover, nursery: trio.Nursery) -> None:
         self._broker, self._failover, self._nursery = broker, failover, nursery
         voting = broker.config.enable_dleger_commit_log
-        self._elector: Elector = GroupVote(broker, failover, self._work_done) if voting else ControllerLink(broker, failover, nursery)
+        self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
         failover.elector = self._elector
         self._running = False
         self._disk = DiskRoom(broker, failover)
         self._sick = SickSlaves(delaying_acks(sync_flush=broker.store.config.sync_flush))
         broker.replica.is_unfit = broker.fitness.avoids_role
         self.changes = ChangeReader(broker)
+        failover.work_done = self._work_done
         nursery.start_soon(self.changes.run)
 
     def _work_done(self) -> tuple[int, int, int]:

@@ -62,7 +62,7 @@ async def forget_vote(disk: Disk) -> None:
 class GroupVote:
     """An `Elector`. Raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store."""
 
-    def __init__(self, broker: BrokerState, failover: Failover, work_done: Callable[[], object]) -> None:
+    def __init__(self, broker: BrokerState, failover: Failover) -> None:
         config, host = broker.config, broker.host
         self._broker, self._failover = broker, failover
         self._group = group = parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id)
@@ -78,7 +78,7 @@ class GroupVote:
         self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms), saved
         self._changing = trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
-        self._voter = Voter(self._election, failover, lambda: broker.public_address, work_done)
+        self._voter = Voter(self._election, failover, lambda: broker.public_address)
         self.on_loss()
         self._sent = Broadcast()
 

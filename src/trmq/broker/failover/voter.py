@@ -55,15 +55,13 @@ def broker_id_of(member: str) -> int:
 
 
 class Voter:
-    """`address` gives this broker's client address. The result of `work_done` changes while the broker reads the log for a promotion."""
+    """`address` gives this broker's client address."""
 
-    def __init__(self, election: Election, failover: Failover, address: Callable[[], str], work_done: Callable[[], object] = tuple) -> None:
+    def __init__(self, election: Election, failover: Failover, address: Callable[[], str]) -> None:
         self._election = election
         self._failover = failover
         self._replica = failover.replica
         self._address = address
-        self._work_done = work_done
-        self._work_seen: object = None
         self._leader_term = 0
         """The highest term of a heartbeat so far."""
         self._leader_address = ""
@@ -123,9 +121,7 @@ class Voter:
     def _check_own_service(self, rule: Majority, now: float) -> None:
         """For the master: step down if it cannot commit, although the election still has it as the leader."""
         election = self._election
-        # After a kill of all voters, each has much of its log to read before it opens its HA port. The next winner would begin that anew.
-        work_before, self._work_seen = self._work_seen, self._work_done()
-        is_busy = not rule.committed and self._work_seen != work_before
+        is_busy = not rule.committed and self._failover.has_advanced()
         if rule.has_majority or is_busy:
             self._quorum_seen_at = now
         if rule.committed:
@@ -185,7 +181,6 @@ class Voter:
         election = self._election
         self._rule = Majority(self._failover.own_end, self._other_ids())
         self._quorum_seen_at = now
-        self._work_seen = self._work_done()
         self._interim_until = now + INTERIM_TIMEOUTS * election.timeouts.election
         # The longer timeout is for a group in which no master succeeds. A transfer shows that another master works. If this voter cannot
         # serve, the group should get that one back soon.

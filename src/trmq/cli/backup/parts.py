@@ -13,7 +13,7 @@ from trmq.broker.failover import vote
 from trmq.broker.fitness import reserve
 from trmq.broker.pop import apache_database
 from trmq.broker.roles import change_reader
-from trmq.broker.tables import group_file, topics
+from trmq.broker.tables import group_file, offset_changes, topics
 from trmq.broker.timers import wheel
 from trmq.cli.base.group_stores import GROUPS, LINK
 from trmq.log.commitlog import checksums
@@ -28,7 +28,7 @@ INDEXES = (QUEUE_FOLDER, BATCH_FOLDER, INDEX_FOLDER)
 OF_APACHE = (wheel.LOG_FOLDER, wheel.WHEEL_NAME, apache_database.FOLDER, "compaction")
 TOPS = (*TABLES, *INDEXES, *OF_APACHE, ABORT_PATH, APACHE_PATH, LINK, GROUPS)
 """All names at the top of a restored store."""
-FIRST = (change_reader.PATH, topics.CHANGES_PATH, f"{topics.CHANGES_PATH}.bak")
+FIRST = (change_reader.PATH, *(path + ending for path in (topics.CHANGES_PATH, offset_changes.CHANGES_PATH) for ending in ("", ".bak")))
 """These say how the tables continue. They are right for newer tables, but not for older ones."""
 OF_THE_GROUP = (vote.PATH, assignment.NEWCOMER_PATH, assignment.REBOOTED_PATH, group_file.PATH)
 """A restored store has forgotten records and votes, so it must not count as the old member. Id and epochs are not in `TOPS` either."""
