@@ -290,8 +290,13 @@ class BrokerStats:
 
     def items(self) -> Iterator[tuple[str, str, int]]:
         """Name, key and total of each item, first those of groups with a consumer. The caller may give way between them."""
-        items = sorted(self._series.items(), key=lambda item: self._is_offline(item[0][1]))
-        return ((name, key, series.value) for (name, key), series in items)
+        later = []
+        for (name, key), series in self._series.copy().items():
+            if self._is_offline(key):
+                later.append((name, key, series.value))
+            else:
+                yield name, key, series.value
+        yield from later
 
     def _is_offline(self, key: str) -> bool:
         _, at, group = key.rpartition("@")

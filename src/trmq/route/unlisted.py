@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX
+from trmq.message import BENCHMARK_TOPIC, DLQ_PREFIX, RETRY_PREFIX
 from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 
@@ -13,8 +13,8 @@ from .values import BrokerMember
 
 
 class UnlistedTopics:
-    """The state of one connection of a trmq broker. Its whole table begins with a request that has `ALWAYS_THERE`, and ends with one that
-    has fewer than `PART` topics."""
+    """The state of one connection of a trmq broker. Its whole table begins with a request that has the system topics, and ends with one
+    that has fewer than `PART` topics."""
 
     def __init__(self) -> None:
         self._missing: set[str] = set()
@@ -24,7 +24,7 @@ class UnlistedTopics:
         name = member.broker_name
         if registry.master_address(name) != member.address:
             self._missing = set()
-        elif ALWAYS_THERE in listed:
+        elif ALWAYS_THERE in listed and BENCHMARK_TOPIC in listed:
             self._missing = set(registry.queues.topics_of.get(name, ()))
         self._missing.difference_update(listed)
         if len(listed) >= PART or not self._missing:

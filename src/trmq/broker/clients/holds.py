@@ -96,6 +96,11 @@ class SuspendedPulls(Generic[C]):
         return self._size + len(self.in_kernel or ())
 
     @property
+    def weight(self) -> int:
+        """What counts against `holds_max`."""
+        return self._weight + len(self.in_kernel or ())
+
+    @property
     def kernel_holds_max(self) -> int:
         return max(0, self.holds_max - self._weight)
 

@@ -23,7 +23,7 @@ def topic_usage(broker: BrokerState) -> Usage:
 
 
 def offset_usage(broker: BrokerState) -> Usage:
-    return Usage("offsets", broker.offsets.count(), offsets.QUEUES_MAX, f"new groups cannot save their progress: {DELETE_GROUPS}")
+    return Usage("offsets", broker.offsets.count(), broker.offsets.count_max, f"new groups cannot save their progress: {DELETE_GROUPS}")
 
 
 def usages(broker: BrokerState) -> list[Usage]:
@@ -48,7 +48,7 @@ def _of_clients(broker: BrokerState) -> Iterator[Usage]:
     yield Usage("group_members", clients.member_count, registry.MEMBERS_MAX, f"new members are refused: {SPREAD}")
     yield Usage("subscription_units", clients.weight, registry.WEIGHT_MAX, f"new topics and tags of consumers are refused: {SPREAD}")
     yield Usage("queue_locks", broker.locks.count(broker.clock_ms()), locks.LOCKS_MAX, f"orderly consumers get no new queue: {SPREAD}")
-    yield Usage("held_pulls", len(broker.holds.holds), config.holds_max, "further pulls cannot wait for messages: raise holdsMax")
+    yield Usage("held_pulls", broker.holds.holds.weight, config.holds_max, "further pulls cannot wait for messages: raise holdsMax")
     advice = "new ones are refused: raise maxLiteSubscriptionCount"
     yield Usage("lite_subscriptions", broker.lite.subscribers.count, config.max_lite_subscription_count, advice)
 

@@ -13,11 +13,11 @@ import trio
 
 from trmq.broker.state import BrokerState
 from trmq.common.usage import NEARLY_FULL, UsageLog
-from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.errors import ConfigError, DiskFull, RemoteProtocolError
 from trmq.wire.names import retry_topic
 
 from .capacity import offset_usage, topic_usage, usages
-from .sweep import Sweep, may_sweep
+from .sweep import GRACE_S, Sweep, may_sweep
 
 logger = logging.getLogger("trmq.broker")
 
@@ -35,6 +35,7 @@ class Leftovers:
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
         self._log = UsageLog(logger)
+        self._inherited = frozenset(broker.groups.table)
         self._is_running = False
         self._is_wanted = False
         self._has_rest = False
@@ -66,8 +67,8 @@ class Leftovers:
     def _topics_changed(self) -> None:
         """A burst of new groups must not wait for the next scan."""
         if not self._broker.is_slave:
-            self._log.note([topic_usage(self._broker)])
-            if self._is_crowded():
+            self._log.note([usage := topic_usage(self._broker)])
+            if usage.share >= NEARLY_FULL:
                 self._start()
 
     def _is_crowded(self) -> bool:
@@ -87,7 +88,9 @@ class Leftovers:
     def _state(self) -> object:
         """While this stays the same, another sweep would find nothing."""
         broker = self._broker
-        return broker.store.min_phy, broker.groups.version, broker.topics.version, broker.clients.changes, broker.deleted.changes
+        is_new_master = trio.current_time() < broker.rounds.serves_since + GRACE_S
+        tables = broker.groups.version, broker.topics.version, broker.clients.changes, broker.deleted.changes
+        return broker.store.min_phy, tables, is_new_master
 
     def _interval_s(self) -> float:
         if expiry_s := self._broker.config.idle_group_expiry_sec:
@@ -105,9 +108,9 @@ class Leftovers:
         while self._is_wanted and may_sweep(broker):
             self._is_wanted, self._swept_at = False, trio.current_time()
             self._has_rest, self._swept_state = True, None
-            with suppress(DiskFull, RemoteProtocolError):  # the next scan tries again
+            with suppress(DiskFull, RemoteProtocolError, ConfigError, OSError):  # the next scan tries again
                 state = self._state()
-                self._has_rest = await Sweep(broker).run()
+                self._has_rest = await Sweep(broker, self._inherited).run()
                 self._swept_state = state
             entries = len(broker.topics.table) + len(broker.offsets.table) + len(broker.offsets.began)
             await trio.sleep(max(PAUSE_MIN_S, entries / ENTRIES_A_SECOND))

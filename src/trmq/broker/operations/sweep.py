@@ -1,7 +1,7 @@
 """`Sweep`: a master removes what consumer groups have left behind. Each removal is an ordinary change of a table, so slaves follow it.
 
     idleGroupExpirySec has passed       an automatic group loses its entry, its offsets and its start times, and returns as a new group
-    a group is gone                     its offsets in a topic go when all have expired, and it returns at the first stored message
+    a group is gone                     its offsets in a topic go when retention has passed them; it returns at the first message
                                         its retry and dead-letter topics go when they are empty
 
 A group is *gone* if it has neither an entry nor a consumer. If a table is nearly full, other groups without a consumer make room too.
@@ -17,14 +17,15 @@ nothing is lost if a failover undoes the removal.
 from __future__ import annotations
 
 import logging
+from collections.abc import Container
 from contextlib import suppress
 from functools import partial
 
 import trio
 
 from trmq.broker.base.turns import finished
+from trmq.broker.cluster.registration import TOPICS_A_PART
 from trmq.broker.pop.progress import Place
-from trmq.broker.pop.stranded import GRACE_S
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
 from trmq.broker.tables.attributes import is_compacted
@@ -49,6 +50,12 @@ from .waiting import census_of
 
 logger = logging.getLogger("trmq.broker")
 
+GRACE_S = 120.0
+"""A new master hears from each running consumer within this time: the consumer polls the route, and then sends its heartbeat."""
+DELETIONS_MAX = 100
+"""The topics with queues that one sweep removes. Each costs the slaves a write of their offsets, for which a promotion would wait."""
+IDLE_MAX = 100_000
+"""The groups whose idle time runs at once. Slaves copy these times in one frame."""
 COUNT_S = 60.0
 """How long a sweep waits for the census of waiting retries."""
 
@@ -68,8 +75,12 @@ def owner_of(topic: str) -> str | None:
 class Sweep:
     """One pass through the tables."""
 
-    def __init__(self, broker: BrokerState) -> None:
+    def __init__(self, broker: BrokerState, inherited: Container[str] = ()) -> None:
+        """`inherited` has the groups that existed when this broker became the master."""
         self._broker, self._pace = broker, Pace()
+        self._served_s = trio.current_time() - broker.rounds.serves_since
+        self._may_run = inherited if self._served_s < GRACE_S else ()
+        """These may have consumers that hold offsets, and have not found this master yet."""
         self._awaited: set[str] = set()
         """The groups that a rule of retention names."""
         self._readers: dict[str, set[str]] = {}
@@ -85,8 +96,8 @@ class Sweep:
             if (config := broker.topics.get(topic)) is not None:
                 self._awaited.update(RetentionRule.of(config.attributes).groups)
         await self._expire_idle_groups(known)
-        await self._remove_topics(await self._unused_topics(known))
         await self._forget_expired_offsets(known)
+        await self._remove_topics(await self._unused_topics(known))
         return self._has_rest
 
     def _check_role(self) -> None:
@@ -115,7 +126,7 @@ class Sweep:
     async def _expire_idle_groups(self, known: dict[str, list[str]]) -> None:
         broker, groups = self._broker, self._broker.groups
         expiry_s = broker.config.idle_group_expiry_sec
-        if trio.current_time() < broker.rounds.serves_since + min(expiry_s, GRACE_S):  # a new master has not heard from all consumers
+        if self._served_s < min(expiry_s / 2, GRACE_S):
             return
         async for group in paced(list({**groups.idle_since, **groups.table, **known} if expiry_s else groups.idle_since), self._pace):
             self._check_role()
@@ -125,33 +136,36 @@ class Sweep:
             if not (exists and broker.config.idle_group_expiry_sec and self._is_dispensable(group)):
                 groups.note_idle(group, None)
             elif group not in groups.idle_since:
-                groups.note_idle(group, broker.now_ms())
-            elif self._idle_s(group, topics) >= broker.config.idle_group_expiry_sec:
+                if len(groups.idle_since) < IDLE_MAX:
+                    groups.note_idle(group, (broker.store.max_phy - 1, broker.now_ms()))
+            elif self._idle_s(group) >= broker.config.idle_group_expiry_sec:
                 logger.info("group %s is removed with its offsets: it had no consumer for idleGroupExpirySec", group)
                 for topic in topics:
                     self._forget(group, topic, as_new=True)
                 groups.delete(group)
                 groups.note_idle(group, None)
 
-    def _idle_s(self, group: str, topics: list[str]) -> float:
-        """An operator who moves the offsets is about to use the group."""
-        broker = self._broker
-        moved_ms = [broker.offsets.rewound.get(f"{topic}@{group}", 0) for topic in topics]
-        return (broker.now_ms() - max([broker.groups.idle_since[group], *moved_ms])) / 1000
+    def _idle_s(self, group: str) -> float:
+        """As for retention, neither a correction of the clock nor an outage counts."""
+        phy, since_ms = self._broker.groups.idle_since[group]
+        return (self._broker.now_ms() - max(since_ms, self._broker.store.ages_from(phy, since_ms))) / 1000
 
     # --- offsets
 
     async def _forget_expired_offsets(self, known: dict[str, list[str]]) -> None:
         broker = self._broker
-        is_unused = self._is_offline if offset_usage(broker).share >= NEARLY_FULL else self._is_gone
+        needs_room = offset_usage(broker).share >= NEARLY_FULL
+        is_unused = self._is_offline if needs_room else self._is_gone
         async for group, topics in paced(known.items(), self._pace):
-            async for topic in paced(topics if is_unused(group) else (), self._pace):
+            async for topic in paced(topics if is_unused(group) and group not in self._may_run else (), self._pace):
                 with suppress(*UNUSABLE):
-                    if await loaded(broker.host.disk, partial(self._have_expired, group, topic)) and is_unused(group):
+                    if await loaded(broker.host.disk, partial(self._have_expired, group, topic, needs_room)) and is_unused(group):
                         self._forget(group, topic, as_new=False)
 
-    def _have_expired(self, group: str, topic: str) -> bool:
-        """Whether the start time 0 can replace the group's offsets in this topic."""
+    def _have_expired(self, group: str, topic: str, needs_room: bool) -> bool:
+        """Whether the start time 0 can replace the group's offsets in this topic.
+
+        A group that has missed no message keeps them while there is room: Apache's broker and the lag metric go only by offsets."""
         broker, table, key = self._broker, self._broker.offsets, f"{topic}@{group}"
         if key not in table.table or key in table.resets or (key not in table.began and len(table.began) >= offsets.BEGAN_MAX):
             return False
@@ -160,8 +174,10 @@ class Sweep:
         if topic in broker.topics.mappings or is_compacted(broker.topics.get(topic)):  # their messages outlive those of the queues
             return False
         self._has_rest = True
-        queues = ((broker.store.queue(topic, queue_id), offset) for queue_id, offset in table.table[key].items())
-        return all(queue is None or offset < queue.stored_from or queue.stored_from == queue.max_offset for queue, offset in queues)
+        places = [(queue, at) for queue_id, at in table.table[key].items() if (queue := broker.store.queue(topic, queue_id)) is not None]
+        has_missed = any(at < queue.stored_from for queue, at in places)
+        points_at_nothing = all(at < queue.stored_from or queue.stored_from == queue.max_offset for queue, at in places)
+        return points_at_nothing and (has_missed or needs_room)
 
     # --- topics
 
@@ -183,11 +199,16 @@ class Sweep:
         waiting, found = await census_of(broker, "timers", COUNT_S), list[str]()
         if waiting.uncounted:
             raise RemoteProtocolError("the waiting retries are not counted yet", ResponseCode.SYSTEM_BUSY)
+        deletions = 0
         async for topic in paced(candidates, self._pace):
+            has_queues = topic in self._queue_ids
+            if has_queues and (deletions >= DELETIONS_MAX or any(group in self._may_run for group in self._users(topic))):
+                continue
             if (topic in of_gone or len(found) < excess) and not waiting.count(topic):
                 with suppress(*UNUSABLE):
                     if await loaded(broker.host.disk, partial(self._is_spare, topic)):
                         found.append(topic)
+                        deletions += has_queues
         return found
 
     def _users(self, topic: str) -> set[str]:
@@ -221,9 +242,8 @@ class Sweep:
                 if topic in self._readers and await loaded(disk, partial(self._is_spare, topic)):
                     for group in sorted(self._readers[topic]):
                         self._forget(group, topic, as_new=True)
-        broker.metadata.mark(offsets.PATH)
-        await broker.metadata.confirmed()
-        broker.deleted.expire(broker.store.min_phy)
+        if not self._queue_ids.keys().isdisjoint(topics):
+            await self._prepare_deletions()
         removal = broker.offsets.removals(set(topics))
         async for topic in paced(topics, self._pace):
             with suppress(*UNUSABLE):
@@ -237,7 +257,17 @@ class Sweep:
                     removed += 1
         if removed:
             logger.info("%d empty retry and dead-letter topics of unused groups were removed", removed)
-            broker.registration.topics_changed(broker.topics.table)  # a name server drops their routes when it gets the whole table
+            # A name server drops their routes when it gets the whole table. A large one waits for its regular registration.
+            if len(broker.topics.table) + removed < TOPICS_A_PART:
+                broker.registration.topics_changed(broker.topics.table)
+
+    async def _prepare_deletions(self) -> None:
+        broker = self._broker
+        broker.metadata.mark(offsets.PATH)
+        await broker.metadata.confirmed()
+        if broker.changes is not None:
+            await broker.changes.check()
+        broker.deleted.expire(broker.store.min_phy)
 
     def _waiting_from(self) -> int:
         """No delayed message, timer or transaction waits below this log offset."""

@@ -90,7 +90,7 @@ class DeletedTopics:
         self._changed()
 
     def expire(self, min_phy: int) -> None:
-        """Forget the deletions up to `min_phy`, the new start of the log."""
+        """Forget the deletions up to `min_phy`, the new start of the log. That of a `Sweep` may wait behind a higher one."""
         for topic in [topic for topic, _ in takewhile(lambda deleted: deleted[1] <= min_phy, self.table.items())]:
             del self.table[topic]
             self.seen.pop(topic, None)

@@ -40,11 +40,11 @@ def _has_defaults(config: SubscriptionGroupConfig) -> bool:
 
 
 class GroupEntry(Entry, tag="group", frozen=True, omit_defaults=True):
-    """A group that the limit has removed has no `config`, but may have an `idle_since_ms`."""
+    """A group that the limit has removed has no `config`, but may have an `idle_since`."""
 
     config: SubscriptionGroupConfig | None
     declared: bool = False
-    idle_since_ms: int | None = None
+    idle_since: tuple[int, int] | None = None
 
     @classmethod
     def read(cls, table: GroupTable, name: str, part: None) -> Self:
@@ -53,9 +53,9 @@ class GroupEntry(Entry, tag="group", frozen=True, omit_defaults=True):
     def apply(self, table: GroupTable) -> None:
         if self.config is None:
             table.delete(self.name)
-        elif self.config != table.get(self.name) or self.declared != (self.name in table.declared):
-            table.update(self.config, declared=self.declared)
-        table.note_idle(self.name, self.idle_since_ms)
+        elif self.config != table.get(self.name) or (self.declared and self.name not in table.declared):
+            table.update(self.config, declared=self.declared or self.name in table.declared)
+        table.note_idle(self.name, self.idle_since)
 
 
 class ForbiddenEntry(Entry, tag="forbidden", frozen=True):
@@ -88,14 +88,14 @@ class GroupTable(Table):
         in_use: Callable[[str], bool] = lambda group: False,
     ) -> None:
         self.auto_create = auto_create
-        self._made: dict[str, None] = {}  # auto-created groups, oldest first
+        self._made: dict[str, None] = {}  # auto-created groups, the longest unused first
         self._made_max = made_max
         self._in_use = in_use
         self._all_in_use = False
         self.declared: dict[str, bool] = {}
-        """The groups that have the default settings, and are not automatic."""
-        self.idle_since: dict[str, int] = {}
-        """With idleGroupExpirySec: when (ms) a master has first found each group without a consumer. Any use of the group ends that."""
+        """The groups that have the default settings, and are not automatic. A master of an earlier release cannot take that back."""
+        self.idle_since: dict[str, tuple[int, int]] = {}
+        """With idleGroupExpirySec: the log offset and the time (ms) at which a master first found each group unused. Any use ends that."""
         self.on_removed: Callable[[str], None] = lambda group: None
         self._now_ms = now_ms
         self._changed = changed
@@ -116,6 +116,8 @@ class GroupTable(Table):
             self.note_idle(group, None)
         found = self.table.get(group)
         if found is not None:
+            if group in self._made:
+                self._made[group] = self._made.pop(group)  # move it to the end
             return found
         if not self._may_auto_create(group) or check_group(group) is not None or not self._has_room():
             return None
@@ -131,14 +133,14 @@ class GroupTable(Table):
         """Whether the group has an entry that its next request would restore."""
         return group in self._made and group not in self.forbidden and self._may_auto_create(group)
 
-    def note_idle(self, group: str, since_ms: int | None) -> None:
+    def note_idle(self, group: str, since: tuple[int, int] | None) -> None:
         """None: the group is in use, or nothing is left of it."""
-        if since_ms == self.idle_since.get(group):
+        if since == self.idle_since.get(group):
             return
-        if since_ms is None:
+        if since is None:
             del self.idle_since[group]
         else:
-            self.idle_since[group] = since_ms
+            self.idle_since[group] = since
         self._next(group)
 
     def _may_auto_create(self, group: str) -> bool:
@@ -203,6 +205,8 @@ class GroupTable(Table):
     def replace(self, text: bytes) -> Steps[None]:
         """The table changes in one step. This drops the groups that only the slave auto-created."""
         found = yield from decode_table(text, SubscriptionGroupWrapper)
+        kept = {name: True for name in self.declared if name in found.subscription_group_table}
+        found.trmq_declared = kept | (found.trmq_declared or {})
         made = yield from _automatic_in(found)
         own = {name: self.table[name] for name in BROKER_GROUPS if name in self.table}
         former, self.table = self.table, own | found.subscription_group_table

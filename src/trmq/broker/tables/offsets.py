@@ -265,6 +265,10 @@ class OffsetTable(Table):
             self._moved(key, settled)
         return bool(settled)
 
+    @property
+    def count_max(self) -> int:
+        return QUEUES_MAX + self._at_start
+
     def count(self) -> int:
         """The number of offsets. This visits all keys."""
         return sum(map(len, self.table.values()))
@@ -274,7 +278,7 @@ class OffsetTable(Table):
         if self._room < count:
             self._refusals += 1
             if self._refusals % COUNTED_EVERY == 1:
-                self._room = QUEUES_MAX + self._at_start - self.count()
+                self._room = self.count_max - self.count()
                 if self._room < count and self._refusals == 1:
                     logger.error(
                         "there is no room for more consumer offsets: new groups cannot save their progress. Delete groups and topics that "
@@ -294,7 +298,7 @@ class OffsetTable(Table):
             table.pop(key, None)
         if not as_new:
             self.began[key] = 0
-        self._refusals = 0  # count again
+        self._room += len(queue_ids)
         self._moved(key, queue_ids)
         self.on_change(BeganEntry, key)  # the log gets the latest change first, so no slave has neither offsets nor a time
 

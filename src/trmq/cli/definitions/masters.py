@@ -14,6 +14,7 @@ from trmq.client.core.broker_groups import without_master
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
 from trmq.survey.reports import release
+from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupWrapper
 from trmq.wire.names import is_system_group
 
 from .settings import GROUP, TOPIC, Config
@@ -29,6 +30,8 @@ class Master(NamedTuple):
     """Its "topics" and "groups", without the broker's own."""
     own_topics: set[str]
     static_topics: set[str]
+    expiring_groups: frozenset[str] = frozenset()
+    """The automatic groups, if idleGroupExpirySec is set."""
 
 
 async def read_masters(mq: Client, cluster: str | None, only: str | None) -> list[Master]:
@@ -60,7 +63,14 @@ async def read_master(mq: Client, members: Sequence[BrokerInfo]) -> Master:
         TOPIC.section: {topic: one for topic, one in topics.topic_config_table.items() if topic not in own and topic not in static},
         GROUP.section: {group: one for group, one in groups.subscription_group_table.items() if not is_system_group(group)},
     }
-    return Master(name, release(runtime), tables, Access(instance, brokers, one_group=True), sections, own, static)
+    return Master(name, release(runtime), tables, Access(instance, brokers, one_group=True), sections, own, static, _expiring(groups))
+
+
+def _expiring(groups: SubscriptionGroupWrapper) -> frozenset[str]:
+    if not isinstance(groups.trmq_idle_since, dict):
+        return frozenset()
+    plain = frozenset(name for name, config in groups.subscription_group_table.items() if config == SubscriptionGroupConfig(name))
+    return plain.difference(groups.trmq_declared or ())
 
 
 @contextmanager

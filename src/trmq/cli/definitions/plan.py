@@ -96,7 +96,8 @@ class Plan:
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig) and _opens_too_soon(present, wanted):
             self.notes.append(f"{subject} stays read-only on {master.name}, until `trmq cluster add` or `drain` opens it")
             wanted = replace(wanted, perm=wanted.perm & ~WRITE)
-        if not (text := _change(kind, present, wanted)):
+        kept = "keep it when it is idle" if kind is GROUP and name in master.expiring_groups else ""
+        if not (text := _change(kind, present, wanted) or kept):
             return
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig):
             for key, default in attributes.FIXED.items():

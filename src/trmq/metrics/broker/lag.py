@@ -33,11 +33,11 @@ class Lag:
         known, reader = (yield from known_topics(self._broker)), StateReader(self._broker)
         first, self._first = self._first, ""
         turns: dict[tuple[int, bool], list[str]] = {}
-        for name in sorted({*known, *self._broker.clients.consumers}):
+        for name in [*known, *(name for name in self._broker.clients.consumers if name not in known)]:
             if (rank := self._rank(name, known.get(name, []))) is not None:
                 turns.setdefault((rank, name < first), []).append(name)
             yield None
-        for name in (name for turn in sorted(turns) for name in turns[turn]):
+        for name in (name for turn in sorted(turns) for name in sorted(turns[turn])):
             if not reader.may_read and not self._first:
                 self._first = name
             yield from _of_group((yield from reader.group(name, known.get(name, ()))))

@@ -54,8 +54,8 @@ class SubscriptionGroupWrapper(Body):
     forbidden_table: dict[str, dict[str, int]] = field(default_factory=dict)
     trmq_declared: dict[str, bool] | UnsetType = UNSET
     """The groups that an operator has created, although they have the default settings. Apache ignores this field and the next."""
-    trmq_idle_since: dict[str, int] | UnsetType = UNSET
-    """Since when (ms) groups are unused. Only with idleGroupExpirySec."""
+    trmq_idle_since: dict[str, tuple[int, int]] | UnsetType = UNSET
+    """Since which log offset and time (ms) groups are unused. Only with idleGroupExpirySec."""
 
 
 class GroupForbidden(Body):

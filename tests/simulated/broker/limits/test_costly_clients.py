@@ -168,7 +168,7 @@ async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: 
 
 def test_a_group_that_would_not_come_back_makes_no_room() -> None:
     before, table = (GroupTable(False, lambda: 0, lambda: None, made_max=3) for _ in range(2))
-    before.update(SubscriptionGroupConfig(group_name="billing"))
+    before.update(SubscriptionGroupConfig(group_name="billing"), declared=False)
     table.load(b"".join(before.encode()))
     for number in range(10):
         assert table.find(f"CID_RMQ_SYS_{number}") is not None

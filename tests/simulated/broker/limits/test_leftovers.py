@@ -11,7 +11,7 @@ from simulated.broker.pair import OK, members, pair, switch
 from simulated.failover.group import MODES, group
 from trmq.broker import stats
 from trmq.broker.base.census import Census
-from trmq.broker.operations.sweep import owner_of
+from trmq.broker.operations.sweep import GRACE_S, owner_of
 from trmq.broker.service import Broker
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.metadata import Metadata
@@ -26,7 +26,7 @@ from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq.wire.names import BROKER_GROUPS
 
 TWO_GROUPS = SMALL | {"auto_create_subscription_group_max": 2}
-SWEPT_S = 12
+SWEPT_S = 22
 RETRIES = "%RETRY%g"
 
 
@@ -131,7 +131,9 @@ async def test_a_group_that_returns_during_a_sweep_keeps_its_retry_topic(autojum
     async with running(**TWO_GROUPS) as lab:
         client = await lab.client()
         monkeypatch.setattr(Metadata, "confirmed", lambda self: client.heartbeat("g"))
-        await visit(client, "g")
+        await fail(client, b"expires", 1)
+        await trio.sleep(2)
+        await expire(client, lab.broker)
         await crowd_out(client)
         assert "g" in lab.broker.clients.consumers
         assert RETRIES in lab.broker.topics
@@ -210,7 +212,7 @@ async def test_the_time_of_an_idle_group_goes_on_at_the_next_master(autojump_clo
         await client.send("T")
         await declare(client, "declared")
         await visit(client, "idle", "nightly", "declared", offset=0)
-        await trio.sleep(190)
+        await trio.sleep(280)
         assert "T@idle" in master.offsets.table
         await client.pull(consumer_group="nightly")
         await switch(master, slave)
@@ -220,6 +222,33 @@ async def test_the_time_of_an_idle_group_goes_on_at_the_next_master(autojump_clo
             assert broker.offsets.since_ms("idle", "T") is None
             assert owners(broker.topics.table) == {"nightly", "declared"}
             assert broker.groups.idle_since.keys() == {"nightly"}
+
+
+async def test_an_outage_is_no_idle_time(autojump_clock):
+    async with running(idle_group_expiry_sec=200) as lab:
+        client = await lab.client()
+        await client.send("T")
+        await visit(client, "g", offset=0)
+        await trio.sleep(130)
+        assert "g" in lab.broker.groups.idle_since
+    await trio.sleep(1000)
+    async with running(lab.world, idle_group_expiry_sec=200) as lab:
+        await trio.sleep(140)
+        assert "T@g" in lab.broker.offsets.table
+        await trio.sleep(100)
+        assert "T@g" not in lab.broker.offsets.table
+
+
+async def test_a_new_master_leaves_used_retry_topics_until_it_knows_who_runs(autojump_clock):
+    async with running(**TWO_GROUPS) as lab:
+        await fail(client := await lab.client(), b"expires", 1)
+        await trio.sleep(2)
+        await expire(client, lab.broker)
+    async with running(lab.world, **TWO_GROUPS) as lab:
+        await crowd_out(await lab.client())
+        assert RETRIES in lab.broker.topics
+        await trio.sleep(GRACE_S)
+        assert RETRIES not in lab.broker.topics
 
 
 async def test_a_running_group_misses_nothing_of_a_topic_that_it_has_left(autojump_clock):

@@ -192,6 +192,7 @@ def _reset_targets(broker: BrokerState, header: ResetConsumerClientOffset, queue
 
 def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved: dict[int, int]) -> HandlerSteps:
     broker.offsets.reset_all(group, topic, moved)
+    broker.groups.note_idle(group, None)
     for one, offset in moved.items():
         broker.holds.arrived(topic, one, offset)  # held pulls get the reset at once
     body, pace = ResetOffsetBody(), Pace()
@@ -221,6 +222,7 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> Ha
         yield
     yield broker.pops.offsets_known
     for topic in topics:
+        broker.groups.note_idle(header.dest_group, None)
         if topic in broker.topics and not broker.offsets.clone(header.src_group, header.dest_group, topic):
             raise RemoteProtocolError(f"there is no room for more consumer offsets, from topic {topic} on", ResponseCode.SYSTEM_BUSY)
         yield

@@ -196,9 +196,9 @@ def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Handl
         subscription_group_table={name: table[name] for name in names},
         forbidden_table={name: forbidden[name] for name in names if name in forbidden},
     )
-    if only is None and command.language == OWN_LANGUAGE:  # for a slave
+    if only is None and command.language == OWN_LANGUAGE:  # for a slave, and for `trmq cluster apply`
         body.trmq_declared = broker.groups.declared.copy() or msgspec.UNSET
-        body.trmq_idle_since = broker.groups.idle_since.copy() or msgspec.UNSET
+        body.trmq_idle_since = broker.groups.idle_since.copy() if broker.config.idle_group_expiry_sec else msgspec.UNSET
     text = yield from encode_in_steps(body)
     return encode_response(command, ResponseCode.SUCCESS, GetAllSubscriptionGroupResponse(len(table)), body=text)
 
