@@ -94,7 +94,7 @@ class Feature:
         """True from `start` until `stop` or the end of the round."""
         self._scope = trio.CancelScope()
         self._ended: trio.Event | None = None
-        self._head_start = trio.CancelScope()
+        self._asked = trio.Event()
 
     # --- the write path; these must be cheap, and must not wait
 
@@ -117,15 +117,16 @@ class Feature:
     async def give_head_start(self, records: int) -> None:
         """Call this before `run` reads so many records. A first ack takes dozens of steps, and each would wait for one step of that."""
         if records > FEW_RECORDS:
-            with trio.CancelScope() as self._head_start:
-                await trio.sleep(HEAD_START_S)
+            with trio.move_on_after(HEAD_START_S):
+                await self._asked.wait()
 
     def end_head_start(self) -> None:
         """A request waits for this feature."""
-        self._head_start.cancel()
+        self._asked.set()
 
     def start(self, nursery: trio.Nursery) -> None:
         self.working, self._scope, self._ended = True, trio.CancelScope(), trio.Event()
+        self._asked = trio.Event()
         nursery.start_soon(self._supervise, self._ended)
 
     async def _supervise(self, ended: trio.Event) -> None:

@@ -15,7 +15,7 @@ from trmq.broker.failover.voter import QUORUM_TIMEOUT_S
 from trmq.broker.operations import roster
 from trmq.broker.roles import offset_fit, truncation
 from trmq.broker.tables import offsets
-from trmq.broker.tables.topics import queues
+from trmq.broker.tables.topics import Copied, queues
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.log.base.config_file import persist
 from trmq.sim.world import World
@@ -64,16 +64,17 @@ async def test_neither_a_start_nor_a_promotion_reads_the_quiet_queues(autojump_c
         assert len({call.path for call in made[new].host.disk.trace if call.op == "read" and "/quiet/" in call.path}) <= 2
 
 
-async def test_a_promoted_master_lowers_an_offset_when_it_opens_the_queue(autojump_clock):
+async def test_a_promotion_does_not_trust_the_offsets_of_an_apache_master(autojump_clock):
     async with group("vote") as made:
         old = await made.master()
         await fill(made[old])
         await restart_slaves(made, old)
         made[old].offsets.commit("g", "quiet", QUIET - 1, 9)
         await trio.sleep(2)
+        for name in made.others(old):
+            made[name].topics.copied = Copied()
         made.crash(old)
         new = await made.master()
-        await (await made.client(new)).send("quiet", queue_id=QUIET - 1)
         assert made[new].offsets.query("g", "quiet", QUIET - 1) == 1
 
 

@@ -21,7 +21,7 @@ from trmq.broker.state import BrokerState
 from trmq.config.broker import is_loopback
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
-from trmq.raft.election import Election, Timeouts
+from trmq.raft.election import Election, Role, Timeouts
 from trmq.raft.group import Group, parse_group
 from trmq.raft.membership import objection
 from trmq.raft.messages import ElectionMessage, Position, Vote
@@ -81,6 +81,7 @@ class GroupVote:
         self._voter = Voter(self._election, failover, lambda: broker.public_address)
         self.on_loss()
         self._sent = Broadcast()
+        self._delayed_to = 0.0
 
     def on_loss(self) -> None:
         """A vote withholds `Permission.LEAD` by a floor. So it can give the lost records up when no other voter has them."""
@@ -124,9 +125,12 @@ class GroupVote:
                 self._sent.notify_all()
 
     def _decline_while_starting(self) -> None:
-        """A working master must not hand over to a voter whose promotion would wait for its window."""
-        if self._broker.duplicates is not None and self._broker.duplicates.is_filling:
-            self._election.decline(trio.current_time() + self._election.timeouts.election, delay_campaign=False)
+        """A promotion would wait for this voter's window. So it takes no transfer, and lets another voter campaign first."""
+        election, duplicates = self._election, self._broker.duplicates
+        if duplicates is not None and duplicates.is_filling:
+            election.decline(trio.current_time() + election.timeouts.election, delay_campaign=False)
+            if election.role is Role.FOLLOWER and election.deadline != self._delayed_to:
+                election.deadline = self._delayed_to = election.deadline + election.timeouts.election
 
     def _announce(self, peers: VoterPeers, view: View) -> None:
         before, me = peers.group, self._group.me

@@ -67,7 +67,8 @@ async def refit_tables(broker: BrokerState) -> None:
     await _fit_topics(broker, adopt=False)
     log_end = broker.offsets.log_end
     if not broker.is_slave or (log_end is not None and log_end < broker.store.max_phy):
-        await lower_offsets(broker, trusted="unopened")
+        followed_apache = broker.topics.copied is not None
+        await lower_offsets(broker, trusted="none" if followed_apache else "unopened")
     broker.delay.fit_to_queues()
     await _save_delay(broker)
 

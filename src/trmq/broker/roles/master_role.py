@@ -84,7 +84,7 @@ class MasterRole:
         """A notice makes each slave copy the whole table. For many offsets that is not worth it while the log brings their changes."""
         broker = self._broker
         is_in_log = broker.changes is not None and broker.store.writable
-        if not (path == offsets.PATH and is_in_log and broker.offsets.supplement.in_use):
+        if not (path == offsets.PATH and is_in_log and broker.offsets.supplement.in_use and not broker.offsets.dirty):
             self._replication.table_changed(path)
 
     def _members_changed(self) -> None:

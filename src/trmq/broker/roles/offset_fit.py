@@ -1,7 +1,7 @@
 """Lowers the consumer offsets to the ends of their queues, and opens as few queues as it can.
 
 After a crash, only its files tell where a quiet queue ends. But this version saves and copies an offset only after its messages. So the
-offsets of an existing queue are *trusted*, and a promoted master compares them when it first opens that queue, before the next message.
+offsets of an existing queue are *trusted*, unless they come from Apache's broker, whose offsets can be beyond its own queues.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Literal
 
+from trmq.broker.base.reading_rule import unreadable_file
 from trmq.broker.base.turns import finished
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
@@ -37,8 +38,6 @@ async def lower_offsets(broker: BrokerState, *, trusted: Literal["none", "unopen
         ends = {topic: {queue_id: UNKNOWN_END if end else 0 for queue_id, end in queues.items()} for topic, queues in ends.items()}
     elif trusted == "none":
         ends = {topic: {queue_id: end for queue_id, end in queues.items() if end != UNKNOWN_END} for topic, queues in ends.items()}
-    else:
-        _compare_at_opening(broker)
     for topic, queue_id in maybe_new:
         ends.get(topic, {}).pop(queue_id, None)
 
@@ -58,26 +57,13 @@ async def lower_offsets(broker: BrokerState, *, trusted: Literal["none", "unopen
         await broker.metadata.write_or_wait()
 
 
-def _compare_at_opening(broker: BrokerState) -> None:
-    """The former master may have been Apache's, whose offsets can be beyond its own queues."""
-    keys: dict[str, list[str]] = {}
-    for key in broker.offsets.table if broker.store.indexes.closed else ():
-        keys.setdefault(key.rpartition("@")[0], []).append(key)
-
-    def compare(topic: str, queue_id: int, end: int) -> None:
-        if not broker.is_slave:  # a slave's offsets may count records that wait for their dispatch
-            for key in keys.get(topic, ()):
-                broker.offsets.lower(key, queue_id, end)
-
-    broker.store.indexes.on_open = compare
-
-
 async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:
     """The queues that may have got their first message at this log offset or later."""
     indexes = store.indexes
     start, end = max(phy, store.min_phy), min(indexes.closed_below, store.max_phy)
     found = set[tuple[str, int]]()
-    if len(indexes.closed) > FEW_QUEUES and 0 < end - start <= OPENING_BYTES * len(indexes.closed):
+    is_cheaper = len(indexes.closed) > FEW_QUEUES and 0 < end - start <= OPENING_BYTES * len(indexes.closed)
+    if is_cheaper and unreadable_file(store.disk) is None:  # a bad sector in that part would stop each start
         scan = Scan(store.log, start, check_body=False)
         async for records in paced(scan.in_runs((end,))):
             found.update(_begun_by(records))

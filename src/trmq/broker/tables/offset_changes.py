@@ -4,8 +4,8 @@ It applies only to the table with the same serial number. Each write of a large 
 
 **A broker that ignores this file repeats messages, but skips none.** An earlier release does that after a crash; a clean stop writes the
 whole table. So the file alone may have only commits that move an offset forward. Any other change is a *jump*, such as a first offset or a
-reset, and needs the whole table. Under elections that write can wait, because the log has the jump, and `ChangeReader` saves no position
-beyond it meanwhile.
+move back, and needs the whole table. Under elections that write can wait, because the log has the jump, and `ChangeReader` saves no
+position beyond it meanwhile. That helps only a broker that applies the log: Apache's needs a clean stop, as for topics.
 """
 
 from __future__ import annotations

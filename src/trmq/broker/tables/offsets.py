@@ -88,7 +88,7 @@ class OffsetEntry(Entry, tag="offset", frozen=True):
         _put(table.provisional, self.name, self.queue_id, self.provisional_ms)
         # The master's record is newer than a commit that this slave still owes. Handed back, that commit could undo a reset.
         _put(table.owed, self.name, self.queue_id, None)
-        table.changed(self.name, forward=is_forward and is_plain)
+        table.changed(self.name, is_forward and is_plain, from_log=True)
 
 
 class BeganEntry(Entry, tag="began", frozen=True):
@@ -103,9 +103,9 @@ class BeganEntry(Entry, tag="began", frozen=True):
     def apply(self, table: OffsetTable) -> None:
         if self.ms is not None:
             table.began[self.name] = self.ms
-            table.changed(self.name)
+            table.changed(self.name, from_log=True)
         elif table.began.pop(self.name, None) is not None:
-            table.changed(self.name)
+            table.changed(self.name, from_log=True)
 
 
 def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int | None) -> None:
@@ -174,10 +174,10 @@ class OffsetTable(Table):
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
         self.supplement = OffsetChanges(self, now_ms)
 
-    def changed(self, key: str, forward: bool = False) -> None:
+    def changed(self, key: str, forward: bool = False, *, from_log: bool = False) -> None:
         """Have the entries of this key saved. `forward` says that existing offsets have grown, and nothing else has changed."""
-        is_in_log = self.lowered is not None
-        if self.supplement.in_use and (forward or is_in_log):
+        is_elected_master = self.lowered is not None and self.slave_commits is None
+        if self.supplement.in_use and (forward or from_log or is_elected_master):
             self.supplement.note(key, is_jump=not forward)
         else:
             self.dirty = True
@@ -294,6 +294,7 @@ class OffsetTable(Table):
         """Remove a group's offsets in a topic. Unless it shall return `as_new`, it gets the start time 0, and so begins each queue with the
         first message."""
         queue_ids = list(self.table.get(key, ()))
+        self.dirty = True  # its topic may be removed next
         for table in self._tables():
             table.pop(key, None)
         if not as_new:
@@ -350,16 +351,6 @@ class OffsetTable(Table):
         self.dirty = self.dirty or lowered > 0
         return lowered
 
-    def lower(self, key: str, queue_id: int, end: int) -> None:
-        """`end_with` for one offset of a master that may be serving."""
-        for table in (self.table, self.resets):
-            if table.get(key, {}).get(queue_id, 0) > end:
-                table[key][queue_id] = end
-                if self.lowered is not None:
-                    self.lowered.setdefault(key, set()).add(queue_id)
-                self._moved(key, (queue_id,))
-                self._soon()
-
     def query(self, group: str, topic: str, queue_id: int) -> int | None:
         """The pending reset, or else the committed offset. None if the group never committed."""
         key = f"{topic}@{group}"
@@ -396,6 +387,7 @@ class OffsetTable(Table):
         for table in (self.table, self.pulled, self.resets):
             table.setdefault(key, {}).update(moved)
         self.settle(key, moved)
+        self.dirty = True  # slaves then copy the table: the log lacks the time of the rewind
         self.note_rewind(key)
         self._moved(key, moved)
         self._soon()
@@ -579,8 +571,10 @@ class OffsetTable(Table):
         for first in range(0, len(keys), KEYS_MAX):
             part = {key: table[key] for key in keys[first : first + KEYS_MAX] if key in table}
             if self.unwritten:
-                self.dirty |= self.supplement.in_use  # if the deletion fails, only the whole table brings them back
+                count = len(part)
                 part = {key: part[key] for key in part if self.unwritten.isdisjoint((key[: key.rfind("@")], key[key.rfind("@") :]))}
+                # If the deletion fails, only the whole table brings them back.
+                self.dirty |= self.supplement.in_use and len(part) < count
             if part:
                 yield part
 

@@ -69,8 +69,8 @@ LATER_MAX = 10_000
 """About this many ended transactions may follow one that waits for its producers."""
 ORPHANS_A_STEP = 100
 """Fewer open transactions than this are simply read at each look."""
-UNNOTED_SHARE = 0.02
-"""Many orphans are not copied again for a wait below this share of their limit. A failover may lengthen their wait by that much."""
+UNNOTED_MS = 600_000
+"""Many orphans are not copied again for a shorter wait. A failover may lengthen their wait by that much."""
 LOOK_GRID_S = 0.125
 """The looks at orphans within this time share one wake-up."""
 SAVE_S, RETRY_S = 1.0, 1.0
@@ -456,7 +456,7 @@ class Transactions(Feature):
         """The wait may take days, and a copy at each look would fill the disk. So a message is copied only when its wait has doubled, when
         retention comes near, or when the next master would have to read many later transactions."""
         is_old = 2 * orphan.phy < self._store.min_phy + self._store.max_phy
-        is_too_soon = len(ledger) > ORPHANS_A_STEP and orphan.noted_ms > 0 and away_ms < away_max_ms(self.broker.config) * UNNOTED_SHARE
+        is_too_soon = len(ledger) > ORPHANS_A_STEP and orphan.noted_ms > 0 and away_ms < UNNOTED_MS
         has_doubled = away_ms >= 2 * orphan.noted_ms and not is_too_soon
         return has_doubled or is_old or ledger.end - offset > LATER_MAX + 4 * len(ledger)
 

@@ -49,8 +49,6 @@ class QueueIndexSet:
         """The log offset below which a topic's messages are hidden. When it changes, an open queue needs `hide`."""
         self.check_end: Callable[[QueueIndex, str, int], None] | None = None
         """Checks a queue when it is opened, if its end was not recorded: see `end_check`."""
-        self.on_open: Callable[[str, int, int], None] | None = None
-        """Gets the topic, the id and the max offset of a queue whose files have just been read."""
         self.closed_below = 1 << 63
         """No unopened queue has a record from this log offset on. Recovery sets it."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
@@ -79,8 +77,6 @@ class QueueIndexSet:
             self._compare(queue, key)
             self._closed.pop(key, None)
             self._open[key] = queue
-            if self.on_open is not None:
-                self.on_open(topic, queue_id, queue.max_offset)
         return queue
 
     def expect(self, ends: Ends, min_phy: int) -> None:

@@ -18,7 +18,6 @@ from trmq.broker.tables.offset_text import decode_offsets
 from trmq.broker.tables.offsets import PATH
 from trmq.log.base.config_file import persist
 from trmq.sim.world import World
-from trmq.wire.codes import RequestCode
 
 
 @pytest.fixture(autouse=True)
@@ -73,13 +72,14 @@ async def test_under_elections_a_first_offset_is_a_small_write_and_holds_the_pos
         name, brokers = await made.master(), list(made.lab.brokers.values())
         await fill(made[name], await made.client(name))
         await trio.sleep(32)
-        made[name].handlers[RequestCode.GET_ALL_CONSUMER_OFFSET] = lambda *_: pytest.fail("a slave copies the whole table")
+        copies = [broker.offsets.master_offsets for broker in brokers]
         before = made[name].store.max_phy
         made[name].offsets.commit("new", "T", 0, 1)
         await commit_each_second(made[name], brokers)
         for broker in brokers:
             assert written(broker, PATH) == 0
             assert int(broker.host.disk.peek(change_reader.PATH)) <= before
+        assert [broker.offsets.master_offsets for broker in brokers] == copies
         await trio.sleep(5)
         for broker in brokers:
             assert in_the_table_file(broker.host.disk)["T@new"] == {0: 1}
