@@ -328,7 +328,8 @@ def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-11",
-    f"If a grey fault follows the role, the pause between two moves begins at about {FIRST_PAUSE_S:g} s, and doubles up to half an hour.",
+    f"If a grey fault follows the role, the pause between two moves begins at about {FIRST_PAUSE_S:g} s, and doubles to 2 minutes or more."
+    " For a disk that hangs, it does not grow.",
     source="ref:ha#5.4",
     upstream="the role does not move",
     modes=ELECTED,
@@ -338,7 +339,7 @@ def useless_moves_become_rare(history: History) -> Witnesses:
     """A pause begins with the decision, up to two seconds before the next master."""
     for fault in (one for one in history.all(GreyFault) if one.of == "role"):
         for number, (earlier, later) in enumerate(pairwise(_moves(history, fault))):
-            yield (earlier, later), later - earlier + 2 >= min(FIRST_PAUSE_S * 2**number, 1800)
+            yield (earlier, later), later - earlier + 2 >= min(FIRST_PAUSE_S * 2**number, 120)
 
 
 @clause(

@@ -49,7 +49,7 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
                 self._take_more()
             stream = self._taken.popleft()
             has_room = stream.socket.fileno() < self._descriptors_max  # the system assigns the lowest free number
-            self._descriptors.note_accept(succeeded=has_room)
+            self._descriptors.note_accept(succeeded=True)  # too many connections are overload, which would follow the master's role
             if has_room and not (self._descriptors.only_for_files and self._descriptors.are_short()):
                 self._full = False
                 self.on_accept(accepted := fast_stream(stream))

@@ -20,7 +20,8 @@ def fitness_problems(reports: Sequence[BrokerReport], unreached: Unreached | Non
     found = [f"the broker at {address} is unfit: {why}" for address, why in reasons.items()]
     master = next((report for report in reports if report.info.broker_id == 0), None)
     if unreached is not None and master is not None and master.info.address == unreached.master:
-        found.append(f"the proxy on {unreached.proxy} cannot reach the master ({unreached.error}): check the network between them")
+        proxy, error = repr(unreached.proxy[:100]), repr(unreached.error[:200])  # any client of a name server can write them
+        found.append(f"the proxy on {proxy} cannot reach the master ({error}): check the network between them")
     followed = [report.runtime.get("haMaster") for report in reports if report.runtime.get("haState") == "following"]
     if any(followed) and master is None:
         found.append(f"a slave follows the master {followed[0]}, which no name server lists: check its way to the name servers")

@@ -88,10 +88,10 @@ async def of_the_master(kind: str, run: Run) -> None:
     assert await run.faults.make_whole()
 
 
-async def of_all(kind: str, run: Run) -> None:
+async def of_all(kind: str, run: Run, seconds: float = 12) -> None:
     for node in run.servers.brokers:
         strike(run, kind, node)
-    await lasting(run, "all", 12)
+    await lasting(run, "all", seconds)
     run.faults.heal()
     await trio.sleep(RELIEVED_S)
 

@@ -35,6 +35,21 @@ def test_a_fault_of_all_moves_nothing(mode, kind):
     holds(PLANS[mode], partial(of_all, kind), "P-HEAL-10")
 
 
+def test_a_name_server_that_returns_after_long_moves_nothing():
+    holds(PLANS["controller"], partial(of_all, "names", seconds=60), "P-HEAL-10")
+
+
+async def test_a_master_whose_vote_is_needed_keeps_its_role_without_descriptors(autojump_clock):
+    async with group("vote") as made:
+        master = await made.master()
+        rule = made[master].failover.serving.rule
+        await made.settled()
+        made.crash(made.others(master)[0])
+        made[master].host.exhaust_sockets(exhausted=True)
+        await trio.sleep(8)
+        assert not rule.over
+
+
 @pytest.mark.parametrize("kind", ["names", "descriptors", "flush", "write", "hang"])
 def test_the_status_of_a_manual_group_says_why(kind):
     holds(MANUAL, partial(of_a_manual_master, kind), "P-HEAL-12")

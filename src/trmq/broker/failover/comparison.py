@@ -19,7 +19,8 @@ from trmq.remoting import Connection
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 
-ASK_S = 0.75
+ASK_S = 0.5
+INVITED_S = 5.0
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -62,7 +63,7 @@ def answer_master(broker: BrokerState, command: Command) -> tuple[Report, bytes]
     """The master's report, and the answer's frame. Raises `RemoteProtocolError`."""
     theirs, mine = _take(broker, command), own_report(broker)
     if theirs.successor == mine.broker_id:
-        broker.fitness.gave_way = False
+        broker.fitness.invited_until = trio.current_time() + INVITED_S
     broker.fitness.probe()
     return theirs, encode_response(command, ResponseCode.SUCCESS, body=msgspec.json.encode(mine))
 

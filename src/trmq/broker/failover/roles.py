@@ -41,7 +41,7 @@ class ElectedRoles:
         self._running = False
         self._disk = DiskRoom(broker, failover)
         self._sick = SickSlaves(delaying_acks(sync_flush=broker.store.config.sync_flush))
-        broker.replica.is_unfit = broker.fitness.avoids_role
+        broker.replica.is_unfit = self._is_unfit
         self.changes = ChangeReader(broker)
         failover.work_done = self._work_done
         nursery.start_soon(self.changes.run)
@@ -50,6 +50,11 @@ class ElectedRoles:
         """How far the log is read for the queues, the tables and the window. A new master must finish all three."""
         duplicates = self._broker.duplicates
         return self._broker.store.confirm, self.changes.position, 0 if duplicates is None else duplicates.pieces_read
+
+    def _is_unfit(self) -> bool:
+        config = self._broker.config
+        is_preferred = config.enable_dleger_commit_log and config.preferred_leader_id == config.dleger_self_id
+        return self._broker.fitness.avoids_role(is_master=self._failover.assignment.rule is not None, is_preferred=is_preferred)
 
     async def take_role(self) -> None:
         """Call this between two rounds."""

@@ -36,6 +36,7 @@ class SickSlaves:
         self._delaying = delaying
         self._suspects: dict[int, Suspect] = {}
         self._late = Counter[int]()
+        self._counts_since = 0.0
         self._late_at: dict[int, int] = {}
         """The offset at which each slave was last found behind."""
 
@@ -52,6 +53,8 @@ class SickSlaves:
 
     def note_acks(self, acks: Mapping[int, int], due: int, now: float) -> None:
         """The slaves have had ample time to reach the offset `due`."""
+        if now > self._counts_since + FORGET_S:
+            self._late, self._counts_since = Counter(), now
         for id, ack in acks.items():
             if 0 <= ack < due and self._late_at.get(id) != ack:
                 self._late_at[id] = ack

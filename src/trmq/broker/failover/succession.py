@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.fitness import rule as fitness
-from trmq.broker.fitness.rule import CERTAIN, HANGS_S, OF_NAME_SERVERS, Ailment, Measures
+from trmq.broker.fitness.rule import CERTAIN, HANGS_S, OF_NAME_SERVERS, WINDOW_S, Ailment, Measures
 from trmq.broker.operations import hand_over
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.metadata import FULL_DISK_PAUSE_S
+from trmq.common.disk_meter import Work
 from trmq.errors import TrmqError
 from trmq.replica.commit import CommitRule, Majority
 from trmq.replica.sync_state_set import SyncStateSet
@@ -35,7 +36,7 @@ HURRY_S = 10.0
 """If nothing has changed for this long, the comparisons rest in between. A fault of all may last for days."""
 BETTER_S = 1.0
 """A slave must be better in each comparison for this long."""
-ATTEMPTS = 3
+ATTEMPTS, RETRY_MAX_S = 3, 120.0
 FLUSH_AFTER_S = 1.0
 
 
@@ -49,9 +50,11 @@ class Succession:
         self._looked_at, self._end_at_look = -inf, 0
         self._tables_saved_at = trio.current_time()
         self._ailments = frozenset[Ailment]()
-        self._changed_at = self._compared_at = -inf
+        self._sick_since = self._changed_at = self._compared_at = -inf
         self._better_since: dict[int, float] = {}
-        self._answered: set[int] = set()
+        self._slave_stalled_at = -inf
+        self._retry_s, self._retry_at = 0.0, -inf
+        """Set after a transfer has failed. The back-off has counted that move already."""
         if isinstance(rule, SyncStateSet):
             sick.suspects(trio.current_time())
             rule.slow = sick.slowing_acks
@@ -89,11 +92,17 @@ class Succession:
         if not self._broker.metadata.full:
             self._tables_saved_at = now
         is_in_doubt = self._check.is_in_doubt() or self._saves_fail()
-        if is_in_doubt or self._ailments or self._sick.suspects(now):
-            is_urgent = self._better_since or now < self._changed_at + HURRY_S or (is_in_doubt and not self._ailments)
-            if now >= self._compared_at + (COMPARE_S if is_urgent else REST_S):
-                self._compared_at = now
-                self._doubt.set()
+        has_question = is_in_doubt or self._ailments or self._sick.suspects(now)
+        if has_question and now >= self._compared_at + self._pause_s(now, is_in_doubt=is_in_doubt):
+            self._compared_at = now
+            self._doubt.set()
+
+    def _pause_s(self, now: float, *, is_in_doubt: bool) -> float:
+        if self._better_since or now < self._changed_at + HURRY_S or (is_in_doubt and not self._ailments):
+            return COMPARE_S
+        if self._ailments == {Ailment.FEWER_NAME_SERVERS}:  # usually one is down; the probes must still fall into the window
+            return COMPARE_S if self._check.doubts_machine() else WINDOW_S - 1
+        return REST_S
 
     def _saves_fail(self) -> bool:
         """One failure is too few."""
@@ -102,6 +111,7 @@ class Succession:
     def _measure(self) -> Measures:
         own = replace(self._check.measure(), has_unsaved_tables=self._saves_fail())
         if (found := fitness.ailments(own) - CERTAIN) != self._ailments:
+            self._sick_since = self._sick_since if self._ailments else trio.current_time()
             self._ailments, self._changed_at = found, trio.current_time()
         return own
 
@@ -111,7 +121,8 @@ class Succession:
         suspects = self._sick.suspects(trio.current_time())
         reports = await ask_slaves(self._broker, suspects | (self._electable() if self._ailments else set()))
         own, now = self._measure(), trio.current_time()
-        self._answered.update(reports)
+        if any(one.measures.late_s or one.measures.stalled_s for one in reports.values()):
+            self._slave_stalled_at = now
         for id in suspects & reports.keys():
             self._sick.note_report(id, reports[id], own, now)
         if self._rule.over or self._rule.transferring or not self._broker.rounds.serving:
@@ -120,8 +131,28 @@ class Succession:
         self._better_since = {id: self._better_since.get(id, now) for id in better}
         if better and now >= self._better_since[better[0]] + BETTER_S:
             await self._give_way(better[0], own, fitness.gain(own, reports[better[0]].measures))
-        elif not better and own.stalled_s >= HANGS_S + BETTER_S and self._electable() - self._answered:
-            self._resign()  # a slave of Apache's, or an older one, cannot show that it is better
+        elif not better and self._hangs_alone(own, now) and self._can_be_spared(reports) and self._may_move({Ailment.HANGING_DISK}):
+            self._resign()
+
+    def _hangs_alone(self, own: Measures, now: float) -> bool:
+        """A slave of Apache's, an older one, or one with a full disk cannot show that it is better. But it can hardly be worse."""
+        longest_s = max(own.timings[Work.WRITE].longest_s, own.timings[Work.FLUSH].longest_s)
+        has_asked = now >= self._sick_since + 2 * BETTER_S
+        return min(own.stalled_s, longest_s) >= HANGS_S + BETTER_S and has_asked and now > self._slave_stalled_at + WINDOW_S
+
+    def _may_move(self, causes: Set[Ailment]) -> bool:
+        return trio.current_time() >= self._retry_at if self._retry_s else self._check.backoff.allows(causes)
+
+    def _can_be_spared(self, reports: Mapping[int, Report]) -> bool:
+        """Whether the others can elect and commit without this broker's disk and descriptors."""
+        rule = self._rule
+
+        def is_able(id: int) -> bool:
+            if id not in reports:
+                return rule.replicas.identified[id] >= rule.committed
+            return not fitness.ailments(reports[id].measures) & {Ailment.HANGING_DISK, Ailment.NO_DESCRIPTORS}
+
+        return sum(map(is_able, self._electable())) >= (rule.quorum.size if isinstance(rule, Majority) else 1)
 
     def _electable(self) -> set[int]:
         rule = self._rule
@@ -130,20 +161,19 @@ class Succession:
     def _better(self, own: Measures, reports: Mapping[int, Report]) -> list[int]:
         electable = self._electable()
         others = {id: report.measures for id, report in reports.items() if id in electable and report.has_log}
-        better = [id for id in fitness.successors(own, others) if self._check.backoff.allows(fitness.gain(own, others[id]))]
-        if isinstance(self._rule, Majority) and len(electable) < self._rule.quorum.size:
-            # The next master would need this voter's disk for its election, and for each send.
-            without_disk = {*OF_NAME_SERVERS, Ailment.NO_DESCRIPTORS, Ailment.SLOW_READ}
-            return [id for id in better if fitness.gain(own, others[id]) & without_disk]
-        return better
+        better = [id for id in fitness.successors(own, others) if self._may_move(fitness.gain(own, others[id]))]
+        if self._can_be_spared(reports):
+            return better
+        return [id for id in better if fitness.gain(own, others[id]) & {*OF_NAME_SERVERS, Ailment.SLOW_READ}]
 
     async def _give_way(self, successor: int, own: Measures, causes: Set[Ailment]) -> None:
-        """The end of the round cancels this. A transfer that fails counts as a move: it has paused the sends too."""
+        """The end of the round cancels this. Attempts that fail become rarer too, because each pauses the sends."""
         broker, check = self._broker, self._check
         why = "; ".join(fitness.reasons(own).values()) or "it reaches fewer name servers: check the network"
         logger.warning("this master hands over to slave %d, which is fitter, because %s", successor, why)
-        check.backoff, self._better_since = check.backoff.after_move(causes), {}
-        broker.reserve.lend_for_role()
+        if not self._retry_s:
+            check.backoff = check.backoff.after_move(causes)
+        self._better_since, self._retry_s = {}, min(max(1.0, 2 * self._retry_s), RETRY_MAX_S)
         if broker.changes is not None:
             broker.nursery.start_soon(broker.changes.write)
         try:
@@ -152,7 +182,9 @@ class Succession:
             if Ailment.HANGING_DISK in fitness.ailments(check.measure()):
                 self._resign()
         finally:
-            check.gave_way |= self._rule.over
+            self._retry_at = trio.current_time() + self._retry_s
+            if self._rule.over:
+                check.gave_way_for, check.invited_until = frozenset(causes), -inf
 
     async def _transfer(self, successor: int) -> None:
         for _ in range(ATTEMPTS):
@@ -169,5 +201,5 @@ class Succession:
         if not self._rule.over:
             logger.error("a call to the disk takes more than %g s, so this master lets the group elect again: check its disk", HANGS_S)
             self._check.backoff = self._check.backoff.after_move({Ailment.HANGING_DISK})
-            self._check.gave_way = True
             self._failover.resign(self._rule)
+            self._check.gave_way_for = frozenset({Ailment.HANGING_DISK})

@@ -175,10 +175,10 @@ class GroupVote:
             try:
                 await self._flush_for(vote)
                 self._vote = vote
+                self._broker.reserve.lend_for_vote()
                 return await self._file.save(vote, view)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
-                self._broker.reserve.lend_for_role()
                 await trio.sleep(FULL_DISK_S)
                 vote = self._election.ready().vote or vote
 
@@ -200,7 +200,7 @@ class GroupVote:
         election, member = self._election, f"n{broker_id - 1}"
         if election.declines(member):
             raise ConfigError(
-                f"{member} takes no transfer now, because it is stopping, lacks disk space or records, or has just failed to take over: "
+                f"{member} takes no transfer now, because it is stopping or unfit, lacks records, or has just failed to take over: "
                 "name another voter, or look at its log and try again later"
             )
         if election.transferring not in (None, member):

@@ -26,7 +26,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.roster import ROSTER
 
 from .lateness import LIMITS_S, covered_s, disk_measures
-from .rule import WINDOW_S, Ailment, Backoff, Measures, ailments, reasons
+from .rule import SLOW, WINDOW_S, Ailment, Backoff, Measures, ailments, reasons
 
 PROBING_S = 3.0
 """After a call of `probe`, a slow disk is probed again and again for this long."""
@@ -57,6 +57,8 @@ class Pings:
     answered_at: float = -inf
     slow_at: float = -inf
     failed_at: float = -inf
+    failures: int = 0
+    """Since the last answer. One probe may wait behind a large registration."""
 
 
 class FitnessCheck:
@@ -68,8 +70,10 @@ class FitnessCheck:
         """Under elections, `DiskRoom` replaces this."""
         self.unfit_slaves: Callable[[], dict[str, str]] = dict
         """What an elected master knows of its slaves, by address. An operator may be unable to ask them."""
-        self.gave_way = False
-        """This broker has given up the role for an ailment, and has not recovered yet."""
+        self.gave_way_for = frozenset[Ailment]()
+        """The ailments for which this broker has given up the role, until it has recovered."""
+        self.invited_until = -inf
+        """The master has found this slave better than itself, whatever its ailments."""
         self._unreadable = unreadable_file(broker.store.disk)
         self._backoff = Backoff(), 0.0
         self._pings: dict[Link, Pings] = {}
@@ -95,20 +99,25 @@ class FitnessCheck:
 
     def is_in_doubt(self) -> bool:
         """Whether the name servers, the descriptors or the disk's speed deserve a closer look. Cheap while they do not."""
-        broker, now, meter = self._broker, trio.current_time(), self._broker.host.disk_meter
-        if broker.host.descriptors.are_short() or any(self._is_missing(link, now) for link in broker.registration.links):
+        now = trio.current_time()
+        return any(self._is_missing(link, now) for link in self._broker.registration.links) or self.doubts_machine()
+
+    def doubts_machine(self) -> bool:
+        if self._broker.host.descriptors.are_short():
             return True
+        meter = self._broker.host.disk_meter
         return meter.has_slow_call(meter.clock() - WINDOW_S, LATE_MIN_S) and self.measure().late_s > 0
 
     def _is_missing(self, link: Link, now: float) -> bool:
         pings = self._pings.get(link) or Pings()
-        if pings.failed_at > max(pings.answered_at, link.accepted_at, now - WINDOW_S):
+        if pings.failures > 1 and pings.failed_at > max(link.accepted_at, now - WINDOW_S):
             return True
-        answers = pings.answered_at > max(link.waits_since, now - WINDOW_S)
-        return now >= link.waits_since + (REFUSED_S if answers else SILENT_S)
+        if pings.answered_at > max(link.waits_since, pings.failed_at, now - REFUSED_S):
+            return now >= max(link.waits_since, pings.failed_at) + REFUSED_S
+        return now >= link.waits_since + SILENT_S
 
     def _is_proven(self, link: Link, now: float) -> bool:
-        """When a name server returns, a slave may reach it first. So it must have been quick for a whole window."""
+        """When a name server returns, a slave may reach it first. So no probe of the window may have been slow."""
         pings = self._pings.get(link) or Pings()
         is_waiting = now > min(pings.asked_at, link.waits_since) + QUICK_S
         return link.registered and not is_waiting and max(pings.slow_at, pings.failed_at) < now - WINDOW_S < pings.answered_at
@@ -133,18 +142,26 @@ class FitnessCheck:
     def backoff(self, backoff: Backoff) -> None:
         self._backoff = backoff, trio.current_time()
 
-    def avoids_role(self) -> bool:
-        """`Condition.UNFIT`: it has a `CERTAIN` ailment, or has given way. Otherwise a preferred voter would take the role back at once."""
-        if self.gave_way and self.backoff.left_s <= 0 and not self.reasons():
-            self.gave_way = False
-        return self.gave_way or self._is_unreadable() or self.lacks_room()
+    def avoids_role(self, *, is_master: bool, is_preferred: bool) -> bool:
+        """`Condition.UNFIT`. With any but a `CERTAIN` ailment, a master compares first. And a slave takes a transfer: all may have that
+        ailment, and their master may be stopping. But a preferred voter would depose a sound master."""
+        if self._is_unreadable() or self.lacks_room():
+            return True
+        if is_master or trio.current_time() < self.invited_until:
+            self.gave_way_for = frozenset()
+            return False
+        if self.gave_way_for:
+            if self.reasons() or self.gave_way_for & ailments(self.measure()) or (is_preferred and self.backoff.left_s > 0):
+                return True
+            self.gave_way_for = frozenset()
+        return self.is_in_doubt() and bool(self.reasons()) if is_preferred else self._broker.host.descriptors.are_short()
 
     # --- for the operator
 
     def reasons(self) -> dict[Ailment, str]:
         """An ailment is probed, so that an idle broker notices its end."""
         measures = self.measure()
-        if any(timing.always_late_s for timing in measures.timings.values()) and ailments(measures):
+        if trio.current_time() >= self._probes_until and not ailments(measures).isdisjoint(SLOW.values()):
             self.probe()
         return reasons(measures)
 
@@ -201,9 +218,11 @@ class FitnessCheck:
         try:
             await self._broker.remoting.request(address, RequestCode.GET_KV_CONFIG, {"namespace": ROSTER, "key": "?"}, timeout=SILENT_S)
             pings.answered_at = trio.current_time()
+            pings.failures = 0
             if pings.answered_at > pings.asked_at + QUICK_S:
                 pings.slow_at = pings.answered_at
         except (TrmqError, OSError):
             pings.failed_at = trio.current_time()
+            pings.failures += 1
         finally:
             pings.asked_at = inf

@@ -12,7 +12,7 @@ from statistics import median_high
 
 from trmq.common.disk_meter import DiskMeter, TimedCall, Work
 
-from .rule import WINDOW_S, Measures, Timing
+from .rule import HANGS_S, WINDOW_S, Measures, Timing
 
 LIMITS_S = {Work.WRITE: 0.09, Work.FLUSH: 0.18, Work.READ: 0.18, Work.SAVE: 0.9}
 BACKGROUND_FLUSH_S = 0.9
@@ -34,8 +34,10 @@ def disk_measures(meter: DiskMeter, loop_delay_s: float, *, sync_flush: bool) ->
     for work, limit_s in limits_s.items():
         timings[work], calls = _timing(meter, work, limit_s * (BUSY_FACTOR if is_busy else 1) + excused_s, now)
         late += calls
-    goes_on = any(call.ended > now - ENDED_S for call in late)
     stalled_s = max((now - call.began - excused_s for call in late if call.ended > now), default=0.0)
+    if not (sync_flush or timings[Work.FLUSH].always_late_s or stalled_s >= HANGS_S):  # one flush may have had much to write
+        late = [call for call in late if call.work is not Work.FLUSH]
+    goes_on = any(call.ended > now - ENDED_S for call in late)
     return Measures(timings=timings, late_s=covered_s(late, now - WINDOW_S, now) if goes_on else 0.0, stalled_s=stalled_s)
 
 
@@ -52,6 +54,8 @@ def _timing(meter: DiskMeter, work: Work, limit_s: float, now: float) -> tuple[T
     recent = [call for call in noted + running if call.ended > now - WINDOW_S]
     late = list(filter(is_late, recent))
     row = [*filter(is_late, running), *takewhile(is_late, noted[::-1][: meter.in_a_row[work]])]
+    if work is not Work.WRITE:  # quick calls of the event loop end no row, so its scattered stalls would add up
+        row = [call for call in row if not call.blocks_loop]
     is_repeated = bool(row) and min(call.ended for call in row) <= max(call.began for call in row)
     always_late_s = covered_s(row, now - REMEMBERED_S, now) if is_repeated else 0.0
     counted = row if is_repeated else late

@@ -32,8 +32,14 @@ class Reserve:
         self._host, self._rounds = host, rounds
         self._lent_until = -inf
 
+    def lend_for_vote(self) -> None:
+        """Call this just before the save. Clients that wait to be accepted would take the descriptors."""
+        self.free_space()
+        if self._host.descriptors.are_short():
+            self.lend_for_role()
+
     def lend_for_role(self) -> None:
-        """A vote must be saved, or the role is about to change."""
+        """The role is about to change."""
         self._lent_until = trio.current_time() + CHANGE_S
         self._host.descriptors.lend_reserve()
         if not self._rounds.closes_store:  # another program could take the space before the next start

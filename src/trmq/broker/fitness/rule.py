@@ -24,6 +24,8 @@ HANGS_S = 5.0
 CLEARLY = 3
 """A better disk does its slowest call this many times as fast as the slow disk does a usual one."""
 PAUSE_MIN_S, PAUSE_MAX_S = 15.0, 1800.0
+OUTAGE_PAUSE_MAX_S = 120.0
+"""During an outage, a useless move costs little."""
 
 
 class Ailment(StrEnum):
@@ -160,7 +162,8 @@ class Backoff(msgspec.Struct, frozen=True):
 
     def allows(self, causes: Set[Ailment]) -> bool:
         """Moves that did not help against slow reads must not keep a master whose disk hangs."""
-        return self.left_s <= 0 or not causes <= self.causes
+        longest_s = PAUSE_MIN_S if Ailment.HANGING_DISK in causes else OUTAGE_PAUSE_MAX_S if causes & OUTAGES else PAUSE_MAX_S
+        return self.age_s >= min(self.pause_s, longest_s) or not causes <= self.causes
 
     def after_move(self, causes: Set[Ailment]) -> Backoff:
         return Backoff(min(max(PAUSE_MIN_S, 2 * self.pause_s), PAUSE_MAX_S), 0.0, self.causes.union(causes))

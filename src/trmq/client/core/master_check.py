@@ -29,9 +29,10 @@ logger = logging.getLogger("trmq.relay")
 
 NAMESPACE = "TRMQ_UNREACHED"
 CHECK_S, ASK_S = 2.0, 2.0
+HUNG_UP_S = 60.0
 FAILURES = 2
 """A master that dies fails one check, and then has a successor."""
-RENEW_S, VALID_MS = 30.0, 90_000
+RENEW_S, VALID_MS = 10.0, 90_000
 """The report of a proxy that has stopped expires."""
 
 
@@ -61,6 +62,7 @@ class MasterCheck:
         self.unreached: dict[str, Unreached] = {}
         self._failures = Counter[str]()
         self._answered: set[str] = set()
+        self._hung_up: dict[str, float] = {}
         self._told_at: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -77,7 +79,8 @@ class MasterCheck:
     async def _check(self) -> None:
         groups = decode_body((await self._names.ask(RequestCode.GET_BROKER_CLUSTER_INFO)).body, ClusterInfo).broker_addr_table
         masters = {group.broker_addrs[MASTER_ID]: name for name, group in groups.items() if MASTER_ID in group.broker_addrs}
-        _, errors = await ask_each(masters, self._ping)
+        self._hung_up = {address: at for address, at in self._hung_up.items() if trio.current_time() < at + HUNG_UP_S}
+        _, errors = await ask_each([one for one in masters if one not in self._hung_up], self._ping)
         self._answered &= masters.keys()
         self._failures = Counter({address: self._failures[address] + 1 for address in errors})
         lasting = [address for address, count in self._failures.items() if count >= FAILURES]
@@ -93,16 +96,22 @@ class MasterCheck:
             # A broker that demands TLS always hangs up on a proxy that only passes its clients' TLS on.
             if address in self._answered or not isinstance(error, ConnectionLost):
                 raise
+            self._hung_up[address] = trio.current_time()
         else:
             self._answered.add(address)
 
     async def _tell(self) -> None:
+        """Another proxy may have deleted the report, or a name server may have missed it. So it is renewed."""
+        now = trio.current_time()
         for group in sorted(self._told_at.keys() - self.unreached.keys()):
-            del self._told_at[group]
-            await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": NAMESPACE, "key": group})
+            with suppress(TrmqError):
+                if now < self._told_at[group] + VALID_MS / 1000:
+                    await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": NAMESPACE, "key": group})
+                del self._told_at[group]
         for group, report in self.unreached.items():
-            if trio.current_time() >= self._told_at.get(group, -inf) + RENEW_S:
-                self._told_at[group] = trio.current_time()
+            if group not in self._told_at:
                 logger.warning("this proxy does not reach the master of %s: %s", group, report.error)
-                value = msgspec.json.encode(report).decode()
-                await self._names.ask_all(RequestCode.PUT_KV_CONFIG, {"namespace": NAMESPACE, "key": group, "value": value})
+            if now >= self._told_at.get(group, -inf) + RENEW_S:
+                self._told_at[group], value = now, msgspec.json.encode(report).decode()
+                with suppress(TrmqError):
+                    await self._names.ask_all(RequestCode.PUT_KV_CONFIG, {"namespace": NAMESPACE, "key": group, "value": value})
