@@ -3,14 +3,11 @@
 The tail may hold acknowledged messages. Its raw bytes go into `trmq/tail-<from>-<to>.log`, record after record as in the log. A later tail
 may have the same offsets and other messages. It gets the name `trmq/tail-<from>-<to>-2.log`.
 
-Each failover may leave such a file. Beyond the newest `TAILS_KEPT`, one is removed when retention has passed its place in the log.
-
 Source: ref:design#D7; Apache truncates (`AutoSwitchHAService#truncateInvalidMsg`) and keeps nothing.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
@@ -23,7 +20,6 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.runtime.durable_file import Replacement
 
 COPY_BYTES = 4 << 20
-TAILS_KEPT = 5
 UNFINISHED = "trmq/tail.new"
 
 
@@ -50,15 +46,7 @@ async def save_tail(disk: Disk, log: CommitLog, at: int) -> str:
         if await _holds(disk, path, log, at, end):  # an earlier attempt wrote it
             await disk.sync_directory("trmq")
             break
-    _remove_old_tails(disk, min(at, log.min_phy))
     return path
-
-
-def _remove_old_tails(disk: Disk, log_start: int) -> None:
-    names = (re.fullmatch(r"tail-\d+-(\d+)(-\d+)?\.log", name) for name in disk.names("trmq"))
-    for end, name in sorted((int(found[1]), found[0]) for found in names if found)[:-TAILS_KEPT]:
-        if end <= log_start:
-            disk.remove(f"trmq/{name}")
 
 
 async def _copy(disk: Disk, path: str, log: CommitLog, at: int, end: int) -> None:

@@ -15,7 +15,6 @@ from trmq.broker.operations.sweep import GRACE_S, owner_of
 from trmq.broker.service import Broker
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.metadata import Metadata
-from trmq.log.truncate import TAILS_KEPT, save_tail
 from trmq.metrics.broker.lag import LAG, Lag
 from trmq.survey.replication import describe
 from trmq.survey.reports import ask_all, members_of
@@ -261,7 +260,7 @@ async def test_a_running_group_misses_nothing_of_a_topic_that_it_has_left(autoju
         assert lab.broker.log_start.unread_deleted == 1
 
 
-# --- metrics, warnings and files
+# --- metrics and warnings
 
 
 async def test_the_lag_of_running_groups_comes_first(autojump_clock):
@@ -298,19 +297,3 @@ async def test_the_log_and_the_check_warn_before_a_limit_is_full(autojump_clock,
             (status,) = describe(await ask_all(mq, await members_of(mq, "a")), 0)
             found.append((caplog.text.count("autoCreateTopicMax"), len(status.get("warnings", ())), len(status["problems"])))
         assert found == [(0, 0, 0), (1, 1, 0), (1, 0, 1)]
-
-
-async def test_old_tail_files_go_when_retention_has_passed_them(autojump_clock):
-    async with running(**SMALL) as lab:
-        client, store = await lab.client(), lab.broker.store
-
-        async def save() -> str:
-            at = store.max_phy
-            await client.send("T")
-            return await save_tail(store.disk, store.log, at)
-
-        paths = [await save() for _ in range(TAILS_KEPT + 2)]
-        assert all(map(store.disk.exists, paths))
-        await expire(client, lab.broker)
-        paths.append(await save())
-        assert list(filter(store.disk.exists, paths)) == paths[-TAILS_KEPT:]
