@@ -46,10 +46,11 @@ class ElectedRoles:
         failover.work_done = self._work_done
         nursery.start_soon(self.changes.run)
 
-    def _work_done(self) -> tuple[int, int, int]:
-        """How far the log is read for the queues, the tables and the window. A new master must finish all three."""
+    def _work_done(self) -> tuple[int, ...]:
+        """How far the log is read for the queues, the tables and the window, and how many queues a promotion has left unopened."""
         duplicates = self._broker.duplicates
-        return self._broker.store.confirm, self.changes.position, 0 if duplicates is None else duplicates.pieces_read
+        unopened = 0 if self._broker.rounds.serving else len(self._broker.store.indexes.closed)
+        return self._broker.store.confirm, unopened, self.changes.position, 0 if duplicates is None else duplicates.pieces_read
 
     def _is_unfit(self) -> bool:
         config = self._broker.config

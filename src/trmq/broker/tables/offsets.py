@@ -294,7 +294,7 @@ class OffsetTable(Table):
         """Remove a group's offsets in a topic. Unless it shall return `as_new`, it gets the start time 0, and so begins each queue with the
         first message."""
         queue_ids = list(self.table.get(key, ()))
-        self.dirty = True  # its topic may be removed next
+        self.dirty |= as_new and any(self.table.get(key, {}).values())  # its topic may be removed next, and begin at 0 again
         for table in self._tables():
             table.pop(key, None)
         if not as_new:
@@ -499,6 +499,7 @@ class OffsetTable(Table):
             former = self.queues_of(target, topic)
             self.table[key] = dict(queues)
             self.settle(key, former)
+            self.dirty = True  # as for a reset
             self._moved(key, former | queues)
             self.note_rewind(key)
             for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:
