@@ -39,6 +39,14 @@ def test_a_name_server_that_returns_after_long_moves_nothing():
     holds(PLANS["controller"], partial(of_all, "names", seconds=60), "P-HEAL-10")
 
 
+async def test_a_master_whose_name_server_falls_silent_hands_over_long_before_its_route_expires(autojump_clock):
+    async with group("controller") as made:
+        old = await made.master()
+        await made.settled()
+        made.cut(old, "names")
+        await made.master(but=old, within=37)
+
+
 async def test_a_master_whose_vote_is_needed_keeps_its_role_without_descriptors(autojump_clock):
     async with group("vote") as made:
         master = await made.master()
