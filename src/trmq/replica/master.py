@@ -199,6 +199,10 @@ class Master:
         while sessions.replicas.held(quorum) < sessions.log.max_phy:
             await self._acked.wait()
 
+    async def log_copied_by(self, broker_id: int) -> None:
+        while self.sessions.replicas.identified.get(broker_id, -1) < self.sessions.log.max_phy:
+            await self._acked.wait()
+
     def _ack(self) -> None:
         self._on_ack()
         self._acked.notify_all()

@@ -8,6 +8,7 @@ It is an ordinary transfer, so it works under a vote and under any controller, a
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Mapping, Set
 from math import inf
 
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.fitness import rule as fitness
-from trmq.broker.fitness.rule import CERTAIN, HANGS_S, OF_NAME_SERVERS, WINDOW_S, Ailment, Measures
+from trmq.broker.fitness.rule import CERTAIN, HANGS_S, OF_NAME_SERVERS, OUTAGES, WINDOW_S, Ailment, Measures
 from trmq.broker.operations import hand_over
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.metadata import FULL_DISK_PAUSE_S
@@ -38,6 +39,7 @@ BETTER_S = 1.0
 """A slave must be better in each comparison for this long."""
 ATTEMPTS, RETRY_MAX_S = 3, 120.0
 FLUSH_AFTER_S = 1.0
+CANNOT_VOTE = frozenset({Ailment.HANGING_DISK, Ailment.NO_DESCRIPTORS})
 
 
 class Succession:
@@ -53,6 +55,7 @@ class Succession:
         self._sick_since = self._changed_at = self._compared_at = -inf
         self._better_since: dict[int, float] = {}
         self._slave_stalled_at = -inf
+        self._attempts = Counter[int]()
         self._retry_s, self._retry_at = 0.0, -inf
         """Set after a transfer has failed. The back-off has counted that move already."""
         if isinstance(rule, SyncStateSet):
@@ -111,6 +114,8 @@ class Succession:
     def _measure(self) -> Measures:
         own = replace(self._check.measure(), has_unsaved_tables=self._saves_fail())
         if (found := fitness.ailments(own) - CERTAIN) != self._ailments:
+            if not found or (found - self._ailments) & OUTAGES:
+                self._retry_s = 0.0
             self._sick_since = self._sick_since if self._ailments else trio.current_time()
             self._ailments, self._changed_at = found, trio.current_time()
         return own
@@ -148,9 +153,9 @@ class Succession:
         rule = self._rule
 
         def is_able(id: int) -> bool:
-            if id not in reports:
-                return rule.replicas.identified[id] >= rule.committed
-            return not fitness.ailments(reports[id].measures) & {Ailment.HANGING_DISK, Ailment.NO_DESCRIPTORS}
+            if id not in reports:  # it is of an older release, or paused: only a master that hangs has nothing to lose
+                return Ailment.HANGING_DISK in self._ailments and rule.replicas.identified[id] >= rule.committed
+            return not fitness.ailments(reports[id].measures) & CANNOT_VOTE
 
         return sum(map(is_able, self._electable())) >= (rule.quorum.size if isinstance(rule, Majority) else 1)
 
@@ -163,7 +168,9 @@ class Succession:
         others = {id: report.measures for id, report in reports.items() if id in electable and report.has_log}
         better = [id for id in fitness.successors(own, others) if self._may_move(fitness.gain(own, others[id]))]
         if self._can_be_spared(reports):
-            return better
+            return sorted(better, key=self._attempts.__getitem__)
+        if self._ailments & CANNOT_VOTE:
+            return []
         return [id for id in better if fitness.gain(own, others[id]) & {*OF_NAME_SERVERS, Ailment.SLOW_READ}]
 
     async def _give_way(self, successor: int, own: Measures, causes: Set[Ailment]) -> None:
@@ -187,7 +194,8 @@ class Succession:
                 check.gave_way_for, check.invited_until = frozenset(causes), -inf
 
     async def _transfer(self, successor: int) -> None:
-        for _ in range(ATTEMPTS):
+        self._attempts[successor] += 1
+        for _ in range(1 if Ailment.HANGING_DISK in self._ailments else ATTEMPTS):
             if self._rule.over:
                 return
             try:

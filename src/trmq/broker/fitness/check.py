@@ -154,7 +154,11 @@ class FitnessCheck:
             if self.reasons() or self.gave_way_for & ailments(self.measure()) or (is_preferred and self.backoff.left_s > 0):
                 return True
             self.gave_way_for = frozenset()
-        return self.is_in_doubt() and bool(self.reasons()) if is_preferred else self._broker.host.descriptors.are_short()
+        if not is_preferred:
+            return self._broker.host.descriptors.are_short()
+        links = self._broker.registration.links
+        is_unlisted = bool(links) and not any(link.registered for link in links)  # just after a start, that is no ailment yet
+        return is_unlisted or (self.is_in_doubt() and bool(self.reasons()))
 
     # --- for the operator
 

@@ -58,8 +58,8 @@ async def transfer(broker: BrokerState, broker_id: int, *, is_urgent: bool = Fal
             await broker.acks.answered(broker.store.log.next_phy)
         # Without allAckInSyncStateSet, a controller would elect a member that lacks committed records.
         if is_urgent and rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
-            with trio.move_on_after(WAIT_S):
-                await master.log_copied()
+            with trio.move_on_after(WAIT_S - 2 * COPY_S):
+                await master.log_copied_by(broker_id)
             if rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
                 raise ConfigError("it has not copied the whole log yet")
         with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
