@@ -25,6 +25,7 @@ import trio
 
 from trmq.broker.base.turns import finished
 from trmq.broker.cluster.registration import TOPICS_A_PART
+from trmq.broker.fitness.rule import OUTAGES, ailments
 from trmq.broker.pop.progress import Place
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
@@ -61,7 +62,7 @@ COUNT_S = 60.0
 
 
 def may_sweep(broker: BrokerState) -> bool:
-    return broker.delay.working and not broker.unsure()
+    return bool(broker.rounds.serving) and broker.delay.working and not broker.unsure()
 
 
 def owner_of(topic: str) -> str | None:
@@ -128,12 +129,14 @@ class Sweep:
         expiry_s = broker.config.idle_group_expiry_sec
         if self._served_s < min(expiry_s / 2, GRACE_S):
             return
+        if expiry_s and ailments(broker.fitness.measure()) & OUTAGES:  # consumers may be unable to return, so all times begin again
+            expiry_s = 0
         async for group in paced(list({**groups.idle_since, **groups.table, **known} if expiry_s else groups.idle_since), self._pace):
             self._check_role()
             # Without its offsets in its retry topics, a returning group would get finished retries again. They go with these topics.
             topics = [topic for topic in known.get(group, ()) if not topic.startswith(RETRY_PREFIX)]
             exists = group in groups.table or bool(topics)
-            if not (exists and broker.config.idle_group_expiry_sec and self._is_dispensable(group)):
+            if not (exists and expiry_s and broker.config.idle_group_expiry_sec and self._is_dispensable(group)):
                 groups.note_idle(group, None)
             elif group not in groups.idle_since:
                 if len(groups.idle_since) < IDLE_MAX:
@@ -147,8 +150,13 @@ class Sweep:
 
     def _idle_s(self, group: str) -> float:
         """As for retention, neither a correction of the clock nor an outage counts."""
-        phy, since_ms = self._broker.groups.idle_since[group]
-        return (self._broker.now_ms() - max(since_ms, self._broker.store.ages_from(phy, since_ms))) / 1000
+        broker, last_phy = self._broker, self._broker.store.max_phy - 1
+        phy, noted_ms = broker.groups.idle_since[group]
+        since_ms = max(noted_ms, broker.store.ages_from(phy, noted_ms))
+        # The clock forgets a step with its part of the log, so the mark moves behind it. One at the log's end would count again.
+        if since_ms > noted_ms and broker.store.ages_from(last_phy, since_ms) == since_ms:
+            broker.groups.note_idle(group, (last_phy, since_ms))
+        return (broker.now_ms() - since_ms) / 1000
 
     # --- offsets
 
