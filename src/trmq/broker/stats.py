@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from datetime import datetime
 from enum import IntEnum, auto
 from itertools import islice
@@ -347,6 +347,9 @@ class BrokerStats:
         """Totals of "put" and "get" without system topics: at yesterday's midnight, at today's, now. Midnight is local time."""
         self._roll_day()
         return {"put": (*self._morning["put"], self.user_puts), "get": (*self._morning["get"], self.user_gets)}
+
+    def counted_of(self, topics: Iterable[str]) -> list[str]:
+        return [topic for topic in topics if topic in self.topic_puts or topic in self._by_owner]
 
     def forget(self, topic: str) -> None:
         """Drop the counts of a deleted topic. The broker's totals do not change."""

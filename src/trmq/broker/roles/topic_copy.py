@@ -83,12 +83,13 @@ class DeletionCopy:
             remove_offsets = await finished(broker.offsets.removal(of_any(some)))
             for name, end in some.items():
                 broker.deleted.heard(name, end, broker.now_ms())
-                broker.stats.forget(name)
             for name, queue_id in broker.holds.holds.queues_of(some):
                 broker.holds.arrived(name, queue_id, 0)
             remove_offsets()
             self._former |= some.keys()
             self._on_deleted(some)
+            async for name in paced(broker.stats.counted_of(some)):
+                broker.stats.forget(name)
 
 
 class TopicCopy(DeletionCopy):

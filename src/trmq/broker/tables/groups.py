@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice, takewhile
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from msgspec import UNSET
 
@@ -39,7 +39,13 @@ def _has_defaults(config: SubscriptionGroupConfig) -> bool:
     return config == SubscriptionGroupConfig(group_name=config.group_name)
 
 
-class GroupEntry(Entry, tag="group", frozen=True, omit_defaults=True):
+class _ShortGroupEntry(Entry, tag="group", frozen=True):
+    """Encodes a `GroupEntry` without its last fields. Most groups have their defaults there."""
+
+    config: SubscriptionGroupConfig | None
+
+
+class GroupEntry(Entry, tag="group", frozen=True):
     """A group that the limit has removed has no `config`, but may have an `idle_since`."""
 
     config: SubscriptionGroupConfig | None
@@ -48,6 +54,8 @@ class GroupEntry(Entry, tag="group", frozen=True, omit_defaults=True):
 
     @classmethod
     def read(cls, table: GroupTable, name: str, part: None) -> Self:
+        if name not in table.declared and name not in table.idle_since:
+            return cast(Self, _ShortGroupEntry(name, table.get(name)))
         return cls(name, table.get(name), name in table.declared, table.idle_since.get(name))
 
     def apply(self, table: GroupTable) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from simulated.broker.features.compacting import SMALL, expire
+from simulated.broker.features.compacting import SMALL, expire, fill
 from simulated.broker.harness import Client, bodies, running
 from simulated.broker.pair import OK, members, pair, switch
 from simulated.failover.group import MODES, group
@@ -93,8 +93,9 @@ async def test_groups_topics_and_routes_stay_bounded_across_failovers(autojump_c
         assert owners(made.lab.name_servers["names"].registry.queues.topics) == {"x", "y"}
 
 
-@pytest.mark.parametrize(("level", "topic"), [(1, RETRIES), (5, RETRIES), (-1, "%DLQ%g")], ids=["stored", "waiting", "dead"])
-async def test_a_topic_stays_until_its_messages_have_expired(autojump_clock, level, topic):
+@pytest.mark.parametrize("kind", ["stored", "waiting", "dead"])
+async def test_a_topic_stays_until_its_messages_have_expired(autojump_clock, kind):
+    level, topic = {"stored": (1, RETRIES), "waiting": (5, RETRIES), "dead": (-1, "%DLQ%g")}[kind]
     async with running(**TWO_GROUPS) as lab:
         client = await lab.client()
         await fail(client, b"failed", level)
@@ -213,7 +214,7 @@ async def test_the_time_of_an_idle_group_goes_on_at_the_next_master(autojump_clo
         await visit(client, "idle", "nightly", "declared", offset=0)
         await trio.sleep(280)
         assert "T@idle" in master.offsets.table
-        await client.pull(consumer_group="nightly")
+        await (await two.client()).pull(consumer_group="nightly")
         await switch(master, slave)
         await trio.sleep(120)
         for broker in master, slave:
@@ -251,12 +252,14 @@ async def test_a_new_master_leaves_used_retry_topics_until_it_knows_who_runs(aut
 
 
 async def test_a_running_group_misses_nothing_of_a_topic_that_it_has_left(autojump_clock):
-    async with running(**SMALL) as lab:
+    async with running(file_reserved_time=0, **SMALL) as lab:
         client = await lab.client()
         await client.send("T")
         await visit(client, "g", "stopped", offset=0)
         await client.heartbeat("g", {"U": "*"})
-        await expire(client, lab.broker)
+        await fill(client)
+        await trio.sleep(1)
+        await lab.broker.store_service.cleaner.expire(any_hour=True)
         assert lab.broker.log_start.unread_deleted == 1
 
 
