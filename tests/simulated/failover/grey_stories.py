@@ -118,12 +118,15 @@ async def readers_keep_the_disk_busy(run: Run) -> None:
 
     async def read() -> None:
         while True:
+            await trio.lowlevel.checkpoint()
             await broker.host.disk.load(NotInMemory(broker.store.log.segments[0].file, 0, 1))
 
     run.bed.slow_work(master, Work.READ, 0.2)
-    for _ in range(8):
-        run.nursery.start_soon(read)
-    await lasting(run, "load", 10)
+    async with trio.open_nursery() as readers:
+        for _ in range(8):
+            readers.start_soon(read)
+        await lasting(run, "load", 10)
+        readers.cancel_scope.cancel()
 
 
 async def a_fault_follows_the_role(run: Run) -> None:

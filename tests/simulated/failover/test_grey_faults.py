@@ -17,20 +17,23 @@ from trmq_specs.clause import Verdict
 pytestmark = pytest.mark.slow
 
 
+def cases(**usual):
+    """The other kinds run with the long profile."""
+    return [pytest.param(mode, kind, marks=[] if kind in usual[mode].split() else pytest.mark.long) for mode in PLANS for kind in GREY]
+
+
 def holds(plan, story, *clauses):
     verdict = Verdict().judge(played(plan, story), clauses)
     assert verdict.violations[:3] == []
     assert set(verdict.witnesses) == set(clauses)
 
 
-@pytest.mark.parametrize("mode", PLANS)
-@pytest.mark.parametrize("kind", GREY)
+@pytest.mark.parametrize(("mode", "kind"), cases(vote="names descriptors flush read", controller="write save hang"))
 def test_a_sick_master_gives_way_and_the_status_says_why(mode, kind):
     holds(PLANS[mode], partial(of_the_master, kind), "P-HEAL-9", "P-HEAL-12")
 
 
-@pytest.mark.parametrize("mode", ["vote", pytest.param("controller", marks=pytest.mark.long)])
-@pytest.mark.parametrize("kind", GREY)
+@pytest.mark.parametrize(("mode", "kind"), cases(vote="flush", controller="hang"))
 def test_a_fault_of_all_moves_nothing(mode, kind):
     holds(PLANS[mode], partial(of_all, kind), "P-HEAL-10")
 
@@ -69,6 +72,7 @@ async def test_a_slow_slave_is_outside_the_set_unless_it_is_needed(autojump_cloc
         master = await made.master()
         await made.settled()
         slave, rule = made[made.others(master)[0]], made[master].failover.serving.rule
+        assert await made.send(master, b"the first file needs more syncs") == [OK]
         slave.host.disk.latency = 0.7
         assert await made.send(master, *[b"x"] * 16) == [OK] * 16
         assert len(rule.members) == members

@@ -114,7 +114,8 @@ async def test_a_bad_table_is_taken_neither_for_a_missing_nor_for_a_torn_one(aut
     assert world.host("broker").disk.exists(path)
 
 
-async def test_a_new_master_without_a_free_descriptor_waits(autojump_clock: MockClock) -> None:
+async def test_a_new_master_without_a_free_descriptor_waits(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.sim.world.RESERVED_FILES", 0)  # it is used up
     async with running() as lab:
         await begin(client := await producer(lab), "open")
         await end(client, sent := await begin(client))
