@@ -1,10 +1,11 @@
 """`OffsetWatch`: since when each consumer offset stands still, and how fast groups advance. No Trio: times are plain numbers.
 
-It compares the offsets at an interval, so that a commit has nothing to record.
+It compares the offsets at an interval, so that a commit records only its key.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from msgspec import Struct, field
@@ -18,6 +19,8 @@ from .registry import Clients
 from .subscription import Subscription
 
 RATE_S = 60.0
+FEW_TRACKS = 200
+"""With more, a sample visits only the keys that are in use."""
 
 
 class Totals(NamedTuple):
@@ -70,17 +73,21 @@ class OffsetWatch:
     def __init__(self, offsets: OffsetTable, clients: Clients[Any]) -> None:
         self._offsets, self._clients = offsets, clients
         self._tracks: dict[str, Track] = {}
+        self._keys_of: dict[str, set[str]] = {}
+        """Those of the tracks, by group."""
         self._times: list[float] = []
         """Of the finished samples of about the last minute."""
 
     def begin_again(self) -> None:
         """For a new role. The log may have been truncated, and consumers need time to find their broker."""
-        self._tracks = {}
+        self._tracks, self._keys_of, self._times = {}, {}, []
 
     def track(self, key: str, now: float) -> Track:
         """`key` is `topic@group`."""
         if (track := self._tracks.get(key)) is None:  # the next sample drops it, unless the group has begun to consume the topic
             track = self._tracks[key] = Track(now, dict(self._offsets.table.get(key, {})), [self._totals(key, now)])
+            self._keys_of.setdefault(key.rpartition("@")[2], set()).add(key)
+            self._offsets.touched.add(key)
         elif self._times and (last := track.totals[-1]).at < self._times[-1]:  # it has rested, and gets the samples of that time
             missed = [last._replace(at=at) for at in self._times if at > last.at]
             track.totals = [one for one in track.totals if one.at >= self._times[-1] - RATE_S] + missed
@@ -95,17 +102,33 @@ class OffsetWatch:
     def sample(self, now: float) -> Steps[None]:
         table, began, pace = self._offsets.table, self._offsets.began, Pace()
         seen = set[str]()
-        for keys in list(table), list(began), list(self._tracks):
+        for keys in self._to_visit():
             for key in keys:
                 if key not in seen:
                     seen.add(key)
                     if key not in table and key not in began:
-                        self._tracks.pop(key, None)
+                        self._drop(key)
                     elif not self._rests(key) and (track := self.track(key, now)).totals[-1].at < now:
                         self._compare(key, track, now)
                 if pace.due():
                     yield
         self._times = [*(at for at in self._times if at >= now - RATE_S), now]
+
+    def _to_visit(self) -> Iterator[list[str]]:
+        offsets = self._offsets
+        touched, offsets.touched = offsets.touched, set()
+        if not self._times or len(self._tracks) <= FEW_TRACKS:
+            yield from (list(offsets.table), list(offsets.began), list(self._tracks))
+        else:
+            yield from (list(touched), list(offsets.pulled))
+            yield from (list(self._keys_of.get(group, ())) for group in list(self._clients.consumers))
+
+    def _drop(self, key: str) -> None:
+        if self._tracks.pop(key, None) is not None:
+            group = key.rpartition("@")[2]
+            self._keys_of[group].remove(key)
+            if not self._keys_of[group]:
+                del self._keys_of[group]
 
     def _rests(self, key: str) -> bool:
         """Whether the group is offline, and another sample would equal its last."""

@@ -172,10 +172,13 @@ class OffsetTable(Table):
         """The master has moved a group back, and this slave has not saved that yet."""
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
+        self.touched: set[str] = set()
+        """The keys that have changed since `OffsetWatch` last took this set."""
         self.supplement = OffsetChanges(self, now_ms)
 
     def changed(self, key: str, forward: bool = False, *, from_log: bool = False) -> None:
         """Have the entries of this key saved. `forward` says that existing offsets have grown, and nothing else has changed."""
+        self.touched.add(key)
         is_elected_master = self.lowered is not None and self.slave_commits is None
         if self.supplement.in_use and (forward or from_log or is_elected_master):
             self.supplement.note(key, is_jump=not forward)
@@ -597,4 +600,5 @@ class OffsetTable(Table):
             for key in chosen(table):
                 del table[key]
                 self.dirty = True
+                self.touched.add(key)
                 self._refusals = 0  # count again

@@ -289,7 +289,7 @@ async def test_a_group_whose_offsets_were_forgotten_goes_on_where_it_was(
         await client.send("T", queue_id=1)
         await trio.sleep(100)
         assert [offsets.commit("g", "T", queue_id, 0) for queue_id in range(3)] == [True, True, False]
-        await trio.sleep(1)
+        offsets.forget("T@g", as_new=False)
         assert offsets.query("g", "T", 1) is None
         await client.heartbeat()
         fields = {"consumerGroup": "g", "topic": "T", "queueId": "1"}
