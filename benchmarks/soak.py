@@ -18,6 +18,7 @@ import json
 import logging
 import os
 import random
+import re
 import shutil
 import signal
 import sys
@@ -78,9 +79,11 @@ SETTINGS = {
     "maxIndexNum": 20_000,
     "minLiteTTl": 60_000,
     "autoCreateSubscriptionGroupMax": 50,
-    "idleGroupExpirySec": 60 * KEPT_MINUTES,
+    "idleGroupExpirySec": 40,  # a master judges after half of it, and none serves for a minute here
 }
 FAULTS = ("kill", "pause", "stop", "hung-disk", "kill", "no-descriptors", "slow-disk")
+NO_DESCRIPTOR = re.compile(r"accept returned EMFILE.*\nTraceback")
+"""Trio logs this with a traceback, and goes on. The fault no-descriptors causes it."""
 CALM_S, PATIENCE_S, DRAIN_S, SPARE_S = 15, 90, 120, 480
 
 
@@ -324,7 +327,7 @@ class Soak(Load):
         if failure:
             found = [("run failed", failure), *(one for one in found if one[0] != "lost")]
         for node in self.nodes:
-            if node.process is not None and "Traceback (most recent call last)" in node.output():
+            if node.process is not None and "Traceback (most recent call last)" in NO_DESCRIPTOR.sub("", node.output()):
                 found.append(("traceback", f"in {node.folder / 'output'}"))
         violations = defaultdict(list)
         for rule, text in found:
