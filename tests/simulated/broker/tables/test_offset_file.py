@@ -85,7 +85,7 @@ async def test_under_elections_a_first_offset_is_a_small_write_and_holds_the_pos
             assert in_the_table_file(broker.host.disk)["T@new"] == {0: 1}
 
 
-async def test_saved_changes_survive_each_power_cut_and_the_table_alone_skips_nothing(autojump_clock, seed, a_hundred_offsets_are_many):
+async def test_saved_changes_survive_each_power_cut_and_the_table_alone_skips_nothing(autojump_clock, seed):
     world, dice, saved = World(seed), random.Random(seed), None
     for _ in range(5):
         async with running(world) as lab:
