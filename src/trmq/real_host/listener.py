@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import socket
 from collections import deque
@@ -17,6 +18,7 @@ from .stream import fast_stream
 logger = logging.getLogger("trmq")
 
 ACCEPTED_AT_ONCE = 4
+DESCRIPTOR_WAIT_S = 0.1
 
 
 class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
@@ -43,9 +45,15 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
             if not self._taken:
                 try:
                     self._taken.append(await self._listener.accept())
-                except OSError:
+                except OSError as error:
                     self._descriptors.note_accept(succeeded=False)
-                    raise
+                    if error.errno not in (errno.EMFILE, errno.ENFILE):
+                        raise
+                    if not self._full:
+                        logger.warning("no file descriptor is free, so new connections wait: raise the limit (ulimit -n)")
+                    self._full = True
+                    await trio.sleep(DESCRIPTOR_WAIT_S)  # no event reports a free descriptor
+                    continue
                 self._take_more()
             stream = self._taken.popleft()
             has_room = stream.socket.fileno() < self._descriptors_max  # the system assigns the lowest free number
