@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import attrs
-import trio
-
 from trmq.errors import DiskFull, StoreMismatch
 from trmq.host import Disk, Host
 from trmq.log.base.config import StoreConfig
@@ -40,26 +37,17 @@ async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False)
             begin_drop(disk)
         await finish_drop(disk, config.commit_log_path)
         await disown_if_foreign(disk)
-        recovered = await _recover_aloud(Recovery(disk, config, host.wall_ms))
+        recovered = await recover(Recovery(disk, config, host.wall_ms), TRIO_SCHEDULING)
         return StoreService(host, await begin_use(recovered, host.process_id, TRIO_SCHEDULING), recovered.report)
     except BaseException:
         disk.unlock(LOCK_PATH)
         raise
 
 
-async def _recover_aloud(recovery: Recovery) -> Recovered:
-    progress = ProgressLog(trio.current_time)
-
-    async def pause() -> None:
-        progress.tell("starting: recovery has read the log up to offset %d", recovery.read_to)
-        await TRIO_SCHEDULING.pause()
-
-    return await recover(recovery, attrs.evolve(TRIO_SCHEDULING, pause=pause))
-
-
 async def recover(recovery: Recovery, scheduling: Scheduling) -> Recovered:
     """Run recovery slice by slice. If it is cancelled, the next start recovers the store."""
     recovery.gathers = recovery.foreign
+    progress = ProgressLog(scheduling.clock)
     steps = recovery.steps()
     try:
         while True:
@@ -69,6 +57,7 @@ async def recover(recovery: Recovery, scheduling: Scheduling) -> Recovered:
             elif step is not None:
                 await recovery.disk.sync_all(step.files, step.folders)
             else:
+                progress.tell("starting: recovery has read the log up to offset %d", recovery.read_to)
                 await scheduling.pause()
     except StopIteration as end:
         recovered: Recovered = end.value

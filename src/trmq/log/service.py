@@ -33,7 +33,7 @@ from trmq.runtime.watermark import Watermark
 
 STEP_GRACE_S = 10.0
 """While the store closes, one step of the write-back may take this long."""
-TRIO_SCHEDULING = Scheduling(trio.Lock, lambda: trio.CancelScope(shield=True), trio.lowlevel.checkpoint)
+TRIO_SCHEDULING = Scheduling(trio.Lock, lambda: trio.CancelScope(shield=True), trio.lowlevel.checkpoint, trio.current_time)
 
 
 class StoreService:

@@ -22,3 +22,5 @@ class Scheduling:
     """Protects a block from cancellation."""
     pause: Callable[[], Awaitable[None]] = no_wait
     """Lets other tasks run."""
+    clock: Callable[[], float] = lambda: 0.0
+    """In seconds. Long work logs its progress by it."""
