@@ -28,6 +28,8 @@ from trmq_specs.history.faults import Faults
 
 DELIVERY, RESTART, RECALL = "ref:features#2.1", "ref:features#2.3", "ref:features#2.4"
 CLOCK_S, PUNCTUAL_S = 0.002, 0.5
+SLOT_S = 1.0
+"""A delay counts from the store time, but ends within the second that the broker has noted at the send."""
 
 
 @dataclass(frozen=True)
@@ -133,7 +135,8 @@ def never_early(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-2",
-    "Without faults, a waiting consumer gets a timer message within half a second of its time.",
+    "Without faults, a waiting consumer gets a timer message within half a second of its time. It may take a second more if it was "
+    "sent within 95 s after most wall clocks of a broker group were wrong.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,
@@ -141,9 +144,12 @@ def never_early(history: History) -> Witnesses:
     upstream="up to 1.1 s late",
 )
 def punctual(history: History) -> Witnesses:
+    faults = Faults.of(history)
+    accepted_at = {event.id: event.at for event in history.events if isinstance(event, TimerAccepted)}
     for event, timers in replay(history):
         if isinstance(event, TimerConsumed) and event.id not in timers.consumed and timers.sent[event.id].calm:
-            yield event, event.at <= timers.sent[event.id].due + PUNCTUAL_S
+            lead_s = faults.store_time_lead_s(None, accepted_at.get(event.id, event.at))
+            yield event, event.at <= timers.sent[event.id].due + PUNCTUAL_S + min(lead_s, SLOT_S)
 
 
 @clause(

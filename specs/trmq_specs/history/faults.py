@@ -194,9 +194,12 @@ class Faults:
                 calm = max(calm, span.ended)
         return calm + DOUBT_S
 
-    def store_time_lead_s(self, node: str, at: float) -> float:
-        """By how much a store time of this broker's group may be ahead, because the group's clock was set back shortly before."""
-        was_set = self._most_are_wrong(self.group_of(node), at - STAND_STILL_S - CORRECTED_S, at)
+    def store_time_lead_s(self, node: str | None, at: float) -> float:
+        """By how much a store time of this broker's group may be ahead, because the group's clock was set back shortly before.
+
+        None stands for any broker group."""
+        groups = self._groups.values() if node is None else [self.group_of(node)]
+        was_set = any(self._most_are_wrong(group, at - STAND_STILL_S - CORRECTED_S, at) for group in groups)
         return STAND_STILL_S if was_set else 0.0
 
     def _most_are_wrong(self, group: set[str], since: float, until: float) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from trmq_specs.features import access, moving, pop, rates, special_topics, timer, transactions
 from trmq_specs.features import topic_retention as keep
 from trmq_specs.history import MasterBegan, NodeRestarted, NodeStopped
-from unit.clauses.edges import Edge, cluster, delayed, delivered, each, fault, final_read, joined, pause, restart, timeline
+from unit.clauses.edges import Edge, cluster, delayed, delivered, each, fault, final_read, joined, master, pause, restart, timeline
 
 
 def reboot(*, at=102, how="power", node="a0", wrong=("a0", "a1"), since=1, until=104):
@@ -28,6 +28,11 @@ def early(*, term=1, **circumstances):
         timer.RecallAccepted("m"),
         timer.TimersSettled((), 2),
     ]
+
+
+def timer_after_a_step_back(wrong_until=6, late_s=1.4):
+    sent = [timer.TimerSent("m", 110, 0, calm=True), timer.TimerAccepted("m", 100)]
+    return [master(), *fault("jump", 1, wrong_until), *sent, timer.TimerConsumed("m", 110 + late_s, 0)]
 
 
 def late_timer(*, calm):
@@ -154,6 +159,8 @@ EDGES = [
     Edge("P-TMR-1", "a new term", early(term=1), early(term=0)),
     Edge("P-DLY-1", "the message's own group", early(), early(node="b0", wrong=("b0",))),
     Edge("P-TMR-2", "faults", late_timer(calm=False), late_timer(calm=True)),
+    Edge("P-TMR-2", "95 s after wrong clocks", timer_after_a_step_back(), timer_after_a_step_back(wrong_until=4)),
+    Edge("P-TMR-2", "one second more", timer_after_a_step_back(), timer_after_a_step_back(late_s=1.6)),
     Edge("P-TMR-3", "an unanswered recall", lost_timer(recalled="m"), lost_timer(recalled="other")),
     Edge("P-TMR-5", "the end of a term", repeated_timer(terms=2), repeated_timer(terms=1)),
     Edge("P-DLY-2", "45 s after a fault", waiting(fault("cut", 1, 200), delivered(246)), waiting(fault("cut", 1, 200), delivered(248))),
