@@ -148,7 +148,7 @@ def check_offset(
     commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
     change = change_of(broker, topic, subscribed_ms, is_new=commits_here and not committed)
     # Behind a proxy all consumers have one IP address. One that was served must not vouch for another with offsets of a lost log.
-    is_anonymous = member is None and (change.certain or _consumers_may_return(broker, topic))
+    is_anonymous = member is None and (change.certain or guard.awaits_slave or _consumers_may_return(broker, topic))
     client = None if is_anonymous else _names(conn, member)[0]
     if change.certain and group in conn.states[ConnectionHistory].heartbeat_due:
         # It came with a doubtful offset. While it waited for its heartbeat, a rebalance may have renewed its time of subscription.

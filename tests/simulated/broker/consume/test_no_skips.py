@@ -347,11 +347,13 @@ async def test_a_subscription_that_is_renewed_during_the_wait_proves_nothing(aut
         assert (await late.pull(**pull)).code == MOVED
 
 
-async def test_long_after_a_start_a_consumer_that_reconnects_does_not_wait(autojump_clock):
+@pytest.mark.parametrize(("awaits_slave", "code"), [(False, ResponseCode.SUCCESS), (True, ResponseCode.SUBSCRIPTION_NOT_EXIST)])
+async def test_long_after_a_start_an_address_counts_unless_a_slave_may_show_a_loss(autojump_clock, awaits_slave, code):
     async with running() as lab:
         await trio.sleep(601)
         late = await beside_a_served_member(lab, is_new_topic=False)
-        assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == ResponseCode.SUCCESS
+        lab.broker.offsets.guard.awaits_slave = awaits_slave
+        assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == code
 
 
 async def test_a_served_address_does_not_vouch_for_a_commit_at_a_store_that_may_be_wiped(autojump_clock):
