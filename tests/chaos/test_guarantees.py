@@ -82,4 +82,4 @@ def test_what_other_checks_keep_beside_the_searches_is_passed_over(tmp_path: Pat
     for number, text in enumerate(('{"level": "L0"}', '{"level": "L1"}', '[{"level": "cores"}]', '{"rows": []}')):
         (tmp_path / f"{number}.json").write_text(text)
     assert load(tmp_path) == []
-    assert {run["level"] for run in RUNS} >= set(SEARCHES) - {"mixed"}  # that search has no record yet
+    assert {run["level"] for run in RUNS} == set(SEARCHES)
