@@ -54,7 +54,8 @@ async def load_tables(broker: BrokerState) -> None:
     if had_topics and not from_apache and not broker.identity.offsets_follow_log:
         await _note_old_deletions(broker)
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
-    await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log)
+    succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
+    await _lower_offsets(broker, only_missing=how == "trmq" and broker.identity.offsets_follow_log and not succeeds_apache)
     await take_over_pops(broker.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(broker)
     _warn_of_replaced(broker)

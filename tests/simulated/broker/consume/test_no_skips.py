@@ -15,6 +15,7 @@ from simulated.client import lab as cluster
 from simulated.client.static_rig import QUEUE, QUEUES, created, lose_and_write_again, send
 from trmq.broker.operations.offset_check import HEARTBEAT_WAIT_S
 from trmq.broker.pop.journal import Replay
+from trmq.broker.tables.topics import Copied
 from trmq.errors import SendFailed
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import UpdateConsumerOffset
@@ -371,3 +372,17 @@ async def test_after_a_known_loss_a_served_address_does_not_vouch_for_a_pull_con
             await served.send("T", body)
         await served.pull(sys_flag=6)
         assert (await late.pull(offset=1, sys_flag=6)).code == MOVED
+
+
+async def test_a_killed_slave_of_apache_lowers_its_offsets_when_it_starts_as_the_master(autojump_clock):
+    """Apache's master accepts a commit beyond the end of a queue, and its slave copies it."""
+    async with pair() as two:
+        await consumed(two, 1, 1)
+        two.lab.crash("a")
+        slave = two.lab.brokers["a1"]
+        slave.topics.copied = Copied()
+        slave.offsets.commit("g", "T", 0, 9)
+        await slave.metadata.write(everything=True)
+        two.lab.crash("a1")
+        await two.slave(1, broker_role="ASYNC_MASTER", broker_id=0)
+        assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 1
