@@ -14,6 +14,7 @@ from trmq_specs.clause import checks
 
 
 @checks("P-MOV-1", "P-MOV-2")
+@pytest.mark.long
 def test_a_dledger_cluster_of_apache_5_moves_in(tmp_path):
     with site(tmp_path, "apache") as cluster:
         old = cluster.start_voters("broker-a", "apache")
