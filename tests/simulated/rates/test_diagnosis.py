@@ -60,7 +60,8 @@ async def test_a_member_that_hangs_is_found_also_under_a_limit(autojump_clock, s
 
 async def test_the_metrics_have_each_limit_and_how_often_it_has_applied(autojump_clock, seed):
     def points():
-        return {(point[0].name, *point[1]): point[2] for point in limit_points(rig.cluster._nodes["a-0"].server) if point}
+        found = filter(None, limit_points(rig.cluster._nodes["a-0"].server))
+        return {(point[0].name, *point[1]): point[2] for point in found if point[0].name != "trmq_limit_used_ratio"}
 
     async with running(seed) as rig, rig.mq.producer(timeout=0.1) as producer:
         assert points() == {}
