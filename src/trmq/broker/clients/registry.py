@@ -317,6 +317,11 @@ class Clients(Generic[C]):
         """The registered connections that have sent no heartbeat for `expiry_s`."""
         return [conn for conn, heard in self._heard.items() if now - heard > self.expiry_s]
 
+    def member(self, group: str, conn: C) -> ClientMembership[C] | None:
+        """None unless a heartbeat on this connection has announced the consumer group."""
+        known = self.consumers.get(group)
+        return None if known is None else known.members.get(conn)
+
     def find_consumers(self, group: str, client_id: str) -> list[ClientMembership[C]]:
         """A gRPC client behind a balancer is a member through each endpoint."""
         known = self.consumers.get(group)

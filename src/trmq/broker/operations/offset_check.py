@@ -142,7 +142,7 @@ def check_offset(
 
     guard = broker.offsets.guard
     known = broker.clients.consumers.get(group)
-    member = _member(broker, conn, group)
+    member = broker.clients.member(group, conn)
     subscribed_ms = 0 if member is None else member.since_ms
     committed = 0 if own_place or queue is None else committed_here(broker, group, topic, queue_id, queue.index.max_offset)
     commits_here = not own_place and (known is None or (known.consume_type == "CONSUME_PASSIVELY" and not known.broadcasting))
@@ -228,12 +228,7 @@ def mark_served(broker: BrokerState, conn: Connection, group: str, topic: str, q
     log, and the queue may be created while the pull is held."""
     queue = broker.store.find_queue(topic, queue_id)
     if queue is not None and (group, queue.number) not in conn.states[ConnectionHistory].served:
-        broker.offsets.guard.serve(conn.states[ConnectionHistory], _names(conn, _member(broker, conn, group)), group, queue)
-
-
-def _member(broker: BrokerState, conn: Connection, group: str) -> ClientMembership[Connection] | None:
-    known = broker.clients.consumers.get(group)
-    return None if known is None else known.members.get(conn)
+        broker.offsets.guard.serve(conn.states[ConnectionHistory], _names(conn, broker.clients.member(group, conn)), group, queue)
 
 
 def _names(conn: Connection, member: ClientMembership[Connection] | None) -> tuple[str, ...]:
@@ -291,7 +286,8 @@ def _refuse_until_heartbeat(broker: BrokerState, conn: Connection, header: PullM
 
     This queue was served to its IP address. That proves nothing, because all consumers behind a proxy or on one machine share one."""
     group, queue = header.consumer_group, broker.store.find_queue(header.topic, header.queue_id)
-    if queue is None or _member(broker, conn, group) is not None or not broker.offsets.guard.has_served(conn.peer[0], group, queue):
+    is_member = broker.clients.member(group, conn) is not None
+    if queue is None or is_member or not broker.offsets.guard.has_served(conn.peer[0], group, queue):
         return
     due, now = conn.states[ConnectionHistory].heartbeat_due, trio.current_time()
     if len(due) < HISTORY_MAX and now < due.setdefault(group, now + HEARTBEAT_WAIT_S):
@@ -380,7 +376,7 @@ def _may_be_a_returning_consumer(broker: BrokerState, conn: Connection, topic: s
 def _is_a_tool(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
     """Whether a tool such as `mqadmin cloneGroupOffset` sent this commit. A tool is not a member of the group. It also waits for the
     answer, which Apache's consumers do not. Go's does not wait either, but sets no one-way flag."""
-    return not command.is_oneway and conn.language != "GO" and _member(broker, conn, header.consumer_group) is None
+    return not command.is_oneway and conn.language != "GO" and broker.clients.member(header.consumer_group, conn) is None
 
 
 def offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:

@@ -197,8 +197,7 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
 
 def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
     """Whether this member subscribed well after the change, so that it holds no fetched messages of the other history."""
-    known = broker.clients.consumers.get(header.consumer_group)
-    member = None if known is None else known.members.get(conn)
+    member = broker.clients.member(header.consumer_group, conn)
     change_ms = changed_ms(broker, header.topic)
     return member is not None and change_ms > 0 and min(member.since_ms, broker.now_ms()) > change_ms + RETURN_MS
 
