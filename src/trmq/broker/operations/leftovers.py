@@ -13,11 +13,11 @@ import trio
 
 from trmq.broker.state import BrokerState
 from trmq.common.usage import NEARLY_FULL, UsageLog
-from trmq.errors import ConfigError, DiskFull, RemoteProtocolError
 from trmq.wire.names import retry_topic
 
 from .capacity import offset_usage, topic_usage, usages
 from .sweep import GRACE_S, Sweep, may_sweep
+from .topic_removal import FAILURES
 
 logger = logging.getLogger("trmq.broker")
 
@@ -108,7 +108,7 @@ class Leftovers:
         while self._is_wanted and may_sweep(broker):
             self._is_wanted, self._swept_at = False, trio.current_time()
             self._has_rest, self._swept_state = True, None
-            with suppress(DiskFull, RemoteProtocolError, ConfigError, OSError):  # the next scan tries again
+            with suppress(*FAILURES):  # the next scan tries again
                 state = self._state()
                 self._has_rest = await Sweep(broker, self._inherited).run()
                 self._swept_state = state

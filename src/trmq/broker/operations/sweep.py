@@ -10,15 +10,14 @@ A sweep reads only the tables, so any master finishes the work of an earlier one
 checks its reasons in the step that carries it out.
 
 **No removal voids a message that waits.** An operator's deletion voids the topic's records up to the log's end. A sweep voids them only up
-to the oldest message that waits for anything. If that is a retry, its delivery creates the topic again. So the log need not pause, and
-nothing is lost if a failover undoes the removal.
+to the oldest message that waits for anything. If that is a retry, its delivery creates the topic again.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Container
-from contextlib import suppress
+from collections.abc import Callable, Container
+from contextlib import nullcontext, suppress
 from functools import partial
 
 import trio
@@ -46,7 +45,7 @@ from trmq.wire.retention import RetentionRule
 
 from .capacity import offset_usage, topic_usage
 from .lag import known_topics
-from .topic_removal import drop_topic
+from .topic_removal import committed_deletion, drop_topic
 from .waiting import census_of
 
 logger = logging.getLogger("trmq.broker")
@@ -255,19 +254,27 @@ class Sweep:
         removal = broker.offsets.removals(set(topics))
         async for topic in paced(topics, self._pace):
             with suppress(*UNUSABLE):
-                await disk.ready()
-                end = await loaded(disk, self._waiting_from) if topic in self._queue_ids else None
-                remove_new_offsets = await finished(removal(topic))
-                if await loaded(disk, partial(self._may_drop, topic, end)):
-                    self._check_role()
-                    remove_new_offsets()
-                    drop_topic(broker, topic, end)
-                    removed += 1
+                async with broker.deleted.turn:
+                    await disk.ready()
+                    end = await loaded(disk, self._waiting_from) if topic in self._queue_ids else None
+                    remove_new_offsets = await finished(removal(topic))
+                    if await loaded(disk, partial(self._may_drop, topic, end)):
+                        await self._drop(topic, end, remove_new_offsets)
+                        removed += 1
         if removed:
             logger.info("%d empty retry and dead-letter topics of unused groups were removed", removed)
             # A name server drops their routes when it gets the whole table. A large one waits for its regular registration.
             if len(broker.topics.table) + removed < TOPICS_A_PART:
                 broker.registration.topics_changed(broker.topics.table)
+
+    async def _drop(self, topic: str, end: int | None, remove_offsets: Callable[[], None]) -> None:
+        """Under elections the deletion is committed first. Otherwise its note would outlast a failover, and when this broker is elected
+        again, the slaves would remove the offsets of a group that has returned meanwhile."""
+        broker, changes = self._broker, self._broker.changes
+        self._check_role()
+        async with nullcontext() if changes is None or end is None else committed_deletion(broker, changes, topic, end):
+            remove_offsets()
+            drop_topic(broker, topic, end)
 
     async def _prepare_deletions(self) -> None:
         broker = self._broker
@@ -284,7 +291,7 @@ class Sweep:
     def _may_drop(self, topic: str, end: int | None) -> bool:
         """A topic that never had a message needs no `end`, and so leaves no entry among the deletions."""
         broker = self._broker
-        if not self._is_spare(topic) or broker.deleted.turn.locked():
+        if not self._is_spare(topic):
             return False
         if end is None:
             return not self._queues(topic)

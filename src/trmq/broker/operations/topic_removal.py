@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import trio
 
@@ -18,6 +18,7 @@ from trmq.wire.fastjson import Steps
 
 FORGET_S = 15.0
 """How long a deletion waits for the offset file to be written without its topics."""
+FAILURES = (RemoteProtocolError, DiskFull, ConfigError, OSError)
 
 
 async def delete_topics(broker: BrokerState, names: Iterable[str], *, unused: bool = False) -> None:
@@ -47,20 +48,30 @@ async def _delete_committed(broker: BrokerState, changes: ChangeWriter, names: l
                 broker.deleted.expire(broker.store.min_phy)
                 removal = broker.offsets.removals(set(names))
                 for name in names:
-                    async with changes.deleting(name) if "/" not in name else nullcontext():
+                    async with committed_deletion(broker, changes, name) if "/" not in name else nullcontext():
                         await _delete(broker, name, removal, unused=False)
                         broker.metadata.mark(offsets.PATH)
-        except (RemoteProtocolError, DiskFull, ConfigError, OSError) as error:
+        except FAILURES as error:
             errors.append(error)
-            failover = broker.failover
-            if changes.unapplied_from is not None and failover is not None and failover.serving.rule is not None:
-                failover.resign(failover.serving.rule)  # the next master's log decides whether the topic exists
         done.set()
 
     broker.nursery.start_soon(delete)
     await done.wait()
     if errors:
         raise errors[0]
+
+
+@asynccontextmanager
+async def committed_deletion(broker: BrokerState, changes: ChangeWriter, name: str, end: int | None = None) -> AsyncIterator[None]:
+    """`ChangeWriter.deleting`, for the holder of `DeletedTopics.turn`. A master that cannot finish the deletion resigns."""
+    try:
+        async with changes.deleting(name, end):
+            yield
+    except FAILURES:
+        failover = broker.failover
+        if changes.unapplied_from is not None and failover is not None and failover.serving.rule is not None:
+            failover.resign(failover.serving.rule)  # the next master's log decides whether the topic exists
+        raise
 
 
 async def _delete_all(broker: BrokerState, names: list[str], unused: bool) -> None:

@@ -201,17 +201,19 @@ class ChangeWriter:
             raise RemoteProtocolError(f"nothing was changed, because {problem}; repeat the request", ResponseCode.SYSTEM_ERROR)
 
     @asynccontextmanager
-    async def deleting(self, topic: str) -> AsyncIterator[None]:
+    async def deleting(self, topic: str, end: int | None = None) -> AsyncIterator[None]:
         """Commit the deletion of a topic. The block must then carry it out, which no truncation could undo. The log pauses meanwhile, so
-        that all brokers delete the same messages. Raises `RemoteProtocolError`: with `unapplied_from`, the master must then resign."""
+        that all brokers delete the same messages. Raises `RemoteProtocolError`: with `unapplied_from`, the master must then resign.
+
+        With `end`, only the records below that log offset become void. The deletion is then written in the caller's step, or not at all."""
         store, resumed = self._store, trio.Event()
         try:
             try:
-                self.unapplied_from = await self._append_deletion(topic)
+                self.unapplied_from = await self._append_deletion(topic) if end is None else self._append_deletion_now(topic, end)
                 store.paused = resumed.wait
                 with trio.move_on_after(self._timeout_s):
                     await self._batcher.commit()
-            except UNWRITABLE as error:
+            except (WouldBlock, *UNWRITABLE) as error:
                 self.unapplied_from = None
                 raise RemoteProtocolError(f"{topic} was not deleted: {error}; repeat the request", ResponseCode.SYSTEM_ERROR) from None
             if not await self._is_committed(self._timeout_s):
@@ -224,14 +226,19 @@ class ChangeWriter:
             resumed.set()
 
     async def _append_deletion(self, topic: str) -> int:
-        while not self._rule.over:
+        while True:
             try:
-                self._append([msgspec.json.encode(Deletion(topic, end := self._store.log.next_phy))])
+                return self._append_deletion_now(topic, self._store.log.next_phy)
             except WouldBlock as blocked:
                 await blocked.over()
-            else:
-                return end
-        raise _undecided(topic)
+
+    def _append_deletion_now(self, topic: str, end: int) -> int:
+        """Returns the log's end before the record."""
+        if self._rule.over:
+            raise _undecided(topic)
+        start = self._store.log.next_phy
+        self._append([msgspec.json.encode(Deletion(topic, end))])
+        return start
 
     async def commit_all(self, *, probe: bool = False) -> str | None:
         """Returns why the changes are not committed, or None."""

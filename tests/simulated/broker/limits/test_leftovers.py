@@ -127,6 +127,26 @@ async def test_a_retry_that_a_sweep_overlooks_reaches_its_group_at_the_next_mast
         assert await unread(await two.client("a1"), RETRIES) == [b"second"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_cut_off", [False, True])
+async def test_a_used_retry_topic_goes_at_all_voters_or_at_none(autojump_clock, monkeypatch, is_cut_off):
+    async with group("vote", **TWO_GROUPS) as made:
+        master, brokers = await made.master(), [made[name] for name in made.names]
+        await fail(client := await made.client(master), b"expires", 1)
+        await trio.sleep(2)
+        await expire(client, made[master], *brokers)
+        check = made[master].changes.check
+
+        async def cut_after_the_check():
+            await check()
+            made.cut(master)
+
+        if is_cut_off:
+            monkeypatch.setattr(made[master].changes, "check", cut_after_the_check)
+        await crowd_out(client)
+        assert [RETRIES in broker.deleted.table for broker in brokers] == [not is_cut_off] * 3
+
+
 async def test_a_group_that_returns_during_a_sweep_keeps_its_retry_topic(autojump_clock, monkeypatch):
     async with running(**TWO_GROUPS) as lab:
         client = await lab.client()
