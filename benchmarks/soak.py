@@ -293,7 +293,7 @@ class Soak(Load):
                     counted[name][figure] = min(found, counted[name].get(figure, found), key=Counter.total)
             time.sleep(0.3)
         for name, port in self.metrics_ports.items():
-            counted[name]["series"] = series(port)
+            counted[name] |= series(port)
         for broker in self.group.brokers:
             counted[broker.name]["files"] = files(broker.store)
         sample: Sample = {name: {figure: found.total() for figure, found in own.items()} for name, own in counted.items()}

@@ -20,7 +20,16 @@ from trmq_specs.features.transactions import TransactionDelivered, WorkDone
 from trmq_specs.history import Event, History
 
 GROWTH_MAX = 0.10
-LEVEL = {"rss_mb": "memory", "tasks": "tasks", "descriptors": "descriptors", "files": "files", "series": "series"}
+CREEPING = ("rss_mb", "series_of_codes")
+"""These may grow by less than `GROWTH_MAX`. A rare pair of request code and answer code gets its series whenever it first occurs."""
+LEVEL = {
+    "rss_mb": "memory",
+    "series_of_codes": "series",
+    "tasks": "tasks",
+    "descriptors": "descriptors",
+    "files": "files",
+    "series": "series",
+}
 """The figures that must not grow -> the name of the violation."""
 HISTORY_MESSAGES = 500
 RULES = {"P-APP-1": "lost", "P-APP-4": "out of order", "P-TMR-1": "early", "P-TMR-4": "recalled", "P-TXN-1": "rolled back"}
@@ -176,10 +185,10 @@ class Course(NamedTuple):
 
     @property
     def grows(self) -> bool:
-        """Memory is compared with the end of the warm-up. Counts vary with the work in flight, so the lowest of the last three is compared
-        with the highest of the warm-up."""
-        if self.figure == "rss_mb":
-            return max(self.later) >= self.warm[-1] * (1 + GROWTH_MAX)
+        """`CREEPING` is compared with the end of the warm-up. Counts vary with the work in flight, so the lowest of the last three is
+        compared with the highest of the warm-up."""
+        if self.figure in CREEPING:
+            return max(self.later) > self.warm[-1] * (1 + GROWTH_MAX)
         return min(self.later[-3:]) > max(self.warm)
 
     def __str__(self) -> str:

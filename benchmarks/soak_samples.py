@@ -69,8 +69,8 @@ def files(store: Path) -> Counter[str]:
     return found
 
 
-def series(metrics_port: int) -> Counter[str]:
-    """By the names of their metrics."""
+def series(metrics_port: int) -> dict[str, Counter[str]]:
+    """By the names of their metrics. Those that the protocol's codes label are counted apart: a client cannot make up more."""
 
     def scrape() -> str:
         with closing(HTTPConnection("127.0.0.1", metrics_port, timeout=30)) as connection:
@@ -79,4 +79,8 @@ def series(metrics_port: int) -> Counter[str]:
             return answer.read().decode() if answer.status == 200 else ""
 
     lines = wait_until(scrape, f"port {metrics_port} serves metrics").splitlines()
-    return Counter(line.split()[0].partition("{")[0] for line in lines if line and not line.startswith("#"))
+    found: dict[str, Counter[str]] = {"series": Counter(), "series_of_codes": Counter()}
+    for line in lines:
+        if line and not line.startswith("#"):
+            found["series_of_codes" if "request_code=" in line else "series"][line.split()[0].partition("{")[0]] += 1
+    return found
