@@ -21,11 +21,11 @@ from trmq_specs.history import faults as recorded
 STOPS = ("kill", "stop", "power", "blackout", "disk", "away", "group-down", "rolling-restart")
 SIGNS = {
     **dict.fromkeys(STOPS, lambda bed: [bed.world.hosts[node].incarnation + bed.world.hosts[node].crashed for node in bed.nodes]),
-    **dict.fromkeys(("isolate", "cut", "one-way", "split", "client-cut"), lambda bed: len(bed.world.net.cuts)),
+    **dict.fromkeys(("isolate", "cut", "one-way", "split", "client-cut", "no-names"), lambda bed: len(bed.world.net.cuts)),
     **dict.fromkeys(("pause", "busy"), lambda bed: any(host.paused for host in bed.world.hosts.values())),
     **dict.fromkeys(("jump", "wrong-clock"), lambda bed: any(host.clock.skew_ms for host in bed.world.hosts.values())),
     **dict.fromkeys(("unreadable", "write-fails"), lambda bed: bed.world.struck["io-error"]),
-    **dict.fromkeys(("slow-disk", "hung-disk"), lambda bed: any(bed.disk_of(node).hold for node in bed.nodes)),
+    **dict.fromkeys(("slow-disk", "hung-disk", "slow-work"), lambda bed: any(bed.disk_of(node).hold for node in bed.nodes)),
     **dict.fromkeys(("full", NEARLY_FULL), lambda bed: any(bed.disk_of(node).capacity for node in bed.nodes)),
     "reset": lambda bed: set(bed.world.hosts["client"].streams),
     "slow-link": lambda bed: len(bed.slow),

@@ -90,6 +90,8 @@ FAULTS: Mapping[str, Kind] = {
     "transfer": Kind("the master hands over", stops.transfer, _slaves, REPLICATED, slow=True),
     "new-address": Kind("a new address behind a host name", stops.new_address, _with_data, needs=lambda plan: plan.host_names),
     "garbage": Kind("garbage from a stranger", hindrances.garbage, _running),
+    "no-names": Kind("a broker loses only the name server", hindrances.no_names, _brokers),
+    "slow-work": Kind("a disk is slow in one kind of work", hindrances.slow_work, _brokers),
 }
 
 
