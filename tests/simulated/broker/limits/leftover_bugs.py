@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from support.seeded import Patch, bug
 from trmq.broker.operations.sweep import Sweep
 from trmq.broker.tables.groups import GroupTable
@@ -47,3 +49,8 @@ def a_pull_is_no_use_of_a_group(patch: Patch) -> None:
 @bug(tests=[f"{TESTS}::test_groups_topics_and_routes_stay_bounded_across_failovers[vote]"])
 def routes_outlive_their_retry_topics(patch: Patch) -> None:
     patch.setattr(UnlistedTopics, "follow", lambda *_: iter(()))
+
+
+@bug(tests=[f"{TESTS}::test_a_sweep_notes_only_a_committed_deletion[True]"])
+def a_sweep_deletes_before_the_commit(patch: Patch) -> None:
+    patch.setattr("trmq.broker.operations.sweep.committed_deletion", lambda *_: nullcontext())
