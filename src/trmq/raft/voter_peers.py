@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import lru_cache
 
 import msgspec
 import trio
@@ -40,7 +41,7 @@ class VoterPeers(Peers):
             return "its version of trmq cannot follow a change of the voters: upgrade it"
         if header.view is None or header.group != group.name or header.sender == group.me:
             return super()._mismatch(header, message)
-        if (view := _view_of(header)) is None:
+        if (view := _view_of(header.view[:VIEW_MAX])) is None or header.sender not in view.seats:
             return "its list of voters cannot be read: run the same version of trmq on all members"
         verdict = self.voters.hear(message, view, trio.current_time())
         if verdict is Verdict.FOREIGN:
@@ -55,10 +56,12 @@ class VoterPeers(Peers):
         return ""
 
 
-def _view_of(header: RaftMessage) -> View | None:
+@lru_cache(maxsize=16)
+def _view_of(text: str) -> View | None:
+    """Each heartbeat and each answer repeats its sender's view."""
     with suppress(ValueError):
-        view = _decode_view((header.view or "")[:VIEW_MAX])
+        view = _decode_view(text)
         valid = all(VOTER_ID.fullmatch(member) and 0 <= seat.address[1] <= 65535 for member, seat in view.seats.items())
-        if valid and view.roster.members and view.seats.keys() >= {header.sender, *view.roster.members}:
+        if valid and view.roster.members and view.seats.keys() >= set(view.roster.members):
             return view
     return None

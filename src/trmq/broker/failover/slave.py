@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from math import inf
 
 import attrs
 import trio
@@ -46,6 +47,8 @@ logger = logging.getLogger("trmq.replica")
 
 ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 60.0
 """The pause before a slave without the older records asks again whether it may copy them. It doubles."""
+LARGE_PERIOD_S = 600.0
+"""Between two copies of large tables that no notice has asked for."""
 
 
 class ElectedJoining(Joining):
@@ -177,6 +180,7 @@ class ElectedSlave(SlaveRole):
     def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader, sick: SickSlaves) -> None:
         self._sick = sick
         self._linked_at = 0.0
+        self._all_copied_at = -inf
         self._failover = failover
         super().__init__(broker, reader)
 
@@ -226,13 +230,25 @@ class ElectedSlave(SlaveRole):
         self._linked_at = trio.current_time()
         super()._link_changed()
 
-    async def _copy_due(self) -> int:
-        """Encoding large tables would delay the first acks of a new master, and the log brings their changes anyway."""
+    def _log_brings_large_tables(self) -> bool:
+        """Whether copies of the tables are costly, and only confirm what the log has brought."""
         broker = self._broker
-        is_large = len(broker.topics.table) + len(broker.groups.table) + len(broker.offsets.table) > FEW_RECORDS
-        if is_large and not self._joining.apache:
+        return len(broker.topics.table) + len(broker.groups.table) + len(broker.offsets.table) > FEW_RECORDS and not self._joining.apache
+
+    def _needs_periodic_copy(self) -> bool:
+        is_recent = trio.current_time() < self._all_copied_at + LARGE_PERIOD_S
+        return not (is_recent and self._log_brings_large_tables() and self._progress.is_settled)
+
+    async def _copy_due(self) -> int:
+        if self._log_brings_large_tables():  # encoding them would delay the first acks of a new master
             await trio.sleep_until(self._linked_at + HEAD_START_S)
-        return await super()._copy_due()
+        failed = self._failed
+        count = await super()._copy_due()
+        if failed:
+            self._all_copied_at = -inf
+        elif count == len(self._tables):
+            self._all_copied_at = trio.current_time()
+        return count
 
     async def _copy_in_turn(self, path: str) -> None:
         try:

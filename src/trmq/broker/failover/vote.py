@@ -133,6 +133,8 @@ class GroupVote:
                 election.deadline = self._delayed_to = election.deadline + election.timeouts.election
 
     def _announce(self, peers: VoterPeers, view: View) -> None:
+        if view == peers.announced:
+            return
         before, me = peers.group, self._group.me
         peers.announce(view)
         self._failover.voters = listed = peers.group.peers

@@ -85,6 +85,11 @@ class ProgressCopy:
         self._is_first_merge = True
         self._broker.offsets.lose_master()
 
+    @property
+    def is_settled(self) -> bool:
+        """This master's offsets have been merged, and no commit is left to hand back."""
+        return not self._is_first_merge and not self._broker.offsets.owed
+
     def forget_early(self) -> None:
         self._early_offsets = []
         self._early_delay = []

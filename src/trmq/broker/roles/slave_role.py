@@ -282,10 +282,13 @@ class SlaveRole:
                 if await self._joining.can_be_asked():
                     self.slave.reconnect()
                 continue
-            if waited.cancelled_caught:
+            if waited.cancelled_caught and self._needs_periodic_copy():
                 self._due.update(dict.fromkeys(self._tables))
             if await self._copy_due() == len(self._tables):
                 since = trio.current_time()
+
+    def _needs_periodic_copy(self) -> bool:
+        return True
 
     async def _copy_due(self) -> int:
         """Returns how many tables were due."""

@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from math import ceil, inf
+from math import inf
 from typing import TYPE_CHECKING
 
 import trio
@@ -48,14 +48,14 @@ from trmq.message import (
     message_id,
 )
 from trmq.remoting import Connection
-from trmq.runtime.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast, Signal, paced
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.send import CheckTransactionState
 from trmq.wire.transaction import CHECK_TIMES, RELEASED, TRANSACTION_ID, renamed
 
 from . import half
 from .ledger import Copy, Ledger, State
-from .orphans import Orphan, away_max_ms
+from .orphans import REST_INTERVALS, Orphan, RestingOrphans, away_max_ms
 from .recovery import Position, recover, shows_commit
 
 if TYPE_CHECKING:
@@ -71,8 +71,6 @@ ORPHANS_A_STEP = 100
 """Fewer open transactions than this are simply read at each look."""
 UNNOTED_MS = 600_000
 """Many orphans are not copied again for a shorter wait. A failover may lengthen their wait by that much."""
-LOOK_GRID_S = 0.125
-"""The looks at orphans within this time share one wake-up."""
 SAVE_S, RETRY_S = 1.0, 1.0
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
@@ -106,6 +104,7 @@ class Transactions(Feature):
         self._orphans: dict[int, Orphan] = {}  # by queue offset, until the next look
         self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put)
         self._sooner, self._changed, self._progress = Signal(), Signal(), Broadcast()
+        self._resting = RestingOrphans()
         self._wake_at = self._hold_until = inf
         self._end = 0  # of the half queue, as far as `arrived` knows
 
@@ -328,6 +327,7 @@ class Transactions(Feature):
         finally:
             self.ledger = None
             self._orphans.clear()
+            self._resting = RestingOrphans()
             self._recent.clear()
 
     async def _recover(self) -> Ledger:
@@ -362,8 +362,10 @@ class Transactions(Feature):
     async def _keep_checking(self, ledger: Ledger) -> None:
         passed = 0
         while True:
+            if trio.current_time() >= self._resting.look_at:
+                await self._look_at_resting(ledger)
             if (due := ledger.take_due(trio.current_time(), self._first_s)) is None:
-                self._wake_at = ledger.next_due(self._first_s)
+                self._wake_at = min(ledger.next_due(self._first_s), self._resting.look_at)
                 with trio.move_on_at(self._wake_at):
                     await self._sooner.wait()
                 continue
@@ -389,8 +391,26 @@ class Transactions(Feature):
         if has_news or away_ms >= away_max_ms(config) or self._needs_copy(ledger, offset, orphan, away_ms):
             return False
         self._orphans[offset] = orphan
-        ledger.look_again(ceil(now / LOOK_GRID_S) * LOOK_GRID_S + config.transaction_check_interval / 1000, offset, since)
+        interval_ms = config.transaction_check_interval
+        if away_ms + (REST_INTERVALS + 1) * interval_ms < away_max_ms(config):
+            self._resting.add(orphan, (offset, since), self._circumstances(ledger), now, interval_ms / 1000)
+        else:
+            ledger.look_again(now + interval_ms / 1000, offset, since)
         return True
+
+    def _circumstances(self, ledger: Ledger) -> object:
+        store = self._store
+        return self.broker.config, self._deleted.changes, store.min_phy, store.max_phy // store.log.segment_size, ledger.end // LATER_MAX
+
+    async def _look_at_resting(self, ledger: Ledger) -> None:
+        resting, now = self._resting, trio.current_time()
+        has_producer = not self.broker.clients.producers.keys().isdisjoint(resting.groups)
+        if has_producer or now >= resting.until or resting.circumstances != self._circumstances(ledger):
+            self._resting = RestingOrphans()
+            async for offset, since in paced(resting.waits):
+                ledger.look_again(now, offset, since)
+        else:
+            resting.look_at = now + self.broker.config.transaction_check_interval / 1000
 
     async def _visit(self, ledger: Ledger, offset: int, since: float) -> None:
         """Do what is due for a half message that has waited since this time."""
