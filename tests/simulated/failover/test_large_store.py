@@ -78,6 +78,26 @@ async def test_a_promotion_does_not_trust_the_offsets_of_an_apache_master(autoju
         assert made[new].offsets.query("g", "quiet", QUIET - 1) == 1
 
 
+@pytest.mark.parametrize("beyond", ["before the comparison", "after it", "through a removal"])
+async def test_a_slave_that_has_compared_ahead_lowers_an_offset_beyond_its_queue(autojump_clock, monkeypatch, beyond):
+    monkeypatch.setattr("trmq.broker.failover.slave.FEW_RECORDS", 0)
+    async with group("vote") as made:
+        old = await made.master()
+        await made.send(old, b"1")
+        made[old].offsets.commit("g", "T", 0, 9 if beyond == "before the comparison" else 1)
+        await trio.sleep(3)
+        for slave in map(made.__getitem__, made.others(old)):
+            await offset_fit.compare_ahead(slave)
+            assert ("T@g" in slave.offsets.uncompared.keys) == (beyond == "before the comparison")
+            if beyond == "after it":
+                slave.offsets.commit("g", "T", 0, 9, hand_back=False)
+            elif beyond == "through a removal":
+                slave.store.delete_queue("T", 0)
+        made.crash(old)
+        new = await made.master()
+        assert made[new].offsets.query("g", "T", 0) == (0 if beyond == "through a removal" else 1)
+
+
 async def test_a_start_finds_the_unopened_queue_that_began_after_a_slave_saved_its_offsets(autojump_clock):
     async with running(world := World(7)) as lab:
         await fill(lab.broker)
@@ -137,6 +157,7 @@ async def test_many_transactions_without_producers_cost_no_disk_call_until_one_r
         lab.disk.trace = []
         await trio.sleep(30)
         assert [call for call in lab.disk.trace if call.op in ("read", "write")] == []
+        assert len(lab.broker.transactions._resting.waits) == 110
         returned = await producer(lab, "returned")
         await trio.sleep(3)
         assert len({one.ext["transactionId"] for one in returned.told if one.code == RequestCode.CHECK_TRANSACTION_STATE}) == 110

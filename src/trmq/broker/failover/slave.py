@@ -25,6 +25,7 @@ from trmq.broker.operations import late_log
 from trmq.broker.roles.apache_master import ApacheMaster
 from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.joining import Joining
+from trmq.broker.roles.offset_fit import compare_ahead
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
@@ -181,6 +182,7 @@ class ElectedSlave(SlaveRole):
         self._sick = sick
         self._linked_at = 0.0
         self._all_copied_at = -inf
+        broker.offsets.uncompared = None  # the log may have been truncated since the last round
         self._failover = failover
         super().__init__(broker, reader)
 
@@ -248,6 +250,8 @@ class ElectedSlave(SlaveRole):
             self._all_copied_at = -inf
         elif count == len(self._tables):
             self._all_copied_at = trio.current_time()
+        if self._log_brings_large_tables():
+            await compare_ahead(self._broker)
         return count
 
     async def _copy_in_turn(self, path: str) -> None:

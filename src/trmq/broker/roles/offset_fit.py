@@ -27,12 +27,42 @@ OPENING_BYTES = 32 << 10
 """Opening a queue takes about as long as reading this much of the log."""
 FEW_QUEUES = 64
 """So many are opened sooner than the log's first piece is read."""
+Trusted = Literal["none", "unopened", "all"]
 
 
-async def lower_offsets(broker: BrokerState, *, trusted: Literal["none", "unopened", "all"]) -> None:
+async def lower_offsets(broker: BrokerState, *, trusted: Trusted) -> None:
     """Lower each offset to at most the end of its queue, durably. `trusted` names the existing queues that need no comparison."""
     store, written_at = broker.store, broker.offsets.log_end
     maybe_new = set() if written_at is None or written_at >= store.max_phy else await _may_begin_after(store, written_at)
+    uncompared, broker.offsets.uncompared = broker.offsets.uncompared, None
+    is_plain_promotion = trusted == "unopened" and not broker.is_slave and not maybe_new
+    if is_plain_promotion and uncompared is not None and uncompared.removed_queues == store.indexes.removed:
+        lowered = await finished(broker.offsets.end_with(store.indexes.known_end, {}, uncompared.keys))
+    else:
+        lowered = await _lower_all(broker, trusted, maybe_new)
+    broker.offsets.log_end = None
+    if lowered:
+        logger.warning(
+            "%d consumer offsets were beyond the ends of their queues and were lowered to them: messages have expired or are lost", lowered
+        )
+        broker.metadata.mark(offsets.PATH)
+        await broker.metadata.write_or_wait()
+
+
+async def compare_ahead(broker: BrokerState) -> None:
+    """An elected slave calls this now and then. Its promotion then compares only the offsets that have changed since."""
+    table, indexes = broker.offsets, broker.store.indexes
+    if table.uncompared is None or table.uncompared.removed_queues != indexes.removed:
+        table.uncompared = offsets.Uncompared(set(table.table), indexes.removed)
+    keys = table.uncompared.keys
+    async for key in paced(list(keys)):
+        topic = key.rpartition("@")[0]
+        if all(offset <= indexes.known_end(topic, queue_id) for queue_id, offset in table.table.get(key, {}).items()):
+            keys.discard(key)
+
+
+async def _lower_all(broker: BrokerState, trusted: Trusted, maybe_new: set[tuple[str, int]]) -> int:
+    store, written_at = broker.store, broker.offsets.log_end
     ends = store.indexes.ends_by_topic()
     if trusted == "all":
         ends = {topic: {queue_id: UNKNOWN_END if end else 0 for queue_id, end in queues.items()} for topic, queues in ends.items()}
@@ -47,14 +77,7 @@ async def lower_offsets(broker: BrokerState, *, trusted: Literal["none", "unopen
         known = ends.get(topic, {}).get(queue_id)
         return _end_of(store, topic, queue_id) if known is None else known
 
-    lowered = await finished(broker.offsets.end_with(end_of, ends))
-    broker.offsets.log_end = None
-    if lowered:
-        logger.warning(
-            "%d consumer offsets were beyond the ends of their queues and were lowered to them: messages have expired or are lost", lowered
-        )
-        broker.metadata.mark(offsets.PATH)
-        await broker.metadata.write_or_wait()
+    return await finished(broker.offsets.end_with(end_of, ends))
 
 
 async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:

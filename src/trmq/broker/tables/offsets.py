@@ -26,7 +26,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -108,6 +108,13 @@ class BeganEntry(Entry, tag="began", frozen=True):
             table.changed(self.name, from_log=True)
 
 
+class Uncompared(NamedTuple):
+    """The offsets of all other keys are within their queues, as long as `QueueIndexSet.removed` has this value."""
+
+    keys: set[str]
+    removed_queues: int
+
+
 def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int | None) -> None:
     if offset is not None:
         table.setdefault(key, {})[queue_id] = offset
@@ -174,11 +181,15 @@ class OffsetTable(Table):
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
         self.touched: set[str] = set()
         """The keys that have changed since `OffsetWatch` last took this set."""
+        self.uncompared: Uncompared | None = None
+        """Set while an elected slave compares its offsets with the queues ahead of a promotion."""
         self.supplement = OffsetChanges(self, now_ms)
 
     def changed(self, key: str, forward: bool = False, *, from_log: bool = False) -> None:
         """Have the entries of this key saved. `forward` says that existing offsets have grown, and nothing else has changed."""
         self.touched.add(key)
+        if self.uncompared is not None:
+            self.uncompared.keys.add(key)
         is_elected_master = self.lowered is not None and self.slave_commits is None
         if self.supplement.in_use and (forward or from_log or is_elected_master):
             self.supplement.note(key, is_jump=not forward)
@@ -333,13 +344,15 @@ class OffsetTable(Table):
         self.changed(key)
         self.on_change(OffsetEntry, key, queue_ids)
 
-    def end_with(self, end_of: Callable[[str, int], int | None], at_least: Offsets) -> Steps[int]:
+    def end_with(self, end_of: Callable[[str, int], int | None], at_least: Offsets, only: Iterable[str] | None = None) -> Steps[int]:
         """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
-        many offsets were lowered. `at_least` has ends by topic and queue id: for an offset up to these, `end_of` is not called.
+        many offsets were lowered. `at_least` has ends by topic and queue id: for an offset up to these, `end_of` is not called. Of the
+        committed offsets, `only` names the keys to compare.
 
         A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there."""
         lowered, pace = 0, Pace()
-        for table in (self.table, self.resets, self.owed):
+        committed = self.table if only is None else {key: self.table[key] for key in only if key in self.table}
+        for table in (committed, self.resets, self.owed):
             for key, queues in list(table.items()):
                 topic = key.rpartition("@")[0]
                 known = at_least.get(topic, {})

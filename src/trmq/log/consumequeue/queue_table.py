@@ -51,6 +51,8 @@ class QueueIndexSet:
         """Checks a queue when it is opened, if its end was not recorded: see `end_check`."""
         self.closed_below = 1 << 63
         """No unopened queue has a record from this log offset on. Recovery sets it."""
+        self.removed = 0
+        """Grows whenever queues are removed."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
         self._expected_at = 0  # the log's start when those ends were recorded
 
@@ -113,6 +115,12 @@ class QueueIndexSet:
         for (topic, queue_id), queue in self._open.items():
             found[topic][queue_id] = queue.max_offset
         return dict(found)
+
+    def known_end(self, topic: str, queue_id: int) -> int:
+        """Like `ends_by_topic`, for one queue. 0 if it does not exist."""
+        if (queue := self._open.get(key := (topic, queue_id))) is not None:
+            return queue.max_offset
+        return self._expected.get(key, (0, UNKNOWN_END))[1] if key in self._closed else 0
 
     @property
     def closed(self) -> Collection[tuple[str, int]]:
@@ -237,6 +245,7 @@ class QueueIndexSet:
     def remove_queue(self, topic: str, queue_id: int) -> None:
         """Remove one queue from memory and disk, readable or not: a deleted topic's, or one to be built again."""
         key = (topic, queue_id)
+        self.removed += 1
         self._expected.pop(key, None)
         queue = self._open.pop(key, None)
         if queue is None:
@@ -251,6 +260,7 @@ class QueueIndexSet:
         """Remove all queues of a topic. The next `write_back` makes this durable. A topic may have thousands of files, so its folder is
         only moved. `StoreService.cleaner` removes it later."""
         folder = self._folders.of(topic)
+        self.removed += 1
         if self._put_aside(folder):
             self.files.drop_below(folder)
             for key in self.of_topic(topic):
