@@ -183,6 +183,7 @@ class Follower:
             if run.first < queue.index.max_offset:
                 if not run.first and run.phy >= queue.index.end_phy:
                     self.restarted_at = max(self.restarted_at, run.phy)
+                self.store.indexes.removed += 1
                 drop_reused(self.store.log, queue.index, queue.topic, queue.queue_id, run.first, run.phy)
             elif not run.first:
                 self.begun[queue.topic, queue.queue_id] = run.phy

@@ -28,6 +28,7 @@ from trmq.broker.roles.joining import Joining
 from trmq.broker.roles.offset_fit import compare_ahead
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
+from trmq.broker.tables import groups, offsets, topics
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
 from trmq.log.follower import Follower
 from trmq.remoting import Answer, Connection, parse_address
@@ -48,6 +49,7 @@ logger = logging.getLogger("trmq.replica")
 
 ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 60.0
 """The pause before a slave without the older records asks again whether it may copy them. It doubles."""
+GROWING_TABLES = topics.PATH, groups.PATH, offsets.PATH
 LARGE_PERIOD_S = 600.0
 """Between two copies of large tables that no notice has asked for."""
 
@@ -237,9 +239,9 @@ class ElectedSlave(SlaveRole):
         broker = self._broker
         return len(broker.topics.table) + len(broker.groups.table) + len(broker.offsets.table) > FEW_RECORDS and not self._joining.apache
 
-    def _needs_periodic_copy(self) -> bool:
+    def _needs_periodic_copy(self, path: str) -> bool:
         is_recent = trio.current_time() < self._all_copied_at + LARGE_PERIOD_S
-        return not (is_recent and self._log_brings_large_tables() and self._progress.is_settled)
+        return not (path in GROWING_TABLES and is_recent and self._log_brings_large_tables() and self._progress.is_settled)
 
     async def _copy_due(self) -> int:
         if self._log_brings_large_tables():  # encoding them would delay the first acks of a new master

@@ -236,8 +236,11 @@ class Sweep:
         return [queue for queue_id in sorted(queue_ids) if (queue := self._broker.store.find_queue(topic, queue_id)) is not None]
 
     def _is_spare(self, topic: str) -> bool:
+        return self._is_unused(topic) and self._is_empty(topic)
+
+    def _is_empty(self, topic: str) -> bool:
         """`next_offset` also counts the messages that are not committed yet."""
-        return self._is_unused(topic) and all(queue.index.stored_from >= queue.next_offset for queue in self._queues(topic))
+        return all(queue.index.stored_from >= queue.next_offset for queue in self._queues(topic))
 
     async def _remove_topics(self, topics: list[str]) -> None:
         """The offsets leave the disk first, as in each deletion. A group that returns meanwhile does not need them: the topic is empty."""
@@ -255,6 +258,8 @@ class Sweep:
         async for topic in paced(topics, self._pace):
             with suppress(*UNUSABLE):
                 async with broker.deleted.turn:
+                    if broker.changes is not None and topic in self._queue_ids:
+                        await broker.changes.check()
                     await disk.ready()
                     end = await loaded(disk, self._waiting_from) if topic in self._queue_ids else None
                     remove_new_offsets = await finished(removal(topic))
@@ -273,15 +278,20 @@ class Sweep:
         broker, changes = self._broker, self._broker.changes
         self._check_role()
         async with nullcontext() if changes is None or end is None else committed_deletion(broker, changes, topic, end):
+            # The group has returned during the commit, and its message has joined an open write. The next master applies the deletion
+            # from the log, which keeps that message.
+            if not self._is_empty(topic):
+                raise RemoteProtocolError(f"{topic} got a message during its removal", ResponseCode.SYSTEM_BUSY)
+            config, is_wanted = broker.topics.table[topic], not self._is_unused(topic)
             remove_offsets()
             drop_topic(broker, topic, end)
+            if is_wanted:
+                broker.topics.update(config)
 
     async def _prepare_deletions(self) -> None:
         broker = self._broker
         broker.metadata.mark(offsets.PATH)
         await broker.metadata.confirmed()
-        if broker.changes is not None:
-            await broker.changes.check()
         broker.deleted.expire(broker.store.min_phy)
 
     def _waiting_from(self) -> int:

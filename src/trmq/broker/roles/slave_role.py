@@ -282,12 +282,12 @@ class SlaveRole:
                 if await self._joining.can_be_asked():
                     self.slave.reconnect()
                 continue
-            if waited.cancelled_caught and self._needs_periodic_copy():
-                self._due.update(dict.fromkeys(self._tables))
+            if waited.cancelled_caught:
+                self._due.update(dict.fromkeys(filter(self._needs_periodic_copy, self._tables)))
             if await self._copy_due() == len(self._tables):
                 since = trio.current_time()
 
-    def _needs_periodic_copy(self) -> bool:
+    def _needs_periodic_copy(self, path: str) -> bool:
         return True
 
     async def _copy_due(self) -> int:

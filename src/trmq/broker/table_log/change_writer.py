@@ -211,12 +211,12 @@ class ChangeWriter:
             try:
                 self.unapplied_from = await self._append_deletion(topic) if end is None else self._append_deletion_now(topic, end)
                 store.paused = resumed.wait
-                with trio.move_on_after(self._timeout_s):
+                with trio.move_on_after(self._timeout_s) as writing:
                     await self._batcher.commit()
             except (WouldBlock, *UNWRITABLE) as error:
                 self.unapplied_from = None
                 raise RemoteProtocolError(f"{topic} was not deleted: {error}; repeat the request", ResponseCode.SYSTEM_ERROR) from None
-            if not await self._is_committed(self._timeout_s):
+            if writing.cancelled_caught or not await self._is_committed(self._timeout_s):
                 raise _undecided(topic)
             yield
             self.unapplied_from = None

@@ -226,6 +226,7 @@ class OffsetTable(Table):
     def note_rewind(self, key: str) -> None:
         """Record a rewind on the master. Its time always grows: after the clock is set back, slaves must still see it as new."""
         self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
+        self.dirty = True  # slaves then copy the table: the log lacks this time
         self.changed(key)
 
     def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
@@ -403,7 +404,6 @@ class OffsetTable(Table):
         for table in (self.table, self.pulled, self.resets):
             table.setdefault(key, {}).update(moved)
         self.settle(key, moved)
-        self.dirty = True  # slaves then copy the table: the log lacks the time of the rewind
         self.note_rewind(key)
         self._moved(key, moved)
         self._soon()
@@ -515,7 +515,6 @@ class OffsetTable(Table):
             former = self.queues_of(target, topic)
             self.table[key] = dict(queues)
             self.settle(key, former)
-            self.dirty = True  # as for a reset
             self._moved(key, former | queues)
             self.note_rewind(key)
             for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:

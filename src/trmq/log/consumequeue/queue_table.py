@@ -52,7 +52,7 @@ class QueueIndexSet:
         self.closed_below = 1 << 63
         """No unopened queue has a record from this log offset on. Recovery sets it."""
         self.removed = 0
-        """Grows whenever queues are removed."""
+        """Grows whenever queues are removed, or a slave's queue begins again at a lower offset."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
         self._expected_at = 0  # the log's start when those ends were recorded
 

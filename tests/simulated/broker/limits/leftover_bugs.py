@@ -26,7 +26,8 @@ def a_sweep_removes_dead_letters(patch: Patch) -> None:
 
 @bug(tests=[f"{TESTS}::test_a_group_that_returns_during_a_sweep_keeps_its_retry_topic"])
 def a_sweep_trusts_its_first_look(patch: Patch) -> None:
-    patch.setattr(Sweep, "_may_drop", lambda *_: True)
+    is_unused, seen = Sweep._is_unused, {}
+    patch.setattr(Sweep, "_is_unused", lambda self, topic: seen.setdefault((self, topic), is_unused(self, topic)))
 
 
 @bug(tests=[SKIPS_NOTHING])

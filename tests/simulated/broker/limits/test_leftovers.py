@@ -15,6 +15,7 @@ from trmq.broker.operations.sweep import GRACE_S, owner_of
 from trmq.broker.service import Broker
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.metadata import Metadata
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.metrics.broker.lag import LAG, Lag
 from trmq.survey.replication import describe
 from trmq.survey.reports import ask_all, members_of
@@ -145,6 +146,25 @@ async def test_a_sweep_notes_only_a_committed_deletion(autojump_clock, monkeypat
             monkeypatch.setattr(made[master].changes, "check", cut_after_the_check)
         await crowd_out(client)
         assert (RETRIES in made[master].deleted.table) != is_cut_off
+
+
+@pytest.mark.slow
+async def test_a_retry_that_shares_its_write_with_the_removal_of_its_topic_stays(autojump_clock, monkeypatch):
+    async with group("vote", **TWO_GROUPS) as made:
+        master = made[name := await made.master()]
+        await fail(client := await made.client(name), b"expires", 1)
+        await trio.sleep(2)
+        await expire(client, master)
+        append = master.changes._append_deletion_now
+
+        def with_a_retry(topic, end):
+            start = append(topic, end)
+            master.put(PutRequest(RETRIES, 0, b"late", {}))
+            return start
+
+        monkeypatch.setattr(master.changes, "_append_deletion_now", with_a_retry)
+        await crowd_out(client)
+        assert bodies(await (await made.client(await made.master())).pull(RETRIES, 1)) == [b"late"]
 
 
 async def test_a_group_that_returns_during_a_sweep_keeps_its_retry_topic(autojump_clock, monkeypatch):
