@@ -285,8 +285,8 @@ class Sweep:
             config, is_wanted = broker.topics.table[topic], not self._is_unused(topic)
             remove_offsets()
             drop_topic(broker, topic, end)
-            if is_wanted:
-                broker.topics.update(config)
+        if is_wanted:  # after the log's pause, so that its record comes before the topic's next message
+            broker.topics.update(config)
 
     async def _prepare_deletions(self) -> None:
         broker = self._broker

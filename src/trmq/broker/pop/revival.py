@@ -148,6 +148,8 @@ class Revival:
             return  # the group was deleted
         if (message := await self._read(topic, point.queue_id, offset)) is None:
             return
+        while self._store.paused is not None:  # the retry topic may be under deletion
+            await self._store.paused()
         retries = Place(group, topic if topic.startswith(RETRY_PREFIX) else real_topic(topic, group, RETRY_V1), 0)
         if broker.offsets.query(*retries) is None and not broker.offsets.commit(*retries, 0):
             raise DiskFull("there is no room for more consumer offsets")
