@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import trio
+
 from trmq.broker.state import BrokerState, Handler
 from trmq.host import NotInMemory, WouldBlock
 from trmq.log.base.cold_reads import loaded, read_nowait
@@ -56,7 +58,13 @@ def waits_in_order(handler: Handler) -> Handler:
 async def _load_and_run(handler: Handler, broker: BrokerState, conn: Connection, command: Command, missing: NotInMemory) -> bytes | None:
     disk = broker.host.disk
     await disk.load(missing)
-    answer = await loaded(disk, partial(handler, broker, conn, command))
+    while True:
+        try:
+            answer = await loaded(disk, partial(handler, broker, conn, command))
+            break
+        except WouldBlock as blocked:  # the log has paused during the read, for a deletion or a transfer
+            await blocked.over()
+            await trio.lowlevel.checkpoint()
     if isinstance(answer, Job):  # a static topic was remapped meanwhile
         return await answer.run()
     assert answer is None or isinstance(answer, bytes)
