@@ -9,7 +9,8 @@ from typing import Generic, TypeVar
 C = TypeVar("C")
 
 QUEUES_MAX = 500_000
-"""Of all groups together. At the limit, the oldest entry is forgotten."""
+"""Of all groups together. At the limit, another entry is forgotten."""
+LOOKS_AN_ENTRY = 2
 
 
 class Pullers(Generic[C]):
@@ -29,4 +30,12 @@ class Pullers(Generic[C]):
         self._table[group, topic, queue_id] = weakref.ref(conn)
         if len(self._table) > QUEUES_MAX:
             self._table.popitem(last=False)
+        self._forget_some_closed()
         return former
+
+    def _forget_some_closed(self) -> None:
+        """The entries take turns, so those of one-off groups go faster than new ones come."""
+        for _ in range(LOOKS_AN_ENTRY):
+            key, puller = self._table.popitem(last=False)
+            if puller() is not None:
+                self._table[key] = puller

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 PULL_CODES = frozenset(map(int, (RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)))
 SHAPES_MAX, TAGS_MAX = 32_768, 32
 """A decision takes 2 KiB, and up to 5 KiB with this many tags. At the limit, the oldest is forgotten."""
+FORGOTTEN_A_DECISION = 4
 ANSWER_BYTES_MAX, DECISIONS_MAX = 64 << 10, 16
 """No further decision is made after this much work, so that the reader can write its answers and let other connections go first."""
 
@@ -136,8 +137,10 @@ class PullRuns:
         if decision is None:
             return False
         self._decided[shape] = decision
-        if len(self._decided) > SHAPES_MAX:
-            self._decided.popitem(last=False)
+        # An outdated decision keeps its queue and its round's handlers in memory, and its consumer may never return. These are the oldest.
+        for _ in range(FORGOTTEN_A_DECISION):
+            if len(self._decided) > SHAPES_MAX or next(iter(self._decided.values())).facts is not facts:
+                self._decided.popitem(last=False)
         return True
 
 
