@@ -267,3 +267,10 @@ def test_the_kernel_looks_again_at_a_consumer_that_is_never_held(monkeypatch, an
     monkeypatch.setattr(runs, "RETRY_AFTER_PULLS", 2 * runs.MISSES_MAX)
     same_on_both({}, writes, [*[pull(0)] * (2 * runs.MISSES_MAX + 1), send(1), pull(1)])
     assert answered == [1]
+
+
+def test_the_decisions_of_earlier_groups_do_not_pile_up(monkeypatch):
+    kept, decide = [], pull_runs.PullRuns._decide
+    monkeypatch.setattr(pull_runs.PullRuns, "_decide", lambda self, *given: (decide(self, *given), kept.append(len(self._decided)))[0])
+    same_on_both({}, writes, [pull(offset, consumerGroup=f"pod-{number}") for number in range(5) for offset in (0, 1)])
+    assert max(kept) == 1

@@ -133,6 +133,28 @@ async def test_messages_that_left_the_memory_come_again_without_blocking_the_loo
         assert reader.count == 0
 
 
+async def test_a_pop_that_reads_from_the_disk_waits_for_a_log_that_pauses_meanwhile(autojump_clock, monkeypatch):
+    async with running() as lab:
+        client, store, load, pauses = await lab.client(), lab.broker.store, lab.broker.host.disk.load, []
+        await fill(client, 1)
+        await trio.sleep(40)
+        for path in lab.disk.paths():
+            if path.startswith(("commitlog", "consumequeue/T")):
+                lab.disk.evict(path)
+
+        async def resume():
+            store.paused = None
+            pauses.append("ended")
+
+        async def load_and_pause(missing):
+            await load(missing)
+            store.paused = resume
+
+        monkeypatch.setattr(lab.broker.host.disk, "load", load_and_pause)
+        assert seen(await pop(client)) == [(0, 0)]
+        assert pauses
+
+
 async def reset(client: Client) -> None:
     fields = {"topic": "T", "group": "g", "timestamp": "0", "isForce": "true"}
     assert (await client.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)).code == 0

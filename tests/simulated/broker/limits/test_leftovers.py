@@ -11,6 +11,7 @@ from simulated.broker.pair import OK, members, pair, switch
 from simulated.failover.group import MODES, group
 from trmq.broker import stats
 from trmq.broker.base.census import Census
+from trmq.broker.clients.pullers import Pullers
 from trmq.broker.operations.sweep import GRACE_S, owner_of
 from trmq.broker.service import Broker
 from trmq.broker.tables.groups import GroupTable
@@ -340,3 +341,15 @@ async def test_the_log_and_the_check_warn_before_a_limit_is_full(autojump_clock,
             (status,) = describe(await ask_all(mq, await members_of(mq, "a")), 0)
             found.append((caplog.text.count("autoCreateTopicMax"), len(status.get("warnings", ())), len(status["problems"])))
         assert found == [(0, 0, 0), (1, 1, 0), (1, 0, 1)]
+
+
+def test_only_open_connections_stay_among_the_pullers():
+    class Connection:
+        pass
+
+    pullers, running_member = Pullers(), Connection()
+    pullers.note("g", "T", 0, running_member)
+    for number in range(100):
+        pullers.note(f"pod-{number}", "T", 0, Connection())
+    assert len(pullers._table) < 5
+    assert pullers.get("g", "T", 0) is running_member
