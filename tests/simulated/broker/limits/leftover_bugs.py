@@ -21,7 +21,7 @@ def a_sweep_voids_waiting_retries(patch: Patch) -> None:
 
 @bug(tests=[f"{TESTS}::test_a_topic_stays_until_its_messages_have_expired[dead]"])
 def a_sweep_removes_dead_letters(patch: Patch) -> None:
-    patch.setattr(Sweep, "_is_spare", Sweep._is_unused)
+    patch.setattr(Sweep, "_is_empty", lambda *_: True)
 
 
 @bug(tests=[f"{TESTS}::test_a_group_that_returns_during_a_sweep_keeps_its_retry_topic"])
