@@ -21,7 +21,7 @@ from trmq_specs.history import Event, History
 
 GROWTH_MAX = 0.10
 CREEPING = ("rss_mb", "series_of_codes")
-"""These may grow by less than `GROWTH_MAX`. A rare pair of request code and answer code gets its series whenever it first occurs."""
+"""These may grow by at most `GROWTH_MAX`. A rare pair of request code and answer code gets its series whenever it first occurs."""
 LEVEL = {
     "rss_mb": "memory",
     "series_of_codes": "series",
