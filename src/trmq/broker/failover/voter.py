@@ -23,7 +23,7 @@ import msgspec
 
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.raft.election import COMPARE_S, Election, Role
-from trmq.raft.messages import ElectionMessage, Heartbeat, Message, TakeOver
+from trmq.raft.messages import ElectionMessage, Heartbeat, HeartbeatAnswer, Message, TakeOver
 from trmq.replica.commit import Majority
 
 QUORUM_TIMEOUT_S = 5.0
@@ -93,7 +93,10 @@ class Voter:
         if isinstance(message, TakeOver) and began_campaign:
             self._transfer_term = election.term
         self._fence()
-        self._failover.wake.set()
+        # These answers are most of an idle master's work. It has nothing to send or to save for one, and its next heartbeat ticks anyway.
+        is_settled_master = self._rule is not None and self._rule.committed > 0 and election.transferring is None
+        if not (is_settled_master and isinstance(message, HeartbeatAnswer)):
+            self._failover.wake.set()
 
     def on_lost(self, member: str, now: float) -> None:
         """The connection to another voter has closed."""
