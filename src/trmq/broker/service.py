@@ -14,7 +14,6 @@ from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address
 from trmq.log import open_store
 from trmq.log.durability.durability import ReopenNeeded
-from trmq.raft.group import parse_group
 from trmq.runtime.nursery import first_cause, unless
 from trmq.runtime.pacing import step_clock
 from trmq.runtime.progress_log import ProgressLog
@@ -24,7 +23,7 @@ from .base.settings import store_config
 from .base.transitions import STOP_GRACE_S, RoleChange
 from .cluster.cluster_lookup import refuse_duplicate_broker
 from .failover.roles import prepare_store
-from .failover.vote import broker_ids
+from .failover.vote import broker_ids, configured_group
 from .operations.addresses import check_own_name, find_own_ip
 from .operations.role_change import request_change
 from .roles.loading import load_tables
@@ -60,7 +59,7 @@ class Broker(BrokerState):
         config = self.config
         check_own_name(config)
         if config.enable_dleger_commit_log:
-            broker_ids(parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id))
+            broker_ids(configured_group(config))
 
     def stop(self) -> None:
         """Begin an orderly stop; `run` returns when it is done."""

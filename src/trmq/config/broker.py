@@ -121,7 +121,8 @@ class BrokerConfig(ServerConfig):
     )
     dleger_group: str = f.text("", "name of the voting group; empty: brokerName", key="dLegerGroup")
     dleger_peers: str = f.text("", "all voters and their ports for votes: n0-host:port;n1-host:port;n2-host:port", key="dLegerPeers")
-    dleger_self_id: str = f.text("", "this broker's id in dLegerPeers", key="dLegerSelfId")
+    dleger_self_id: str = f.text("", "this broker's id in dLegerPeers or standbyPeers", key="dLegerSelfId")
+    standby_peers: str = f.text("", "the brokers of a standby site, in the form of dLegerPeers; they copy the log without a vote")
     preferred_leader_id: str = f.text("", "the voter that becomes the master whenever it has the whole log; empty: none")
     voter_election_timeout_ms: int = f.whole(1000, "ms of silence after which the voters replace their master", 100, 60_000)
     hand_over_drain_ms: int = f.whole(35_000, "ms for which an elected master forwards sends after a hand-over, also before a stop", 0)
@@ -259,6 +260,8 @@ class BrokerConfig(ServerConfig):
     @property
     def role_problem(self) -> str | None:
         """The error text if the keys that choose the role do not fit together, else None."""
+        if self.standby_peers and not self.enable_dleger_commit_log:
+            return "standbyPeers needs a group that votes: set enableDLegerCommitLog=true and dLegerPeers, or remove the key"
         if self.elects:
             return self._election_problem
         if self.broker_id < 0:
@@ -286,8 +289,9 @@ class BrokerConfig(ServerConfig):
         if not self.dleger_peers or not self.dleger_self_id:
             return "enableDLegerCommitLog=true needs dLegerPeers (n0-host:port;n1-host:port;n2-host:port) and dLegerSelfId (such as n0)"
         me, port = self.dleger_self_id, self.ha_listen_port
-        if port and dict(f.peer_entries(self.dleger_peers)).get(me, "").endswith(f":{port}"):
-            return f"dLegerPeers gives {me} the port {port}, which a master needs for its slaves (haListenPort): use another, such as 40911"
+        for key, peers in (("dLegerPeers", self.dleger_peers), ("standbyPeers", self.standby_peers)):
+            if port and dict(f.peer_entries(peers)).get(me, "").endswith(f":{port}"):
+                return f"{key} gives {me} the port {port}, which a master needs for its slaves (haListenPort): use another, such as 40911"
         return None
 
     @property

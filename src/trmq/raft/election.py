@@ -21,6 +21,7 @@ leader has the best log of all.
 * Guaranteed, if one member at a time is without its data: one leader per term. Every leader also has all committed records, unless the
   wait for all votes after a reboot runs out (`COMPARE_S`).
 * The price: the first election of a group needs all members. A wiped member takes part again only when all others are reachable.
+* With `asks_consent`, a majority that returns empty finishes no survey, and so elects nobody, until `begin_generation`.
 * Not guaranteed: a record survives if all members that had it lose their disks. A member that returns with an *old copy* of its state, or
   with its vote but without its log, is not detected: remove its vote too. A wiped member must be given the current list of members.
 
@@ -35,6 +36,9 @@ from typing import NamedTuple, Protocol
 
 import attrs
 
+from trmq.common.generations import generation_of
+
+from .consent import empty_majority, has_history, is_empty
 from .followers import NEVER, Followers
 from .messages import (
     ElectionMessage,
@@ -142,11 +146,20 @@ class Election:
         """The shell keeps it up to date."""
         self.won_intact = True
         """For a leader: only intact members have elected it, so it has all committed records. Otherwise it doubts consumers' offsets."""
+        self.asks_consent = False
+        """The shell sets it if an operator can make it call `begin_generation`."""
+        self.witnesses: tuple[str, ...] = ()
+        """They copy the log without a vote. If all members are blank, only these can tell a new group from one that has lost its disks."""
+        self.empty_majority: tuple[str, ...] = ()
+        """The members that have returned empty, while the group waits for consent."""
+        self.held_back = False
+        """The shell sets it while this member's list of members may have been replaced. It then does not campaign."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
         self._floor = saved.floor if saved else None
         """A position that covers all that this member may have acknowledged and lost. None once its log has reached it."""
+        self._emptied = saved is not None and saved.emptied
         self._saved = saved
         self._read_position = position
         self._dice = dice
@@ -188,12 +201,13 @@ class Election:
     @property
     def awaited(self) -> list[str]:
         """The members that a blank member has not heard from yet."""
-        return [member for member in self._others if member not in self._survey] if self.blank else []
+        return self._unanswered() if self.blank else []
 
     @property
     def eligible(self) -> bool:
         """Whether this member may become leader."""
-        return not self.blank and not self._resigned and self.me in self.members and self._best_position() == self.position
+        abstains = self.blank or self._resigned or self.held_back
+        return not abstains and self.me in self.members and self._best_position() == self.position
 
     @property
     def positions(self) -> dict[str, Position]:
@@ -221,8 +235,8 @@ class Election:
     def ready(self) -> Ready:
         """Take the work that the calls so far have caused."""
         if self._floor is not None and self.position >= self._floor:
-            self._floor = None
-        vote = None if self.blank else Vote(self.term, self._voted_for, self._floor)
+            self._floor, self._emptied, self.empty_majority = None, False, ()
+        vote = None if self.blank else Vote(self.term, self._voted_for, self._floor, self._emptied)
         changed = vote != self._saved
         self._saved = vote
         messages, self._outbox = self._outbox, []
@@ -352,6 +366,17 @@ class Election:
         if self.role is not Role.FOLLOWER:
             self._step_down(now)
 
+    def begin_generation(self, term: int, now: float) -> None:
+        """An operator has forced the present members on the group, from this term on.
+
+        No majority of them is known to have the committed records. So this member takes a floor above all earlier logs, and its survey
+        lowers that to the best log among them."""
+        self.see_term(term, now)
+        self.lost(Position(term, 0), now)
+        self._emptied, self.empty_majority = False, ()
+        self._election_wait = self.timeouts.hurry
+        self.deadline = now
+
     def forget(self, now: float) -> None:
         """The saved state has turned out to be old. Begin again like a member without one."""
         self._follow(None)
@@ -419,31 +444,47 @@ class Election:
         self._survey_token = self._dice.getrandbits(62)
 
     def _send_survey(self, now: float) -> None:
-        self._outbox += [Survey(*self._to(member), self._survey_token) for member in self._others if member not in self._survey]
+        asked = [*self._others, *self.witnesses] if self.blank else self._others
+        self._outbox += [Survey(*self._to(member), self._survey_token) for member in asked if member not in self._survey]
         self._finish_survey(now)
 
+    def _unanswered(self) -> list[str]:
+        if members := [member for member in self._others if member not in self._survey]:
+            return members
+        all_are_blank = self.blank and all(self._survey[member].blank for member in self._others)
+        return [witness for witness in self.witnesses if witness not in self._survey] if all_are_blank else []
+
+    def _survey_answer(self, to: str, token: int) -> SurveyAnswer:
+        return SurveyAnswer(*self._to(to), token, self.position, self.blank, self._emptied)
+
     def _on_survey(self, message: Survey) -> None:
-        self._outbox.append(SurveyAnswer(*self._to(message.sender), message.token, self.position))
+        self._outbox.append(self._survey_answer(message.sender, message.token))
         # The sender has just started, and has missed this member's question. `in_return` keeps two members from asking back for ever.
         if message.sender in self.awaited and not message.in_return:
             self._outbox.append(Survey(*self._to(message.sender), self._survey_token, in_return=True))
 
     def _on_survey_answer(self, message: SurveyAnswer, now: float) -> None:
-        if message.token == self._survey_token and message.sender in self._others:
+        if message.token == self._survey_token and message.sender in (*self._others, *self.witnesses):
             self._survey[message.sender] = message
             self._finish_survey(now)
 
     def _finish_survey(self, now: float) -> None:
         # A majority of answers is too few. The one member that is missing may be the only other one with a record that this member
         # acknowledged, or the candidate that got its forgotten vote.
-        if any(member not in self._survey for member in self._others):
+        if self._unanswered():
             return
-        answers = self._survey.values()
+        answers = [self._survey[member] for member in self._others]
+        with_own = self._survey | {self.me: self._survey_answer(self.me, 0)}
         self._reset_survey()
+        if self.asks_consent:
+            self.empty_majority = empty_majority(self.members, with_own)
+            if self.empty_majority:
+                return
+            self._emptied = is_empty(with_own[self.me]) and has_history(with_own)
         self._floor = max((answer.position for answer in answers), default=None)
         if self.blank:
             self.blank = False
-            self.term = max([self.term, *(answer.term for answer in answers)])
+            self.term = max(answer.term for answer in with_own.values())
             # It may have voted in this term before it lost its disk. A second vote could elect a second leader.
             self._voted_for = self.me
             self._election_wait = self.timeouts.hurry
@@ -505,7 +546,8 @@ class Election:
             self._wait_for_votes(now)
         for member in self._others:
             self._outbox.append(VoteRequest(*self._to(member), self._token, term, position, pre, transfer, fitness.log_start))
-        self.won_intact = True
+        # The first leader after a forced list may lack what the former members have committed.
+        self.won_intact = generation_of(position.last_term) == generation_of(term)
         # Only the start at this moment counts: a leader's retention deletes before its followers' does, and that is no reason to hand over.
         # The target of a transfer keeps the role whatever its start, because an operator may have chosen it.
         self._log_start_at_election = 0 if transfer else fitness.log_start

@@ -37,6 +37,12 @@ class Group:
     me: str
     addresses: dict[str, Address]
     keys: str = "dLeger"
+    standbys: dict[str, Address] = attrs.field(factory=dict, eq=False)
+    """The brokers of standbyPeers. `me` may be one of them."""
+
+    @property
+    def with_standbys(self) -> dict[str, Address]:
+        return self.addresses | self.standbys
 
     def address_text(self, member: str) -> str:
         return address_text(*self.addresses[member])
@@ -86,14 +92,19 @@ class Group:
         return found
 
 
-def parse_group(name: str, peers: str, me: str, keys: str = "dLeger") -> Group:
+def parse_group(name: str, peers: str, me: str, keys: str = "dLeger", standby_peers: str = "") -> Group:
     """Raises `ConfigError`."""
     if not name:
         raise ConfigError(f"{keys}Group is missing: give all members of the group the same name")
     addresses = parse_peers(peers, keys)
-    if me not in addresses:
-        raise ConfigError(f"{keys}SelfId={me} is not in {keys}Peers: set it to one of {', '.join(addresses)}")
-    return Group(name, me, addresses, keys)
+    standbys = parse_peers(standby_peers, "standby") if standby_peers.strip() else {}
+    for member, address in standbys.items():
+        if member in addresses or address in addresses.values():
+            raise ConfigError(f"standbyPeers gives {member} an id or an address of {keys}Peers: give each broker its own")
+    if me not in addresses and me not in standbys:
+        lists = f"{keys}Peers or standbyPeers" if standbys else f"{keys}Peers"
+        raise ConfigError(f"{keys}SelfId={me} is not in {lists}: set it to one of {', '.join(addresses | standbys)}")
+    return Group(name, me, addresses, keys, standbys)
 
 
 def parse_peers(peers: str, keys: str) -> dict[str, Address]:

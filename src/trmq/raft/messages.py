@@ -20,6 +20,8 @@ class Vote(msgspec.Struct, frozen=True):
     term: int = 0
     voted_for: str | None = None
     floor: Position | None = None
+    emptied: bool = False
+    """It has returned without its log, and has not reached its floor since."""
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -38,8 +40,12 @@ class Survey(Message, tag="Survey", frozen=True):
 
 
 class SurveyAnswer(Message, tag="SurveyAnswer", frozen=True):
+    """A `blank` sender has no saved state. `emptied` repeats that of its `Vote`."""
+
     token: int
     position: Position
+    blank: bool = False
+    emptied: bool = False
 
 
 class VoteRequest(Message, tag="VoteRequest", frozen=True):

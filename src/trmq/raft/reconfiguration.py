@@ -7,6 +7,10 @@ so any majorities of the old and the new roster overlap. Before that, a majority
 2. all committed records. The next roster need not overlap with the one that has committed them.
 
 A broker outside the roster is a *guest*: one that is not added yet, or was removed. It copies the log, but it does not count.
+A *standby* is a guest that is meant to stay: the settings declare it, or a switch has retired it.
+
+An operator can `force` a roster on a group without a leader. It begins a new generation, so it is newer than all that the former voters
+can make. One broker saves it, and the others take it like any newer roster. So a crash leaves no half of it.
 
 The shell passes each message through `hear`. It saves `view` together with the vote, and sends only a view that it has saved.
 
@@ -16,10 +20,13 @@ Source: Schultz, Zhou, Dardik and Tripakis, "Design and Analysis of a Logless Dy
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 
 from msgspec.structs import replace
+
+from trmq.common.generations import GENERATION_MAX, first_term, generation_of, next_generation
+from trmq.errors import ConfigError
 
 from .election import Election, Role
 from .messages import Heartbeat, HeartbeatAnswer, Message, Survey, SurveyAnswer, VoteRequest
@@ -39,9 +46,9 @@ class Verdict(Enum):
 
 
 class Reconfiguration:
-    """`wall_ms` numbers the life of a new store."""
+    """`wall_ms` numbers the life of a new store. `declared` are the brokers of both sites, if the settings have a standby site."""
 
-    def __init__(self, election: Election, view: View, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, election: Election, view: View, wall_ms: Callable[[], int], declared: Iterable[str] = ()) -> None:
         self._election, self._wall_ms = election, wall_ms
         self.roster, self._seats, self._founded = view.roster, dict(view.seats), view.founded
         self.displaced_by: Seat | None = None
@@ -50,7 +57,17 @@ class Reconfiguration:
         self._called: dict[str, float] = {}
         self._listed, self._edited = view.listed, view.edited
         self._views: dict[str, View] = {}
-        self._next_call = -math.inf
+        self._next_call = self._next_call_of_silent = -math.inf
+        self._declared = frozenset(declared)
+        self._preferred = election.preferred
+        self._asks_standbys_until = math.inf if self.expected_standbys and not self.is_guest else None
+        """After a start, the standbys may have become the voters. This voter asks them before it campaigns, but not for long."""
+        election.asks_consent = True
+        self._tell_election()
+
+    @property
+    def generation(self) -> int:
+        return generation_of(max(self.roster.term, self._election.term, self._election.position.last_term))
 
     @property
     def view(self) -> View:
@@ -76,6 +93,8 @@ class Reconfiguration:
             return Verdict.OUTDATED
         if sender in self._seats:
             self._called[sender], self._views[sender] = now, theirs
+            if sender in self.standbys or isinstance(message, Heartbeat):
+                self._asks_standbys_until = None
             if isinstance(message, HeartbeatAnswer) and message.term == election.term:
                 self._saved_by[sender] = theirs.roster.stamp
         return Verdict.HEARD
@@ -91,7 +110,7 @@ class Reconfiguration:
             if member == self._election.me:
                 self._check_own(seat, now)
             elif member not in self._seats:
-                if len(self._seats) < SEATS_MAX or member in theirs.roster.members:
+                if len(self._seats) < SEATS_MAX or member in (*theirs.roster.members, *theirs.roster.goal, *theirs.roster.retired):
                     self._seats[member] = seat
             elif member == sender or seat.stamp > self._seats[member].stamp:
                 self._seats[member] = seat
@@ -108,9 +127,56 @@ class Reconfiguration:
             self._seats[election.me] = Seat(max(told.life + 1, self._wall_ms()), 0, own.address)
 
     def _use(self, roster: Roster, now: float) -> None:
-        self.roster, self._edited = roster, self._edited and roster.members != self._listed
-        self._election.end_campaign()  # its votes were for the former roster
-        self._election.set_members(roster.members, now)
+        election, generation = self._election, generation_of(roster.term)
+        is_forced = generation > generation_of(self.roster.term) and election.role is not Role.LEADER
+        self.roster = roster
+        self._edited = self._edited and roster.members != self._listed and not roster.goal and not is_forced
+        election.end_campaign()  # its votes were for the former roster
+        election.set_members(roster.members, now)
+        self._tell_election()
+        if is_forced:
+            self._asks_standbys_until = None
+            election.begin_generation(first_term(generation), now)
+
+    def _tell_election(self) -> None:
+        election, goal = self._election, self.roster.goal
+        election.witnesses = tuple(sorted(self.expected_standbys - {election.me}))
+        # A preferred voter that a switch is about to remove would take the role back.
+        election.preferred = None if goal and self._preferred not in goal else self._preferred
+
+    # --- generations
+
+    def force(self, members: tuple[str, ...], known_generation: int, now: float) -> None:
+        """Make these the voters without the present ones. `known_generation` is the highest that others know. Raises `ConfigError`."""
+        election, me = self._election, self._election.me
+        self.check_known(members)
+        if me not in members or election.blank:
+            raise ConfigError(f"{me} cannot begin this switch: ask a broker of the new list that has been in the group")
+        if election.leader is not None and known_generation <= self.generation:
+            raise ConfigError(f"the master {election.leader} answers: switch without --force, which loses nothing")
+        numbers = [int(member[1:]) for member in (*self.roster.members, *self.standbys)]
+        generation = next_generation(max(known_generation, self.generation), int(me[1:]), numbers)
+        if generation > GENERATION_MAX:
+            raise ConfigError("this group has no generation left for a forced switch: restore its backup as a new group")
+        election.see_term(first_term(generation), now)
+        self._use(replace(self.roster.changed(members, (), retires=True), term=first_term(generation)), now)
+
+    def check_known(self, members: tuple[str, ...]) -> None:
+        """Raises `ConfigError`."""
+        if not members or not set(members) <= self._seats.keys():
+            known = ", ".join(sorted(self._seats))
+            raise ConfigError(f"{self._election.me} knows only the brokers {known}: name some of these, or start the others first")
+
+    def hold_back(self, routed_generation: int, now: float) -> None:
+        """Call this before each tick. A name server may know of a forced switch that has not reached this voter."""
+        election = self._election
+        if self._asks_standbys_until is not None:
+            until = min(self._asks_standbys_until, now + election.timeouts.election)
+            self._asks_standbys_until = until if now < until else None
+        is_replaced = routed_generation > 0 and routed_generation > self.generation
+        election.held_back = is_replaced or self._asks_standbys_until is not None
+        if is_replaced and election.role is not Role.FOLLOWER:
+            election.see_term(election.term + 1, now)
 
     # --- guests
 
@@ -119,9 +185,17 @@ class Reconfiguration:
         return self._election.me not in self.roster.members
 
     @property
+    def expected_standbys(self) -> frozenset[str]:
+        return self._declared.difference(self.roster.members)
+
+    @property
+    def standbys(self) -> frozenset[str]:
+        return self.expected_standbys.union(self.roster.retired)
+
+    @property
     def deadline(self) -> float:
         """The time for the next `calls`. A leader's own heartbeats wake it often enough."""
-        return self._next_call if self.is_guest else math.inf
+        return self._next_call if self.is_guest or self._asks_standbys_until is not None else math.inf
 
     def callers(self, now: float) -> set[str]:
         """The members and guests that have just sent their view."""
@@ -134,7 +208,14 @@ class Reconfiguration:
             return []
         self._next_call = now + election.timeouts.heartbeat
         if election.role is Role.LEADER:
-            return [Heartbeat(election.me, guest, election.term, 0, now) for guest in sorted(self.callers(now) - set(self.roster.members))]
+            guests = self.callers(now) - set(self.roster.members)
+            # A silent standby may take itself for a voter, or may have become one. One side then learns of the newer roster.
+            if now >= self._next_call_of_silent:
+                self._next_call_of_silent = now + election.timeouts.election
+                guests |= self.standbys
+            return [Heartbeat(election.me, guest, election.term, 0, now) for guest in sorted(guests)]
+        if self._asks_standbys_until is not None:
+            return [Survey(election.me, standby, election.term, 0, in_return=True) for standby in election.witnesses]
         if self.is_guest and election.leader is None:
             return [Survey(election.me, member, election.term, 0, in_return=True) for member in self.roster.members]
         return []
@@ -144,25 +225,27 @@ class Reconfiguration:
     def asked_for(self, now: float) -> tuple[str, ...] | None:
         """The next roster on the way to an edited list, if all its voters run with it. Removals come first: those voters are stopped."""
         members, listed = set(self.roster.members), set(self._listed)
-        if members == listed or not (others := listed - {self._election.me}) <= self.callers(now):
+        if members == listed or self.roster.goal or not (others := listed - {self._election.me}) <= self.callers(now):
             return None
         views = [self.view, *(self._views[member] for member in others)]
         if any(view.listed != self._listed for view in views) or not any(view.edited for view in views):
             return None
         return tuple(sorted(members ^ {min(members - listed or listed - members)}))
 
-    def advance(self, members: tuple[str, ...], now: float, *, holds_committed: bool) -> bool:
+    def advance(self, members: tuple[str, ...], now: float, *, holds_committed: bool, goal: tuple[str, ...] | None = None) -> bool:
         """Take the next step towards these members, if it is safe. Returns whether they are the voters for good.
 
         `holds_committed`: this leader has committed a record of its term, and a majority of the present roster has all committed ones.
+        `goal` replaces that of the roster.
         """
         election, roster = self._election, self.roster
+        goal = roster.goal if goal is None else goal
         assert election.role is Role.LEADER
         assert len(set(members) ^ set(roster.members)) <= 1
         if roster.term != election.term:
             self._use(replace(roster, term=election.term), now)
         elif holds_committed and 1 + sum(self._saved_by.get(member) == roster.stamp for member in roster.members) >= election.majority:
-            if members == roster.members:
+            if (members, goal) == (roster.members, roster.goal):
                 return True
-            self._use(replace(roster, members=members, version=roster.version + 1), now)
+            self._use(roster.changed(members, goal, retires=bool(goal)), now)
         return False

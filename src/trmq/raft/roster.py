@@ -24,10 +24,19 @@ class Roster(msgspec.Struct, frozen=True):
     founders: tuple[str, ...]
     term: int = 0
     version: int = 0
+    goal: tuple[str, ...] = ()
+    """The voters to which an unfinished switch leads."""
+    retired: tuple[str, ...] = ()
+    """The former voters that a switch has replaced. They are standbys."""
 
     @property
     def stamp(self) -> tuple[int, int]:
         return self.term, self.version
+
+    def changed(self, members: tuple[str, ...], goal: tuple[str, ...], *, retires: bool) -> Roster:
+        """The next version. With `retires`, the voters that it removes become standbys."""
+        retired = {*self.retired, *(self.members if retires else ())} - set(members)
+        return Roster(members, self.founders, self.term, self.version + 1, goal, tuple(sorted(retired)))
 
 
 class Seat(NamedTuple):
@@ -56,24 +65,24 @@ class View(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, group: Group) -> View:
         members = tuple(sorted(group.addresses))
-        return cls(Roster(members, members), {member: Seat(0, 0, address) for member, address in group.addresses.items()}, listed=members)
+        return cls(Roster(members, members), {member: Seat(0, 0, address) for member, address in group.with_standbys.items()}, listed=members)
 
     def group(self, configured: Group) -> Group:
         return Group(
             configured.name, configured.me, {member: self.seats[member].address for member in self.roster.members}, configured.keys
         )
 
-    def at_start(self, group: Group, before: dict[str, Address], passed: list[list[str]]) -> View:
+    def at_start(self, group: Group, before: Group, passed: list[list[str]]) -> View:
         """With this voter's own address from the settings, and each address there that was edited since they were `before`.
 
         Settings that only follow one of the rosters that have `passed` since then ask for no change.
         """
         listed = sorted(group.addresses)
-        edited = self.edited if listed == sorted(before) else listed not in (*passed, list(self.roster.members))
+        edited = self.edited if listed == sorted(before.addresses) else listed not in (*passed, list(self.roster.members))
         seats, own = dict(self.seats), self.seats[group.me]
-        for member, address in group.addresses.items():
-            if address != before.get(member):
+        for member, address in group.with_standbys.items():
+            if address != before.with_standbys.get(member):
                 seats[member] = seats.get(member, Seat(0, 0, address))._replace(address=address)
-        address = group.addresses[group.me]
+        address = group.with_standbys[group.me]
         seats[group.me] = Seat(own.life, own.moves + (address != own.address), address)
         return View(self.roster, seats, True, tuple(listed), edited)

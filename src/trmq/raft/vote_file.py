@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import msgspec
 
 from trmq.errors import StoreMismatch
@@ -23,6 +24,7 @@ class _Content(Owned):
     configured: dict[str, Address] = msgspec.field(default_factory=dict)
     passed: list[list[str]] = msgspec.field(default_factory=list)
     """The last rosters since the roster and the settings had the same ids."""
+    configured_standbys: dict[str, Address] = msgspec.field(default_factory=dict)
 
 
 class VoteFile:
@@ -47,10 +49,11 @@ class VoteFile:
         if found is None or found.members == []:
             return None
         self._check_members(found)
-        self.view = (found.view or self.view).at_start(self._group, found.configured, found.passed)
+        before = attrs.evolve(self._group, addresses=found.configured, standbys=found.configured_standbys)
+        self.view = (found.view or self.view).at_start(self._group, before, found.passed)
         self._passed, me = found.passed, self._group.me
         self.moved = found.view is not None and found.view.seats[me] != self.view.seats[me]
-        self.saved_view = found.view if found.configured == self._group.addresses else None
+        self.saved_view = found.view if (before.addresses, before.standbys) == (self._group.addresses, self._group.standbys) else None
         self._has_floor = found.vote.floor is not None
         return found.vote
 
@@ -79,6 +82,6 @@ class VoteFile:
         group, members = self._group, list((view or self.view).roster.members)
         earlier = [ids for ids in self._passed if ids != members]
         self._passed = [] if members == sorted(group.addresses) else [*earlier, members][-PASSED_MAX:]
-        content = _Content(group.name, group.me, vote, members, view, group.addresses, self._passed)
+        content = _Content(group.name, group.me, vote, members, view, group.addresses, self._passed, group.standbys)
         await replace_file(self._disk, self._path, msgspec.json.encode(content))
         self._has_floor, self.saved_view = vote.floor is not None, view

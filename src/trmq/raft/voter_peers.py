@@ -62,6 +62,6 @@ def _view_of(text: str) -> View | None:
     with suppress(ValueError):
         view = _decode_view(text)
         valid = all(VOTER_ID.fullmatch(member) and 0 <= seat.address[1] <= 65535 for member, seat in view.seats.items())
-        if valid and view.roster.members and view.seats.keys() >= set(view.roster.members):
+        if valid and view.roster.members and view.seats.keys() >= {*view.roster.members, *view.roster.goal, *view.roster.retired}:
             return view
     return None

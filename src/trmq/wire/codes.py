@@ -208,6 +208,9 @@ class RequestCode(IntEnum):
     TRMQ_NEW_MASTERS = 31021  # trmq only: a name server tells a client which broker groups have a new master
     TRMQ_CHANGE_CONTROLLERS = 31022  # trmq only: an operator adds or removes a node of the controller
     TRMQ_CHANGE_VOTERS = 31023  # trmq only: an operator adds or removes a voter
+    TRMQ_GET_SITE_STATE = 31024  # trmq only: an operator asks a voter or a standby about its group's sites
+    TRMQ_SWITCH_VOTERS = 31025  # trmq only: an operator asks the master to replace the voters
+    TRMQ_FORCE_VOTERS = 31026  # trmq only: an operator forces voters on a group without a master
     TRMQ_NONCE = 31030  # trmq only: a client asks for the nonce of its connection
     TRMQ_GET_USERS = 31031  # trmq only: a slave copies the sealed users of its master
     TRMQ_GET_TABLE = 31032  # trmq only: a slave copies another table that Apache lacks

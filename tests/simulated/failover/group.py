@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
@@ -24,11 +24,17 @@ OK = ResponseCode.SUCCESS
 class Group:
     """Group "a". Its brokers are called "0", "1" and so on, and run on the hosts "broker-0", "broker-1"."""
 
-    def __init__(self, lab: ClusterRig, mode: str, size: int, config: dict[str, Any]) -> None:
+    def __init__(self, lab: ClusterRig, mode: str, size: int, config: dict[str, Any], standbys: int = 0) -> None:
         self.lab, self.world, self.mode, self.config = lab, lab.world, mode, config
         self.controller = ""
         self.names = [str(number) for number in range(size)]
-        self.peers = ";".join(f"n{name}-{self.world.host(f'broker-{name}').ip}:40911" for name in self.names)
+        self.peers = self.listed(self.names)
+        self.standbys = [str(size + number) for number in range(standbys)]
+        if standbys:
+            self.config = {"standby_peers": self.listed(self.standbys)} | config
+
+    def listed(self, names: Iterable[str]) -> str:
+        return ";".join(f"n{name}-{self.world.host(f'broker-{name}').ip}:40911" for name in sorted(names))
 
     def keys(self, name: str) -> dict[str, Any]:
         if self.mode == "vote":
@@ -120,14 +126,14 @@ def damaging(slave: Broker, then: Callable[[], object]) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def group(mode: str, size: int = 3, seed: int = 1, *, start: bool = True, **config: Any) -> AsyncIterator[Group]:
+async def group(mode: str, size: int = 3, seed: int = 1, *, start: bool = True, standbys: int = 0, **config: Any) -> AsyncIterator[Group]:
     async with trio.open_nursery() as nursery:
         lab = ClusterRig(World(seed), nursery)
         await lab.start_names()
-        made = Group(lab, mode, size, config)
+        made = Group(lab, mode, size, config, standbys)
         if mode == "controller":
             made.controller = await start_controller(lab.world, nursery)
-        for name in made.names if start else ():
+        for name in made.names + made.standbys if start else ():
             await made.start(name)
         yield made
         nursery.cancel_scope.cancel()

@@ -32,6 +32,7 @@ from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave_session import CannotFollow
 from trmq.runtime.durable_file import read_file, remove_file, replace_file
 from trmq.runtime.signals import Signal
+from trmq.wire.bodies.sites import SiteState
 
 from .replica_state import Condition, Loss, Permission, ReplicaState
 
@@ -80,6 +81,19 @@ class Elector(Protocol):
         """The log has just lost its tail. From this step on, it must not be elected for what it had."""
 
 
+class Sites(Protocol):
+    """Switches a voting group to other voters. The lists have sorted ids."""
+
+    def state(self) -> SiteState:
+        """With the fields that the vote knows."""
+
+    async def begin(self, goal: tuple[str, ...]) -> None:
+        """For the master. Returns when a majority has saved the goal. Each later master goes on towards it. Raises `ConfigError`."""
+
+    async def force(self, members: tuple[str, ...], known_generation: int) -> None:
+        """For one of `members`. Returns when it has saved them as the voters. They elect when all have answered. Raises `ConfigError`."""
+
+
 def no_voters(broker_name: str) -> ConfigError:
     return ConfigError(f"{broker_name} has no voters: that needs enableDLegerCommitLog=true")
 
@@ -122,6 +136,17 @@ class Failover:
         self._work_seen: object = None
         self.voters = ""
         """Under a vote: the list that counts now, in the form of dLegerPeers."""
+        self.sites: Sites | None = None
+        """Set under a vote."""
+        self.is_standby = False
+        self.standby_ids: frozenset[int] = frozenset()
+        """The broker ids of the group's standbys. A switch changes them while the links stay open."""
+        self.generation = 0
+        """That of the saved vote."""
+        self.site_watchers: list[Callable[[], None]] = []
+        """They are called when `is_standby`, `standby_ids` or `generation` has changed."""
+        self.routed_generation: Callable[[], int] = int
+        """The highest generation that a name server tells for this group. A voter of an earlier one does not lead."""
         self.problem = "no election yet"
         """For the operator: why the broker has no master, or ""."""
         self.heard = replica.commit_heard

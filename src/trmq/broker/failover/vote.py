@@ -18,7 +18,7 @@ import trio
 from trmq.broker.base.transitions import STOP_GRACE_S
 from trmq.broker.cluster.assignment import NEWCOMER_PATH, Failover
 from trmq.broker.state import BrokerState
-from trmq.config.broker import is_loopback
+from trmq.config.broker import BrokerConfig, is_loopback
 from trmq.errors import ConfigError, DiskFull, StoreMismatch
 from trmq.host import Disk
 from trmq.raft.election import Election, Role, Timeouts
@@ -34,6 +34,7 @@ from trmq.replica.commit import CommitRule
 from trmq.runtime.durable_file import sync_name
 from trmq.runtime.signals import Broadcast
 
+from .site_switch import SiteSwitch
 from .voter import MasterHeartbeat, Voter, broker_id_of
 
 logger = logging.getLogger("trmq.replica")
@@ -46,10 +47,17 @@ CHANGE_S = 20.0
 
 def broker_ids(group: Group) -> dict[str, int]:
     """Voter -> its broker id. Raises `ConfigError`."""
-    for member in group.addresses:
+    for member in group.with_standbys:
         if not VOTER_ID.fullmatch(member):
-            raise ConfigError(f"dLegerPeers has the id {member!r}: an id is n and a number, such as n0")
+            key = "dLegerPeers" if member in group.addresses else "standbyPeers"
+            raise ConfigError(f"{key} has the id {member!r}: an id is n and a number, such as n0")
     return {member: broker_id_of(member) for member in group.addresses}
+
+
+def configured_group(config: BrokerConfig) -> Group:
+    """Raises `ConfigError`."""
+    name = config.dleger_group or config.broker_name
+    return parse_group(name, config.dleger_peers, config.dleger_self_id, standby_peers=config.standby_peers)
 
 
 async def forget_vote(disk: Disk) -> None:
@@ -65,23 +73,27 @@ class GroupVote:
     def __init__(self, broker: BrokerState, failover: Failover) -> None:
         config, host = broker.config, broker.host
         self._broker, self._failover = broker, failover
-        self._group = group = parse_group(config.dleger_group or config.broker_name, config.dleger_peers, config.dleger_self_id)
+        self._group = group = configured_group(config)
         self._ids = broker_ids(group)
         self._file = VoteFile(host.disk, PATH, group)
         saved, now, timeouts = self._file.load(), trio.current_time(), Timeouts.of_ms(config.voter_election_timeout_ms)
         if self._file.moved:
             failover.note_move()
         members, preferred = self._file.view.roster.members, config.preferred_leader_id or None
-        if preferred and preferred not in (*members, *self._ids):
+        if preferred and preferred not in (*members, *self._ids, *group.standbys):
             raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")
         self._election = Election(group.me, members, saved, failover.position, host.random, now, timeouts, preferred)
-        self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms), saved
-        self._changing = trio.Lock()
+        declared = group.with_standbys if group.standbys else ()
+        self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms, declared), saved
+        self.changing = trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
         self._voter = Voter(self._election, failover, lambda: broker.public_address)
         self.on_loss()
         self._sent = Broadcast()
+        self.next_turn: Callable[[], Awaitable[object]] = self._sent.wait
         self._delayed_to = 0.0
+        failover.sites = self._switch = SiteSwitch(broker, failover, self._election, self._voters, self)
+        self._note_sites()
 
     def on_loss(self) -> None:
         """A vote withholds `Permission.LEAD` by a floor. So it can give the lost records up when no other voter has them."""
@@ -91,7 +103,7 @@ class GroupVote:
     async def own_id(self) -> int:
         if self._group.warning:
             logger.warning("%s", self._group.warning)
-        return self._ids[self._group.me]
+        return broker_id_of(self._group.me)
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Vote until cancelled. Raises `ConfigError` if the port is not available, and `StoreMismatch` if this voter was replaced."""
@@ -103,7 +115,7 @@ class GroupVote:
             peers.voters = voters
             self._announce(peers, voters.view)
             listen = partial(nursery.start, partial(peers.serve, only=user if config.authentication_enabled else None))
-            await open_port(listen, self._group.addresses[self._group.me][0], config.bind_address)
+            await open_port(listen, self._group.with_standbys[self._group.me][0], config.bind_address)
             task_status.started()
             await self._settle_file()
             while True:
@@ -111,14 +123,18 @@ class GroupVote:
                 with trio.move_on_at(min(election.deadline, voters.deadline)):
                     await self._failover.wake.wait()
                 self._stop_if_displaced()
+                voters.hold_back(self._failover.routed_generation(), trio.current_time())
                 self._voter.tick(trio.current_time())
                 self._failover.on_beat()
                 self._follow_settings()
+                self._switch.go_on()
                 term, view, (vote, messages) = election.term, voters.view, election.ready()
                 messages += voters.calls(trio.current_time())
                 if not election.blank and (unsaved := vote or (self._vote if view != self._file.saved_view else None)):
                     await self._save(unsaved, view)
                 self._announce(peers, view)
+                if view.roster is voters.roster:
+                    self._note_sites()
                 peers.send(map(self._voter.with_address, messages))
                 if term == election.term:
                     self._voter.act(trio.current_time())
@@ -140,10 +156,22 @@ class GroupVote:
         self._failover.voters = listed = peers.group.peers
         if peers.group == before:
             return
-        if me not in view.roster.members:
+        if me in self._voters.standbys:
+            logger.info("the voters are %s, and %s is a standby", listed, me)
+        elif view.roster.goal or (self._group.standbys and set(view.roster.members) <= self._group.with_standbys.keys()):
+            logger.info("the voters are %s", listed)
+        elif me not in view.roster.members:
             logger.warning("the voters are %s, so %s only copies the log: add it with `trmq ha voters`, or stop it", listed, me)
         elif peers.group != self._group:
             logger.warning("the voters are %s: write that into dLegerPeers, or change them with `trmq ha voters`", listed)
+
+    def _note_sites(self) -> None:
+        failover, standbys = self._failover, self._voters.standbys
+        found = self._group.me in standbys, frozenset(map(broker_id_of, standbys)), self._voters.generation
+        if found != (failover.is_standby, failover.standby_ids, failover.generation):
+            failover.is_standby, failover.standby_ids, failover.generation = found
+            for watcher in list(failover.site_watchers):
+                watcher()
 
     def _stop_if_displaced(self) -> None:
         if (seat := self._voters.displaced_by) is not None:
@@ -169,7 +197,7 @@ class GroupVote:
                 await trio.sleep(FULL_DISK_S)
                 unsaved = self._election.ready().vote or unsaved  # drops the answers so far
         if unsaved is not None:
-            await self._save(unsaved, self._voters.view)
+            await self._save(self._election.ready().vote or unsaved, self._voters.view)
 
     async def _save(self, vote: Vote, view: View) -> None:
         """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
@@ -182,7 +210,16 @@ class GroupVote:
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
-                vote = self._election.ready().vote or vote
+                # The term of a forced switch must not be saved beside the voters that it has replaced.
+                vote, view = self._election.ready().vote or vote, self._voters.view
+
+    async def save_now(self) -> None:
+        """Returns when the present roster is durable, or a newer one."""
+        stamp = self._voters.roster.stamp
+        self._voter.fence()
+        self._failover.wake.set()
+        while self._file.saved_view is None or self._file.saved_view.roster.stamp < stamp:
+            await self._sent.wait()
 
     async def retire(self) -> None:
         """Name a successor. It needs neither a random wait nor a pre-vote, and no other voter competes with it."""
@@ -221,7 +258,7 @@ class GroupVote:
         ids, goal = broker_ids(wanted), rule.committed if rule else 0
         unfinished = late = "the change is not finished, and may still take effect: repeat it when the voters run and have a master"
         with trio.move_on_after(CHANGE_S):
-            async with self._changing:
+            async with self.changing:
                 while rule is not None and not rule.over:
                     if problem := self._objection(wanted):
                         raise ConfigError(problem)
@@ -229,31 +266,34 @@ class GroupVote:
                     late = (
                         f"{behind[0]} has not copied the log yet: repeat this when `trmq ha status` shows no lag" if behind else unfinished
                     )
-                    if not behind and self._advance(tuple(sorted(ids)), rule):
+                    if not behind and self.advance(tuple(sorted(ids)), rule):
                         return
                     await self._sent.wait()
         raise ConfigError(late)
 
     def _follow_settings(self) -> None:
         rule, voters = self._failover.assignment.rule, self._voters
-        if rule is None or self._changing.locked() or (members := voters.asked_for(trio.current_time())) is None:
+        if rule is None or self.changing.locked() or (members := voters.asked_for(trio.current_time())) is None:
             return
         view = voters.view
         wanted = Group(self._group.name, self._group.me, {member: view.seats[member].address for member in members})
         acks, new = rule.replicas.identified, set(members) - set(view.roster.members)
         if all(acks.get(broker_id_of(member), -1) >= rule.start for member in new) and not self._objection(wanted):
-            self._advance(members, rule)
+            self.advance(members, rule)
 
-    def _advance(self, members: tuple[str, ...], rule: CommitRule) -> bool:
+    def advance(self, members: tuple[str, ...], rule: CommitRule, goal: tuple[str, ...] | None = None) -> bool:
         if self._voters.view != self._file.saved_view or self._election.leader != self._group.me:
             return False
-        done = self._voters.advance(members, trio.current_time(), holds_committed=0 < rule.committed <= rule.replicas.held(rule.quorum))
+        holds_committed = 0 < rule.committed <= rule.replicas.held(rule.quorum)
+        done = self._voters.advance(members, trio.current_time(), holds_committed=holds_committed, goal=goal)
         self._voter.recount()
         return done
 
     def _objection(self, wanted: Group) -> str | None:
         view, now = self._voters.view, trio.current_time()
         group, callers, answering = view.group(self._group), self._voters.callers(now), self._election.answering(now)
+        if view.roster.goal:
+            return f"a switch to {', '.join(view.roster.goal)} is not finished: finish it or turn back with `trmq ha switch`"
         if older := sorted(set(answering) - callers):
             return f"{older[0]} runs a version of trmq that cannot change the voters: upgrade it first"
         if group.me not in wanted.addresses:

@@ -92,7 +92,7 @@ class Voter:
         began_campaign = election.term > former_term and election.role is Role.CANDIDATE
         if isinstance(message, TakeOver) and began_campaign:
             self._transfer_term = election.term
-        self._fence()
+        self.fence()
         # These answers are most of an idle master's work. It has nothing to send or to save for one, and its next heartbeat ticks anyway.
         is_settled_master = self._rule is not None and self._rule.committed > 0 and election.transferring is None
         if not (is_settled_master and isinstance(message, HeartbeatAnswer)):
@@ -119,7 +119,7 @@ class Voter:
         if self._transfer_term and not may_still_win:
             self._transfer_term = 0
             self._decline_transfers(now, delay_campaign=False)
-        self._fence()
+        self.fence()
 
     def _check_own_service(self, rule: Majority, now: float) -> None:
         """For the master: step down if it cannot commit, although the election still has it as the leader."""
@@ -156,7 +156,7 @@ class Voter:
         self._election.decline(now + self._decline_s, delay_campaign=delay_campaign)
         self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
 
-    def _fence(self) -> None:
+    def fence(self) -> None:
         """End the broker's assignment in the very step in which the election has left it behind."""
         election = self._election
         if self._rule is not None:
@@ -195,10 +195,18 @@ class Voter:
     def _problem(self) -> str:
         """For the operator: why this voter knows no master, or ""."""
         election = self._election
+        if election.empty_majority:
+            return (
+                f"{', '.join(election.empty_majority)} have returned with empty stores, so acknowledged messages may be lost: "
+                "bring one of their stores back, or consent with `trmq ha switch --force`"
+            )
         if election.awaited:
-            return f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} (dLegerPeers)"
+            key = "dLegerPeers" if election.awaited[0] in election.members else "standbyPeers"
+            return f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} ({key})"
         if election.leader:
             return ""
+        if self._failover.routed_generation() > self._failover.generation:
+            return "a name server says that a forced switch has replaced these voters: connect this broker to the new ones"
         if election.me not in election.members:
             return f"{election.me} is no voter, and finds no master among {', '.join(election.members)}"
         if election.fitness.rebooted:

@@ -83,7 +83,7 @@ from trmq.wire.headers.pull import (
     UpdateConsumerOffset,
     ViewMessage,
 )
-from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, TransferMaster
+from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, SwitchVoters, TransferMaster
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
@@ -226,6 +226,9 @@ TABLE = (
     Request(Code.TRMQ_JOIN, Join, replica.join, "any", "Update", "super"),
     Request(Code.TRMQ_CHANGE_ROLE, ChangeRole, replica.change_role, "any", "Update", "cluster"),
     Request(Code.TRMQ_CHANGE_VOTERS, ChangeVoters, failover.change_voters, "master", "Update", "cluster"),
+    Request(Code.TRMQ_GET_SITE_STATE, None, failover.site_state, "any", "Get", "cluster"),
+    Request(Code.TRMQ_SWITCH_VOTERS, SwitchVoters, failover.switch_voters, "master", "Update", "cluster"),
+    Request(Code.TRMQ_FORCE_VOTERS, SwitchVoters, failover.switch_voters, "any", "Update", "cluster"),
     Request(Code.TRMQ_TRANSFER_MASTER, TransferMaster, failover.transfer, "master", "Update", "cluster"),
     Request(Code.NOTIFY_BROKER_ROLE_CHANGED, None, failover.role_changed, "any", "Update", "anyone", "now"),
     Request(Code.GET_BROKER_EPOCH_CACHE, None, failover.epochs, "any", "Get", "cluster"),

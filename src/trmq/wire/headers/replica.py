@@ -5,7 +5,7 @@ A slave joins before it opens its HA connection, because the HA protocol can nei
 
 from __future__ import annotations
 
-from .base import Header, Int64
+from .base import Header, Int32, Int64
 
 
 class Join(Header):
@@ -70,6 +70,13 @@ class ChangeVoters(Header):
     """31023, operator to the master of a vote: the new value of dLegerPeers, with one voter more or less."""
 
     peers: str
+
+
+class SwitchVoters(Header):
+    """31025 to the master, and 31026 to one of the new voters: their ids, with commas. `generation` is the highest that is known."""
+
+    voters: str
+    generation: Int32 | None = None
 
 
 class TransferMaster(Header):

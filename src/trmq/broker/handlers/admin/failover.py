@@ -5,16 +5,17 @@ Source: ref:ha#5.1; `AdminBrokerProcessor#getBrokerEpochCache`, `#notifyBrokerRo
 
 from __future__ import annotations
 
-from trmq.broker.cluster.assignment import Failover, no_voters
+from trmq.broker.cluster.assignment import Failover, Sites, no_voters
 from trmq.broker.operations import hand_over
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError, TrmqError
+from trmq.raft.peers import LIST_MAX
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.controller import EpochEntry, EpochEntryCache
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.replica import ChangeVoters, TransferMaster
+from trmq.wire.headers.replica import ChangeVoters, SwitchVoters, TransferMaster
 
 
 def _failover(broker: BrokerState) -> Failover:
@@ -62,6 +63,35 @@ def change_voters(broker: BrokerState, conn: Connection, command: Command) -> An
             if broker.failover is None:
                 raise no_voters(broker.config.broker_name)
             await broker.failover.elector.change_voters(peers)
+        except ConfigError as error:
+            raise RemoteProtocolError(str(error), ResponseCode.INVALID_PARAMETER) from None
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(work)
+
+
+def _sites(broker: BrokerState) -> Sites:
+    if broker.failover is None or broker.failover.sites is None:
+        raise RemoteProtocolError(str(no_voters(broker.config.broker_name)), ResponseCode.INVALID_PARAMETER)
+    return broker.failover.sites
+
+
+def site_state(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(_sites(broker).state()))
+
+
+def switch_voters(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header, sites = command.header(SwitchVoters), _sites(broker)
+    if len(header.voters) > LIST_MAX:
+        raise RemoteProtocolError(f"the list has more than {LIST_MAX} characters: give only the ids", ResponseCode.INVALID_PARAMETER)
+    members = tuple(sorted(set(header.voters.split(","))))
+
+    async def work() -> bytes:
+        try:
+            if command.code == RequestCode.TRMQ_FORCE_VOTERS:
+                await sites.force(members, header.generation or 0)
+            else:
+                await sites.begin(members)
         except ConfigError as error:
             raise RemoteProtocolError(str(error), ResponseCode.INVALID_PARAMETER) from None
         return encode_response(command, ResponseCode.SUCCESS)
