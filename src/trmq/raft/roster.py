@@ -65,7 +65,8 @@ class View(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, group: Group) -> View:
         members = tuple(sorted(group.addresses))
-        return cls(Roster(members, members), {member: Seat(0, 0, address) for member, address in group.with_standbys.items()}, listed=members)
+        seats = {member: Seat(0, 0, address) for member, address in group.with_standbys.items()}
+        return cls(Roster(members, members), seats, listed=members)
 
     def group(self, configured: Group) -> Group:
         return Group(

@@ -55,7 +55,7 @@ def a_wiped_member_forgets_the_term(patch: Patch) -> None:
 
 @bug("P-RAFT-4", stories=("storm/7",))
 def a_wiped_member_asks_only_one_other(patch: Patch) -> None:
-    rewrite(patch, Election, "_finish_survey", "if any(", "if self._others and all(")
+    rewrite(patch, Election, "_finish_survey", "if self._unanswered():", "if self._others and not self._survey:")
 
 
 @bug(

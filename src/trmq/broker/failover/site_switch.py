@@ -25,6 +25,8 @@ logger = logging.getLogger("trmq.replica")
 
 ANSWER_S = 20.0
 """A request is answered within this time, before the client gives up."""
+CAUGHT_UP_S = 1.0
+"""A broker that is further behind does not become a voter, because sends would wait for it."""
 
 
 class Driver(Protocol):
@@ -50,7 +52,7 @@ class SiteSwitch:
         self._driver = driver
         self._obstacle = ""
         self._recent_commit = 0
-        """The commit mark of at most one election timeout ago. Under load, a distant broker never has the present one."""
+        """The commit mark of at most `CAUGHT_UP_S` ago. Under load, a distant broker never has the present one."""
         self._recent_until = -math.inf
         self._next_transfer_at = -math.inf
         self._transfers = 0
@@ -108,7 +110,7 @@ class SiteSwitch:
     def _next_step(self, rule: CommitRule, now: float) -> Step:
         me, acks = self._election.me, rule.replicas.identified
         if now >= self._recent_until:
-            self._recent_commit, self._recent_until = rule.committed, now + self._election.timeouts.election
+            self._recent_commit, self._recent_until = rule.committed, now + CAUGHT_UP_S
         # A broker whose HA link is down answers heartbeats, but helps no majority to commit.
         running = {member for member in self._voters.callers(now) if broker_id_of(member) in acks}
         caught_up = {member for member in running if acks[broker_id_of(member)] >= self._recent_commit}
