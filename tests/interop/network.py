@@ -11,14 +11,16 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
+from itertools import product
 from pathlib import Path
 
 from process.rig.nodes import Broker
 from process.rig.ports import LOOPBACK
 
 MISSING = "cuts need unshare, nsenter and ip, and a Linux that lets users make network namespaces with veth"
+NO_DELAY = "a distant site needs unshare, nsenter, ip and /dev/net/tun, and a Linux that lets users make network namespaces with veth"
 INSIDE = "TRMQTEST_OWN_NETWORK"
 UNSHARE = ("unshare", "--map-root-user", "--net")
 VOID = 99
@@ -32,6 +34,10 @@ def available() -> bool:
     if not all(shutil.which(tool, path=ENV["PATH"]) for tool in ("unshare", "nsenter", "ip")):
         return False
     return subprocess.run([*UNSHARE, "ip", "link", "add", "type", "veth"], env=ENV, capture_output=True).returncode == 0
+
+
+def can_delay() -> bool:
+    return available() and subprocess.run([*UNSHARE, "ip", "tuntap", "add", "mode", "tun"], env=ENV, capture_output=True).returncode == 0
 
 
 def enter(*options: str) -> None:
@@ -61,21 +67,40 @@ class Network:
         self._rules: list[str] = []
         for number, broker in enumerate(brokers, 2):
             broker.ip = f"127.0.0.{number}"
-            broker.command[:0] = self._add_host(broker.ip, f"to{number}")
+            broker.command[:0] = self.add_host([broker.ip], f"to{number}")
 
-    def _add_host(self, address: str, link: str) -> list[str]:
-        """Returns the words that run a command there. The namespace lives until the input of its `cat` ends."""
+    def add_host(self, addresses: Sequence[str], link: str, delay_ms: int = 0) -> list[str]:
+        """Returns the words that run a command there. The namespace lives until the input of its `cat` ends.
+
+        The addresses are below 127.0.0.31. Each packet to or from the host takes `delay_ms`; see `can_delay`."""
         hold = "echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet && echo && exec cat"
-        holder = subprocess.Popen(["unshare", "--net", "sh", "-c", hold], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=ENV)
-        self._holders.append(holder)
-        assert holder.stdout is not None
-        assert holder.stdout.readline()
-        there = ["nsenter", f"--target={holder.pid}", "--net"]
-        ip(f"link add name {link} up type veth peer name eth0 netns {holder.pid}", f"route add {address} dev {link} src {LOOPBACK}")
-        self._links.append(link)
-        ip("link set lo up", "address flush dev lo", f"address add {address}/32 dev eth0 scope global", "link set eth0 up", prefix=there)
+        pid = self._hold("unshare", "--net", "sh", "-c", hold)
+        there = ["nsenter", f"--target={pid}", "--net"]
+        if delay_ms:
+            self._hold(sys.executable, "-I", str(Path(__file__).with_name("distance.py")), link, "eth0", str(delay_ms))
+            ip(*(f"link set dev {end} mtu 9000 txqueuelen 10000" for end in (link, "eth0")))
+            ip(f"link set dev eth0 netns {pid}", f"link set dev {link} up")
+        else:
+            ip(f"link add name {link} up type veth peer name eth0 netns {pid}")
+            self._links.append(link)
+        ip(*(f"route add {address} dev {link} src {LOOPBACK}" for address in addresses))
+        own = [f"address add {address}/32 dev eth0 scope global" for address in addresses]
+        ip("link set lo up", "address flush dev lo", *own, "link set eth0 up", prefix=there)
         ip(f"route add {LOOPBACK} dev eth0", f"route add 127.0.0.0/27 via {LOOPBACK}", prefix=there)
         return there
+
+    def _hold(self, *command: str) -> int:
+        """The program prints a line when it is ready, and ends with its input."""
+        assert os.environ.get(INSIDE) == str(os.getpid()), "call enter() first: this would change the machine's own network"
+        holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=ENV, start_new_session=True)
+        self._holders.append(holder)
+        assert holder.stdout is not None
+        assert holder.stdout.readline(), command
+        return holder.pid
+
+    def separate(self, some: Sequence[str], others: Sequence[str]) -> None:
+        """Cut these addresses off from the others."""
+        self._drop([f"from {one} to {two}" for one, two in (*product(some, others), *product(others, some))])
 
     def isolate(self, broker: Broker) -> None:
         self._drop([f"from {broker.ip}", f"to {broker.ip}"])
@@ -103,5 +128,5 @@ class Network:
     def close(self) -> None:
         self.heal()
         ip(*(f"link delete {link}" for link in self._links))
-        for holder in self._holders:
+        for holder in reversed(self._holders):
             holder.communicate()
