@@ -27,6 +27,7 @@ from support.waiting import wait_until
 from trmq.client.admin.access import Access
 from trmq.client.admin.admin import Admin
 from trmq.client.admin.elections import Elections
+from trmq.client.admin.sites import Sites
 
 SOURCE, DOCS = ROOT / "src", ROOT / "docs"
 BLOCK = re.compile(r"(?ms)^```(.*?)\n(.*?)^```")
@@ -64,7 +65,7 @@ def public_calls() -> dict[str, list[tuple[object, str]]]:
     """For each module, the public calls that it defines: each as its owner and its name. A property counts as a call."""
     exported = [(name, getattr(trmq.testing, name)) for name in trmq.testing.__all__]
     methods = [(class_named(kind), name) for kind, name in public_methods()]
-    for kind in [Elections, *(each for _, each in exported if isinstance(each, type))]:
+    for kind in [Elections, Sites, *(each for _, each in exported if isinstance(each, type))]:
         methods += [(kind, name) for name, each in vars(kind).items() if name[0] != "_" and (callable(each) or isinstance(each, property))]
     found: dict[str, list[tuple[object, str]]] = {}
     for kind, name in methods:

@@ -30,6 +30,7 @@ class ClusterShape:
     flush: str = "async"
     settings: Mapping[str, object] = attrs.field(factory=dict)
     mode: Mode = "manual"
+    standbys: int = 0
 
     def __attrs_post_init__(self) -> None:
         if self.mode not in ("manual", "controller", "raft"):
@@ -42,13 +43,15 @@ class ClusterShape:
             raise ConfigError(f"--slaves {self.slaves}: give 0 to {SLAVES_MAX}")
         if self.mode != "manual" and (self.role != "sync_master" or self.slaves < (2 if self.mode == "raft" else 1)):
             raise ConfigError(f"--mode {self.mode}: leave out --role, and give --slaves {2 if self.mode == 'raft' else 1} or more")
+        if not 0 <= self.standbys <= SLAVES_MAX or (self.standbys and self.mode != "raft"):
+            raise ConfigError(f"--standbys {self.standbys}: give 0 to {SLAVES_MAX}, and --mode raft")
         if self.role == "sync_master" and self.slaves == 0:
             raise ConfigError("--slaves 0: a sync_master waits for a slave with every message: add one, or use --role async_master")
 
     def members(self) -> Iterator[tuple[str, int]]:
-        """(broker name, broker id) of every broker, group by group, masters first."""
+        """(broker name, broker id) of every broker, group by group, masters first and standbys last."""
         for group in ascii_lowercase[: self.groups]:
-            for member in range(1 + self.slaves):
+            for member in range(1 + self.slaves + self.standbys):
                 yield group, member
 
     def keys(self, group: str, member: int, elections: Mapping[str, str]) -> dict[str, object]:
@@ -57,8 +60,11 @@ class ClusterShape:
         if self.mode == "controller":
             role = {"enableControllerMode": "true", "controllerAddr": elections["controller"]}
         elif self.mode == "raft":
-            voters = ";".join(f"n{one}-{elections[f'{group}-{one}']}" for one in range(1 + self.slaves))
+            peers = [f"n{one}-{elections[f'{group}-{one}']}" for one in range(1 + self.slaves + self.standbys)]
+            voters, standbys = ";".join(peers[: 1 + self.slaves]), ";".join(peers[1 + self.slaves :])
             role = {"enableDLegerCommitLog": "true", "dLegerPeers": voters, "dLegerSelfId": f"n{member}"}
+            if standbys:
+                role["standbyPeers"] = standbys
         else:
             role = {"brokerRole": "SLAVE" if member else self.role.upper(), "brokerId": member}
         return {"brokerName": group, **role, "flushDiskType": f"{self.flush.upper()}_FLUSH", **SMALL, **self.settings}

@@ -59,6 +59,7 @@ def cluster(
     *,
     groups: int = 1,
     slaves: int | None = None,
+    standbys: int = 0,
     mode: Mode = "manual",
     role: Literal["sync_master", "async_master"] = "sync_master",
     topics: Topics = (),
@@ -71,7 +72,7 @@ def cluster(
 
     `groups`: broker groups, named a, b, c ... `slaves`: of each group; 1, or 2 if the master is elected. `mode`: who chooses the master:
     the test ("manual"), a "controller", or the brokers ("raft"). `role`: of the masters in the manual mode. `topics` and `settings` are
-    those of `broker`. Raises `ConfigError`.
+    those of `broker`. `standbys`: further brokers of each group in the mode "raft", for `admin.sites`. Raises `ConfigError`.
 
     >>> with trmq.testing.cluster(topics=["orders"]) as cluster:
     ...     cluster.kill("a-0")
@@ -80,7 +81,7 @@ def cluster(
     'a-1'
     """
     try:
-        shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, settings=settings, mode=mode)
+        shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, settings=settings, mode=mode, standbys=standbys)
     except ConfigError as error:  # it names the options of `trmq dev`
         raise ConfigError(re.sub(r"--(\w+) ", r"\1=", str(error)).replace("--", "")) from None
     return ClusterStarter(shape, topics, seed)

@@ -216,7 +216,8 @@ class Cluster:
         running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
         counted = self._shape.mode != "controller" or master.replication.policy.size() >= len(running)
         copied = all(broker.store.max_phy >= min(log_end, master.store.max_phy) for broker in running)
-        known = master.replication.policy.in_sync() >= len(running) and names.registry.has_members(self._broker_name(group), len(running))
+        members = sum(broker.failover is None or not broker.failover.is_standby for broker in running)
+        known = master.replication.policy.in_sync() >= members and names.registry.has_members(self._broker_name(group), members)
         return name if counted and copied and known else None
 
     async def _until(self, find: Callable[[], str | None], timeout: float, otherwise: str) -> str:

@@ -5,6 +5,7 @@ from .admin import Admin
 from .dead_letters import DeadLetter, DeadLetters, Outcome, Resent
 from .elections import Elections
 from .results import BrokerInfo, QueueProgress, QueueStats
+from .sites import Sites
 
 __all__ = [
     "Access",
@@ -18,5 +19,6 @@ __all__ = [
     "QueueProgress",
     "QueueStats",
     "Resent",
+    "Sites",
     "User",
 ]

@@ -45,6 +45,11 @@ def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(text.replace(";", " ").split())
 
 
+def _is_standby(config: Mapping[str, str]) -> bool:
+    """A running broker tells the present voters as its dLegerPeers."""
+    return bool(config.get("standbyPeers")) and f";{config['dLegerSelfId']}-" not in f";{config['dLegerPeers']}"
+
+
 def _not_forwarded(addresses: Sequence[str]) -> str:
     return f"the controller at {';'.join(addresses)} does not answer from here, and the proxy does not forward it: {FROM_INSIDE}"
 
@@ -83,7 +88,10 @@ class Elections:
         """
         master = await self._instance.proxied.own_address(master)
         slave = await self._instance.proxied.own_address(slave)
-        broker_id = (await self._slave(slave))["brokerId"]
+        config = await self._slave(slave)
+        if _is_standby(config):
+            raise ConfigError(f"the broker at {slave} is a standby: name a voter, or make its site the voters with `trmq ha switch`")
+        broker_id = config["brokerId"]
         try:
             await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)
         except ConnectionLost as error:

@@ -1,0 +1,163 @@
+"""Decides from the answers of a group's brokers whether its voters may be switched, and what a forced switch may lose."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+import attrs
+
+from trmq.common.generations import generation_of
+from trmq.errors import ConfigError
+from trmq.wire.bodies.sites import SiteState
+
+ENTRY = re.compile(r"(n(?:0|[1-9][0-9]{0,8}))(?:-.+:[0-9]+)?")
+
+
+def voter_ids(voters: str | Iterable[str]) -> list[str]:
+    """The sorted ids of a list such as "n3,n4,n5", or of one in the form of dLegerPeers. Raises `ConfigError`."""
+    entries = re.findall(r"[^,;\s]+", voters) if isinstance(voters, str) else list(voters)
+    ids: list[str] = []
+    for entry in entries or [""]:
+        if (match := ENTRY.fullmatch(str(entry))) is None:
+            raise ConfigError(f"{entry!r} is not the id of a broker: give the new voters as in n3,n4,n5")
+        if match[1] in ids:
+            raise ConfigError(f"the list has {match[1]} twice: name each new voter once")
+        ids.append(match[1])
+    return sorted(ids)
+
+
+def _position(state: SiteState) -> tuple[int, int]:
+    return state.last_epoch, state.log_end
+
+
+@attrs.frozen
+class GroupSurvey:
+    """What the name servers and the brokers tell about one group. `states` and `unable` are by address."""
+
+    name: str
+    addresses: tuple[str, ...] = ()
+    routed_masters: tuple[str, ...] = ()
+    routed_generation: int = 0
+    states: dict[str, SiteState] = attrs.Factory(dict)
+    unable: dict[str, str] = attrs.Factory(dict)
+    """Why a broker that answers can take part in no switch."""
+
+    @property
+    def generation(self) -> int:
+        return max([self.routed_generation, *(state.generation for state in self.states.values())])
+
+    @property
+    def current(self) -> list[SiteState]:
+        """Without the brokers that have missed a forced switch."""
+        return [state for state in self.states.values() if state.generation == self.generation]
+
+    @property
+    def master(self) -> SiteState | None:
+        return max((state for state in self.current if state.master == state.member), key=_position, default=None)
+
+    @property
+    def voters(self) -> list[str]:
+        """As the best informed broker knows them."""
+        best = max(self.states.values(), key=lambda state: (not state.blank, state.generation, _position(state)), default=SiteState())
+        return (self.master or best).voters
+
+    @property
+    def awaits_consent(self) -> bool:
+        return any(state.empty_majority for state in self.current)
+
+    @property
+    def may_elect(self) -> bool:
+        answering = {state.member for state in self.current if not state.blank}.intersection(self.voters)
+        return 2 * len(answering) > len(self.voters) and not self.awaits_consent
+
+    def address_of(self, state: SiteState) -> str:
+        return next(address for address, found in self.states.items() if found is state)
+
+    def among(self, members: list[str]) -> list[SiteState]:
+        return [state for state in self.states.values() if state.member in members]
+
+    def silent(self, members: list[str]) -> list[str]:
+        return sorted(set(members) - {state.member for state in self.states.values()})
+
+    def is_switched(self, voters: list[str]) -> bool:
+        return self.master is not None and self.master.voters == voters and not self.master.goal
+
+    def is_served_by(self, voters: list[str]) -> bool:
+        return self.master is not None and self.is_switched(voters) and self.address_of(self.master) in self.routed_masters
+
+    def is_forced(self, voters: list[str]) -> bool:
+        """Whether the newest generation has these voters, and has had no master yet."""
+        is_unused = all(generation_of(state.last_epoch) < self.generation for state in self.current)
+        has_list = any(state.voters == voters and not state.blank for state in self.current)
+        return is_unused and has_list and not self.awaits_consent
+
+    def progress(self, voters: list[str]) -> str:
+        if (master := self.master) is None:
+            if silent := self.silent(voters):
+                return f"waiting: no answer from {', '.join(silent)}, or from a master"
+            return f"waiting: {next((state.problem for state in self.among(voters) if state.problem), 'no master answers')}"
+        if master.obstacle:
+            return f"waiting: {master.obstacle}"
+        return f"the voters are {', '.join(master.voters)}, and the master is {master.member}"
+
+
+@attrs.frozen
+class Forcing:
+    """The broker at `address` begins the generation. Messages acknowledged after `safe_until_ms` may be lost; 0 means any."""
+
+    address: str
+    best_member: str
+    safe_until_ms: int
+
+
+@attrs.frozen
+class SwitchPlan:
+    """With neither `asks_master` nor `forcing`, the brokers have the list already."""
+
+    survey: GroupSurvey
+    voters: list[str]
+    asks_master: bool = False
+    forcing: Forcing | None = None
+
+
+def plan_switch(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
+    """Raises `ConfigError`."""
+    if survey.is_switched(voters):
+        return SwitchPlan(survey, voters)
+    if (master := survey.master) is None:
+        raise ConfigError("no master answers: start the voters, or if most of them are lost, switch with --force")
+    only_removes_slaves = master.member in voters and set(voters) <= set(master.voters)
+    if not only_removes_slaves:
+        _require_answers(survey, voters)
+    return SwitchPlan(survey, voters, asks_master=True)
+
+
+def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
+    """Raises `ConfigError`."""
+    if survey.is_switched(voters):
+        return SwitchPlan(survey, voters)
+    if survey.master is not None:
+        raise ConfigError(f"the master {survey.master.member} answers: switch without --force, which loses nothing")
+    for state in survey.current:
+        if state.master:
+            raise ConfigError(f"{state.member} still hears the master {state.master}: switch without --force, from where you reach it")
+    _require_answers(survey, voters)
+    if survey.is_forced(voters):
+        return SwitchPlan(survey, voters)
+    listed = sorted(survey.among(voters), key=lambda state: (_position(state), state.complete_until_ms), reverse=True)
+    best, best_of_all = listed[0], max(survey.states.values(), key=_position)
+    if _position(best_of_all) > _position(best):
+        raise ConfigError(f"{best_of_all.member} has a better log than each new voter: add it to the list, or stop it to go on without it")
+    if (first := next((state for state in listed if not state.blank), None)) is None:
+        raise ConfigError("each broker of the list has a new store: add one that has been in the group")
+    # A site that was cut off may have written on. Its log cannot tell since when a later generation has acknowledged other messages.
+    is_outdated = generation_of(best.last_epoch) < survey.generation
+    safe_until_ms = 0 if is_outdated else max(0, best.complete_until_ms - 1)
+    return SwitchPlan(survey, voters, forcing=Forcing(survey.address_of(first), best.member, safe_until_ms))
+
+
+def _require_answers(survey: GroupSurvey, voters: list[str]) -> None:
+    if silent := survey.silent(voters):
+        answering = ", ".join(sorted(state.member for state in survey.states.values())) or "none"
+        raise ConfigError(f"no answer from {', '.join(silent)}: start each new voter, or list only brokers that answer ({answering})")
