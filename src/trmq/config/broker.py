@@ -302,7 +302,7 @@ class BrokerConfig(ServerConfig):
                 return None
             key, switch = ("controllerAddr", "enableControllerMode") if self.controller_addr else ("dLegerPeers", "enableDLegerCommitLog")
             return f"{key} has no effect without {switch}=true: no election takes place, and this broker serves as {self.broker_role}"
-        voters = [address for _, address in f.peer_entries(self.dleger_peers)]
+        voters = [address for _, address in f.peer_entries(f"{self.dleger_peers};{self.standby_peers}")]
         others = self.controller_addresses if self.enable_controller_mode else voters
         if is_loopback(self.broker_ip1) and not all(is_loopback(address.rpartition(":")[0].strip("[]")) for address in others):
             return f"brokerIP1 is {self.broker_ip1}, so brokers on other machines cannot follow this one: set it to this machine's address"

@@ -112,6 +112,8 @@ NOUNS: dict[str, dict[str, str]] = {
         "forget": "Remove the id of a lost broker from the controller.",
         "retire": "Let the name servers forget a broker group that is gone.",
         "voters": "Add a voter to a running group, or remove one.",
+        "switch": "Make the standby site the voters, also after the loss of a site.",
+        "resend": "Send the messages again that a forced switch has lost.",
         "controllers": "Add a node to the running controller, or remove one.",
         "epochs": "The epochs of a group's logs: which master wrote from where.",
     },
@@ -123,7 +125,10 @@ NOUNS: dict[str, dict[str, str]] = {
         "tail": "Print the messages that were truncated from a former master's log.",
     },
     "spec": {"list": "List all clauses.", "show": "A clause with its source, seeded bugs and tests; or a whole page."},
-    "demo": {"failover": "Kill a master under load and count the lost messages."},
+    "demo": {
+        "failover": "Kill a master under load and count the lost messages.",
+        "sites": "Switch to a standby site, lose a site, and get its messages back.",
+    },
     "config": {
         "check": "Judge a file as the server's start does.",
         "show": "The effective configuration, with the origin of each value.",

@@ -1,7 +1,8 @@
-"""Helpers of several commands: configuration files, KEY=VALUE settings, times and sizes."""
+"""Helpers of several commands: configuration files, KEY=VALUE settings, questions, times and sizes."""
 
 from __future__ import annotations
 
+import sys
 from datetime import datetime
 from pathlib import Path
 
@@ -35,6 +36,16 @@ def pairs_of(settings: list[str] | None) -> dict[str, str]:
             raise ConfigError(f"--set {setting}: KEY=VALUE is expected")
         found[key.strip()] = value.strip()
     return found
+
+
+def confirmed(question: str) -> bool:
+    """Ask the user. Raises `ConfigError` without a terminal."""
+    if not sys.stdin.isatty():
+        raise ConfigError("there is no terminal to ask for confirmation: add --yes to do it")
+    try:
+        return input(f"{question} [y/N] ").strip().lower() in ("y", "yes")
+    except EOFError:
+        return False
 
 
 def when(ms: int) -> str:

@@ -1,4 +1,4 @@
-"""`trmq demo failover`: shows a failover with real processes, and counts the messages at the end."""
+"""`trmq demo`: shows a failover or a switch of sites with real processes, and counts the messages at the end."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -21,8 +23,10 @@ from trmq.errors import ConfigError
 
 from .demo_elections import WINDOW_KEYS, ElectionDemo, free_proxy_port
 from .demo_run import FailoverDemo
+from .demo_sites import SitesDemo
 
 SETTINGS = {"mappedFileSizeCommitLog": str(16 << 20), "maxHashSlotNum": "50000", "maxIndexNum": "200000"}
+ELECTION_SETTINGS = SETTINGS | {"duplicateWindowKeys": str(WINDOW_KEYS)}
 
 
 def failover_demo(
@@ -48,6 +52,31 @@ def failover_demo(
     as_json
         Print the result as one JSON object. Progress goes to standard error.
     """
+    if mode == "manual":
+        return run_demo(ClusterShape(groups=2, settings=SETTINGS), FailoverDemo, rate, keep=keep, as_json=as_json)
+    shape = ClusterShape(slaves=2, settings=ELECTION_SETTINGS, mode=mode)
+    return run_demo(shape, partial(ElectionDemo, mode=mode), rate, keep=keep, as_json=as_json)
+
+
+def sites_demo(*, rate: float = 100.0, keep: bool = False, as_json: Annotated[bool, Parameter(name="--json", negative="")] = False) -> int:
+    """Run two sites of three brokers. Switch to the standby site, lose it, force the switch back, and resend what only it had.
+
+    Exit code 0 if each acknowledged message has arrived in the end, 6 otherwise.
+
+    Parameters
+    ----------
+    rate
+        Messages per second.
+    keep
+        Keep the stores and logs.
+    as_json
+        Print the result as one JSON object. Progress goes to standard error.
+    """
+    shape = ClusterShape(slaves=2, settings=ELECTION_SETTINGS, mode="raft", standbys=3)
+    return run_demo(shape, SitesDemo, rate, keep=keep, as_json=as_json)
+
+
+def run_demo(shape: ClusterShape, story: Callable[[Path, float, Any], FailoverDemo], rate: float, *, keep: bool, as_json: bool) -> int:
     if not 1 <= rate <= 5000:
         raise ConfigError(f"--rate {rate:g}: give 1 to 5000 messages per second")
     folder = Path(tempfile.mkdtemp(prefix="trmq-demo-"))
@@ -55,13 +84,9 @@ def failover_demo(
     show: dict[str, Any] = {}
 
     async def main() -> None:
-        out = sys.stderr if as_json else sys.stdout
-        if mode == "manual":
-            shape, demo = ClusterShape(groups=2, settings=SETTINGS), FailoverDemo(folder, rate, out)
-        else:
-            shape = ClusterShape(slaves=2, settings=SETTINGS | {"duplicateWindowKeys": str(WINDOW_KEYS)}, mode=mode)
-            demo = ElectionDemo(folder, rate, out, mode=mode)
-        nodes = plan(shape, folder, await choose_ports(shape, None), remoting_port=None if mode == "manual" else await free_proxy_port())
+        demo = story(folder, rate, sys.stderr if as_json else sys.stdout)
+        proxy_port = await free_proxy_port() if isinstance(demo, ElectionDemo) else None
+        nodes = plan(shape, folder, await choose_ports(shape, None), remoting_port=proxy_port)
         demo.supervisor = Supervisor(nodes, folder, False, lambda member: None)
         async with trio.open_nursery() as outer:
             scope = trio.CancelScope()
@@ -81,7 +106,7 @@ def failover_demo(
         return EXIT_INTERRUPTED if received[0] == signal.SIGINT else 0
     if as_json:
         print(json.dumps(show))
-    elif mode == "manual":
+    elif shape.mode == "manual":
         print("\n`trmq demo failover --mode raft` shows elections that an application behind `trmq proxy` does not notice.")
     return EXIT_VIOLATED if show["lost"] else 0
 

@@ -91,7 +91,8 @@ SERVERS = {
             "dLegerPeers",
             enables="enableDLegerCommitLog",
         ),
-        Option("--voter ID", "This broker's id among the voters, such as n0.", "dLegerSelfId", enables="enableDLegerCommitLog"),
+        Option("--standbys LIST", "The brokers of a standby site, in the form of --voters. Give each broker both lists.", "standbyPeers"),
+        Option("--voter ID", "This broker's id in --voters or --standbys, such as n0.", "dLegerSelfId", enables="enableDLegerCommitLog"),
         Option("--console", "Also serve the web console, on loopback, in a process of its own.", type=bool),
         Option("--console-port PORT", "Like --console, on another port than 8080; 0 takes a free one.", type=int),
         Option(

@@ -50,6 +50,10 @@ def parse_settings(settings: Sequence[str]) -> dict[str, str]:
 async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) -> int:
     """Print a line for each group that has taken the values. The first failure ends the command. Returns the exit code."""
     groups = await _groups_with_masters(mq, broker)
+    if "namesrvAddr" in values:  # a standby copies all other keys from its master, so the command need not reach it
+        for info in await mq.admin.cluster(own_addresses=True, with_standbys=True):
+            if info.standby and info.broker_name in groups:
+                groups[info.broker_name].append(info)
     for number, (name, members) in enumerate(groups.items()):
         try:
             print(f"{name}: {await _set_group(mq, values, members)}")

@@ -38,7 +38,10 @@ def voters_ha(broker: str, peers: str | None = None, /, *, namesrv: NameServer =
         else:
             await mq.admin.elections.change_voters(master, peers)
             print(f"the voters of {broker} are now {', '.join(member for member, _ in peer_entries(peers))}")
-            print("write this list into each voter's dLegerPeers; no restart is needed")
+            if config.get("standbyPeers"):
+                print("each site keeps its own key, dLegerPeers or standbyPeers: only add a new broker there, or remove one that is gone")
+            else:
+                print("write this list into each voter's dLegerPeers; no restart is needed")
         return 0
 
     return with_client(work, namesrv)

@@ -13,7 +13,6 @@ import errno
 import json
 import os
 import shutil
-import sys
 from contextlib import suppress
 from datetime import datetime
 from fnmatch import fnmatchcase
@@ -24,7 +23,7 @@ import attrs
 import trio
 
 from trmq.broker.tables import offset_changes, topics
-from trmq.cli.base.common import amount, folder_of
+from trmq.cli.base.common import amount, confirmed, folder_of
 from trmq.cli.base.exit_codes import EXIT_FAILED
 from trmq.cli.base.store_folder import must_be_store
 from trmq.config import updates
@@ -81,7 +80,7 @@ def resync_store(store: Path, *, yes: bool = False, master_too: bool = False, co
             print(f"{folder} holds no log: its next start as a slave copies everything anyway")
             return 0
         print(explanation(found))
-        if not yes and not confirmed():
+        if not yes and not confirmed("Move it aside?"):
             return EXIT_FAILED
         carry_out(disk, found)
     finally:
@@ -166,13 +165,6 @@ def explanation(found: ResyncPlan) -> str:
     if found.free < found.size:
         lines.append(f"room      only {amount(found.free)} are free: move {found.aside} to another disk before that start")
     return "\n".join(lines)
-
-
-def confirmed() -> bool:
-    """Ask the user. Raises `ConfigError` without a terminal."""
-    if not sys.stdin.isatty():
-        raise ConfigError("there is no terminal to ask for confirmation: add --yes to do it")
-    return input("Move it aside? [y/N] ").strip().lower() in ("y", "yes")
 
 
 def carry_out(disk: RealDisk, found: ResyncPlan) -> None:

@@ -1,4 +1,4 @@
-"""`trmq demo failover` with real processes, and its exit codes."""
+"""`trmq demo` with real processes, and its exit codes."""
 
 from __future__ import annotations
 
@@ -55,6 +55,17 @@ def test_five_elections(mode: str, tmp_path: Path) -> None:
     assert done.err.count("kill -9") == 5
     assert found["applications"]["proxy"]["failed"] < found["applications"]["direct"]["failed"]
     assert 0 < found["timings_s"]["no_master_median"] <= found["timings_s"]["no_master_max"]
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long
+def test_the_messages_of_a_lost_site_arrive_in_the_end(tmp_path: Path) -> None:
+    done = trmq("demo", "sites", "--json", "--rate", 50, env=ANY_DISK_ENV | {"TMPDIR": str(tmp_path)}, seconds=240)
+    assert done.code == 0, done.err
+    found = json.loads(done.out)
+    assert found["received"] >= found["acked"] > 100
+    assert done.err.count("a: done:") == 2
+    assert "messages acknowledged after" in done.err
     assert list(tmp_path.iterdir()) == []
 
 

@@ -1,0 +1,153 @@
+"""`trmq ha switch`: moves the vote of broker groups to another site."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Annotated
+
+import trio
+from cyclopts import Parameter
+
+from trmq.cli.base.common import confirmed
+from trmq.cli.base.exit_codes import explain, fail
+from trmq.cli.base.options import NameServer
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.client.admin.site_plan import SwitchPlan, voter_ids
+from trmq.client.core.parallel import ask_each
+from trmq.common.plain_text import inert
+from trmq.errors import ConfigError, TrmqError
+
+
+def switch_ha(
+    voters: str,
+    /,
+    *,
+    broker: Annotated[str | None, Parameter(name=["--broker", "-b"])] = None,
+    all_groups: Annotated[bool, Parameter(name="--all")] = False,
+    dry_run: bool = False,
+    force: bool = False,
+    yes: bool = False,
+    namesrv: NameServer = None,
+) -> int:
+    """Make other brokers the voters, such as those of the standby site. The former voters become standbys.
+
+    Without --force, nothing is lost. After an interruption, repeat the command, or name the former voters to turn back.
+
+    Example: trmq ha switch n3,n4,n5 --all --dry-run
+    Example: trmq ha switch n3,n4,n5 -b a --force
+
+    Parameters
+    ----------
+    voters
+        The ids of the new voters (dLegerSelfId), with commas. They must run.
+    broker
+        The broker group (brokerName).
+    all_groups
+        Every broker group. All are checked before one is changed.
+    dry_run
+        Check and print the plan, and change nothing.
+    force
+        For a group that has lost most of its voters. It prints from when on acknowledged messages may be lost, and asks.
+    yes
+        Do not ask.
+    """
+    ids = voter_ids(voters)
+    if all_groups == (broker is not None):
+        raise ConfigError("say which broker groups to switch: give either -b GROUP or --all")
+    if len(ids) == 1:
+        _warn("a single voter acknowledges messages that no other broker has: switch to three voters as soon as you can")
+    elif len(ids) % 2 == 0:
+        _warn(f"{len(ids)} voters survive no more failures than {len(ids) - 1}: an odd number is better")
+    unconfirmed: dict[str, SwitchPlan] = {}
+
+    async def work(mq: Client) -> int:
+        plans = await plan_groups(mq, broker, ids, force=force)
+        if dry_run:
+            for name, plan in plans.items():
+                if plan.survey.is_switched(ids):
+                    _say(name, f"done: {plan.survey.progress(ids)}")
+            print("dry run: nothing was changed")
+        elif not yes and any(plan.forcing for plan in plans.values()):
+            unconfirmed.update(plans)
+        else:
+            return await switch_groups(mq, plans)
+        return 0
+
+    if (code := with_client(work, namesrv)) or not unconfirmed:
+        return code
+    if not confirmed("Force the switch?"):
+        return fail("nothing was changed")
+    return with_client(lambda mq: switch_confirmed(mq, unconfirmed), namesrv)
+
+
+async def plan_groups(mq: Client, broker: str | None, voters: list[str], *, force: bool) -> dict[str, SwitchPlan]:
+    """Check each group, and print its plan. Raises `ConfigError` unless all can switch."""
+    steps = mq.admin.sites._steps
+    if not (surveys := await steps.survey(broker)):
+        raise ConfigError("no broker is registered at the name server: start one, or check -n")
+    plans, failures = await ask_each(surveys, lambda name: steps.plan(surveys[name], voters, force=force))
+    _refuse(failures)
+    for name, plan in plans.items():
+        for line in describe(plan):
+            _say(name, line)
+    return plans
+
+
+async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
+    """The operator may have thought for a long time, so each group is checked again."""
+    steps = mq.admin.sites._steps
+
+    async def plan_again(name: str) -> SwitchPlan:
+        before = shown[name]
+        plan = await steps.plan(await steps.survey_again(before.survey, before.voters), before.voters, force=True)
+        if plan.forcing and (before.forcing is None or plan.forcing.safe_until_ms < before.forcing.safe_until_ms):
+            raise ConfigError("the group has changed, and may lose more than was shown: repeat the command")
+        return plan
+
+    plans, failures = await ask_each(shown, plan_again)
+    _refuse(failures)
+    return await switch_groups(mq, plans)
+
+
+async def switch_groups(mq: Client, plans: Mapping[str, SwitchPlan]) -> int:
+    """Switch all groups at once. The failure of one does not stop the others. Returns the exit code."""
+    try:
+        _, failures = await ask_each(plans, lambda name: mq.admin.sites._steps.carry_out(plans[name], partial(_say, name)))
+    except* trio.Cancelled:
+        _warn("the brokers go on with each switch that has begun: repeat the command to see its end")
+        raise
+    for name, error in failures.items():
+        error.args = (f"{name}: {error}",)
+    return max(map(explain, failures.values()), default=0)
+
+
+def describe(plan: SwitchPlan) -> list[str]:
+    old, new = ", ".join(plan.survey.voters), ", ".join(plan.voters)
+    if plan.asks_master:
+        return [f"switch from {old} to {new}"]
+    if plan.forcing is None:
+        return [] if plan.survey.master else [f"the voters {new} are forced already"]
+    lines = [f"force the voters {new} in place of {old}; {plan.forcing.best_member} has the best log"]
+    if plan.survey.may_elect:
+        lines.append("most of the present voters answer, but elect no master: `trmq ha status` may show a remedy that loses nothing")
+    if not plan.forcing.safe_until_ms:
+        return [*lines, "acknowledged messages of any age may be lost"]
+    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=plan.forcing.safe_until_ms)
+    return [*lines, f"messages acknowledged after {moment.astimezone().isoformat(timespec='milliseconds')} may be lost"]
+
+
+def _refuse(failures: Mapping[str, TrmqError]) -> None:
+    if failures:
+        raise ConfigError("; ".join([*(f"{name}: {error}" for name, error in failures.items()), "nothing was changed"]))
+
+
+def _say(group: str, text: str) -> None:
+    print(inert(f"{group}: {text}"), flush=True)
+
+
+def _warn(text: str) -> None:
+    print(f"warning: {text}", file=sys.stderr)
