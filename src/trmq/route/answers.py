@@ -61,7 +61,14 @@ class Answers:
 def encode_route(found: TopicRouteData, *, quoted_keys: bool) -> bytes:
     """Encode a route. With many brokers this is many times faster than `encode_body`."""
     groups = [
-        _Group(_addresses(one.broker_addrs, quoted_keys), one.broker_name, one.cluster, one.enable_acting_master, one.zone_name)
+        _Group(
+            _addresses(one.broker_addrs, quoted_keys),
+            one.broker_name,
+            one.cluster,
+            one.enable_acting_master,
+            one.trmq_generation,
+            one.zone_name,
+        )
         for one in found.broker_datas
     ]
     rest = encode_body(msgspec.structs.replace(found, broker_datas=[], queue_datas=[]), quoted_keys=quoted_keys)
@@ -77,6 +84,7 @@ class _Group(Body, omit_defaults=True):
     broker_name: str
     cluster: str
     enable_acting_master: bool
+    trmq_generation: int | None = None
     zone_name: str | None = None
 
 

@@ -9,9 +9,11 @@ from collections.abc import Callable, Iterable
 import attrs
 import trio
 
+from trmq.common.generations import GENERATION_MAX
 from trmq.common.record import CRC_MASK
 from trmq.common.usage import UsageLog
 from trmq.remoting import Connection, HandlerSteps
+from trmq.runtime.pacing import Pace
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_in_steps, encode_body, in_order
 from trmq.wire.bodies.route import DataVersion, TopicConfigSerializeWrapper, TopicQueues
@@ -25,7 +27,7 @@ from .config_requests import ConfigRequests
 from .parts import read_topics, registration_parts
 from .registry import Registry
 from .unlisted import UnlistedTopics
-from .values import BrokerMember, Notice, Registered
+from .values import BrokerMember, LiveBroker, Notice, Registered
 from .views import MASTER_ID
 from .watch import LivenessWatch
 
@@ -46,6 +48,8 @@ class BrokerRequests:
         header = command.header(headers.RegisterBroker)
         if header.body_crc32 and zlib.crc32(command.body) & CRC_MASK != header.body_crc32:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="crc32 not match")
+        if not 0 <= (header.trmq_generation or 0) <= GENERATION_MAX:
+            return encode_response(command, ResponseCode.INVALID_PARAMETER, remark=f"trmqGeneration must be from 0 to {GENERATION_MAX}")
         member = _member(header)
         new = self._registry.known_version(member.cluster, member.address) is None
         was_master = self._registry.master_address(member.broker_name) == member.address
@@ -55,6 +59,10 @@ class BrokerRequests:
         for part in registration_parts(self._registry, member, topics):
             if (refused := refusal(self._registry, member, (header.ha_server_addr, header.zone_name), part)) is not None:
                 return encode_response(command, ResponseCode.SYSTEM_BUSY, remark=refused)
+            yield from self._fence(member.broker_name, header.trmq_generation or 0)
+            if header.trmq_standby or (header.trmq_generation or 0) < self._registry.fencing.generation(member.broker_name):
+                done = yield from self._register_hidden(conn, header, topics.data_version)
+                break
             done = self._register_part(conn, header, part, whole=part is topics)
             if done.refused is not None:
                 return encode_response(command, ResponseCode.SYSTEM_ERROR, remark=done.refused)
@@ -70,11 +78,39 @@ class BrokerRequests:
         self._usage_log.note(usages(self._registry))
         return (yield from self._registered(command, member, done, new=new))
 
+    def _fence(self, name: str, generation: int) -> fastjson.Steps[None]:
+        """Note a broker's generation, and hide the members of earlier ones."""
+        registry = self._registry
+        if generation > registry.fencing.generation(name):
+            log.warning("broker group %s has had a forced switch: only its brokers of generation %d get clients", name, generation)
+            self._configuration.begin_generation(name, generation)
+        pace = Pace()
+        while (live := registry.outdated_member(name)) is not None:
+            has_more_topics = registry.drop_some_topics(live.member)
+            if not has_more_topics:
+                registry.register_hidden(live)
+                _ask_to_register(live)
+            if has_more_topics or pace.due():
+                yield
+
+    def _register_hidden(self, conn: Connection, header: headers.RegisterBroker, version: DataVersion) -> fastjson.Steps[Registered]:
+        member = _member(header)
+        while self._registry.drop_some_topics(member):
+            yield
+        live = LiveBroker(member, trio.current_time(), self._timeout_s(header), version, conn, header.ha_server_addr)
+        done = self._registry.register_hidden(live)
+        self._watch.until(live.refreshed + live.timeout)
+        self._announce(member, done)
+        return done
+
+    def _timeout_s(self, header: headers.RegisterBroker) -> float:
+        asked_ms = header.heartbeat_timeout_millis
+        return (self._registry.config.broker_timeout_ms if asked_ms is None else asked_ms) / 1000
+
     def _register_part(
         self, conn: Connection, header: headers.RegisterBroker, part: TopicConfigSerializeWrapper, *, whole: bool
     ) -> Registered:
-        now, asked_ms = trio.current_time(), header.heartbeat_timeout_millis
-        timeout = (self._registry.config.broker_timeout_ms if asked_ms is None else asked_ms) / 1000
+        now, timeout = trio.current_time(), self._timeout_s(header)
         member, ha_address, acting = _member(header), header.ha_server_addr, header.enable_acting_master
         done = self._registry.register(
             member, part, now, link=conn, ha_address=ha_address, timeout=timeout, acting_master=acting, zone=header.zone_name, whole=whole
@@ -98,7 +134,8 @@ class BrokerRequests:
             )
         elif new:
             log.info("broker %s (id %d) at %s registered", member.broker_name, member.broker_id, member.address)
-        told = headers.RegisterBrokerResponse(ha_server_addr=done.ha_address, master_addr=done.master_address)
+        generation = self._registry.fencing.generation(member.broker_name) or None
+        told = headers.RegisterBrokerResponse(ha_server_addr=done.ha_address, master_addr=done.master_address, trmq_generation=generation)
         body = (yield from self._order_topics()) if self._registry.config.return_order_topic_config_to_broker else b""
         return encode_response(command, ResponseCode.SUCCESS, told, body=body)
 
@@ -108,6 +145,8 @@ class BrokerRequests:
         member = _member(header)
         if not member.address and self._registry.down.pop(member.broker_name, None) is not None:
             self._configuration.retire(member.broker_name)
+            for live in list(self._registry.fencing.hidden(member.broker_name)):
+                _ask_to_register(live)
             return encode_response(command, ResponseCode.SUCCESS)
         log.info("broker %s (id %d) at %s unregistered", member.broker_name, member.broker_id, member.address)
         yield from self._remove(member)
@@ -151,6 +190,12 @@ class BrokerRequests:
             if unknown:
                 log.warning("topic %s was registered for unknown brokers: %s", header.topic, ", ".join(unknown))
         return encode_response(command, ResponseCode.SUCCESS)
+
+
+def _ask_to_register(live: LiveBroker) -> None:
+    """The answer then tells a trmq broker its group's generation."""
+    if isinstance(live.link, Connection):
+        live.link.oneway(RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE, headers.NotifyMinBrokerIdChange(broker_name=live.member.broker_name))
 
 
 def _member(header: headers.RegisterBroker | headers.UnregisterBroker | headers.QueryDataVersion) -> BrokerMember:

@@ -89,7 +89,8 @@ def _broker_refusal(registry: Registry, known: RegistryStatistics, member: Broke
         return f"this name server knows {known.brokers} brokers, the limit"
     if registry.has_members(member.broker_name, MEMBERS_MAX) and registry.known_version(member.cluster, member.address) is None:
         return f"broker group {member.broker_name} has {MEMBERS_MAX} members, the limit"
-    if sum(registry.groups_bytes.values()) >= GROUPS_BYTES_MAX and not _adds_little(registry, member, besides):
+    used_bytes = sum(registry.groups_bytes.values()) + registry.fencing.hidden_bytes
+    if used_bytes >= GROUPS_BYTES_MAX and not _adds_little(registry, member, besides):
         return f"the names and addresses of the brokers that this name server knows take {GROUPS_BYTES_MAX} bytes, the limit"
     return None
 
@@ -109,7 +110,8 @@ def _topics_refusal(registry: Registry, known: RegistryStatistics, member: Broke
 def _adds_little(registry: Registry, member: BrokerMember, texts: list[str]) -> bool:
     known = registry.known_version(member.cluster, member.address) is not None and registry.former(member) is None
     group = registry.member_group(member.cluster, member.broker_name).broker_member_group
-    return known and group is not None and member.address in group.broker_addrs.values() and len(msgspec.json.encode(texts)) <= USUAL_BYTES
+    is_member = registry.fencing.is_hidden(member) or (group is not None and member.address in group.broker_addrs.values())
+    return known and is_member and len(msgspec.json.encode(texts)) <= USUAL_BYTES
 
 
 def _names_refusal(registry: Registry, new_bytes: int) -> str | None:

@@ -7,6 +7,7 @@ up no broker.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import islice
@@ -24,7 +25,7 @@ from trmq.runtime.signals import Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
-from trmq.wire.roster import ROSTER, TOPICS_MAX, RosterEntry
+from trmq.wire.roster import GENERATIONS, ROSTER, TOPICS_MAX, RosterEntry
 
 from .kv import ORDER_TOPICS, KeyValues
 from .registry import DOWN_MAX, Registry
@@ -58,6 +59,18 @@ class ConfigRequests:
         self._registry.config = self._settings.config
         for name, text in islice((self.kv.namespace(ROSTER) or {}).items(), DOWN_MAX):
             self._registry.down[name] = RosterEntry.decode(text).cluster
+        for name, text in (self.kv.namespace(GENERATIONS) or {}).items():
+            if re.fullmatch("[0-9]{1,4}", text):
+                self._registry.fencing.begin(name, int(text))
+
+    def begin_generation(self, name: str, generation: int) -> None:
+        if (forgotten := self._registry.fencing.begin(name, generation)) is not None:
+            self.kv.delete(GENERATIONS, forgotten)
+        try:
+            self.kv.put(GENERATIONS, name, str(generation))
+        except RemoteProtocolError as error:
+            log.warning("a restart would forget the forced switch of %s, because %s: delete unused keys", name, error)
+        self._roster_changed.set()
 
     def enrol(self, name: str, cluster: str, *, has_new_master: bool) -> None:
         """Add a broker group to the roster, with its registered topics. Apache's masters, and trmq's earlier ones, write no entry."""
@@ -89,6 +102,8 @@ class ConfigRequests:
 
     def retire(self, name: str) -> None:
         self.kv.delete(ROSTER, name)
+        self.kv.delete(GENERATIONS, name)
+        self._registry.fencing.forget(name)
         self._kept_by_master.discard(name)
         self._roster_changed.set()
 
@@ -108,6 +123,8 @@ class ConfigRequests:
 
     def put_kv(self, conn: Connection, command: Command) -> Job | bytes:
         header = command.header(headers.PutKVConfig)
+        if header.namespace == ROSTER and any(live.link is conn for live in self._registry.fencing.hidden(header.key)):
+            return encode_response(command, ResponseCode.SUCCESS)  # a master of an earlier generation has outdated topics
         self.kv.put(header.namespace, header.key, header.value)
         if self.is_own_entry(conn, command):
             self._kept_by_master.add(header.key)

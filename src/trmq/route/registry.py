@@ -8,6 +8,7 @@ A registration adds a broker. Missing heartbeats, a closed connection or an unre
   periodic registrations.
 - A member with an older state version than the live member with its id is fenced: it gets the master's address and is removed. The state
   version rises when a slave's store becomes a master's (in Apache, it is the controller's epoch). On a tie the last one wins.
+- A hidden broker (`fencing`) is live, but is no member of its group. A group with only such brokers is down.
 
 Routes are read far more often than they change, so each topic's encoded route is cached. `now` is monotonic, in seconds. `link` is any
 hashable value for the connection through which a broker registered.
@@ -40,6 +41,7 @@ from trmq.wire.bodies.route import (
 )
 from trmq.wire.fastjson import Steps, run, step
 
+from .fencing import Fencing
 from .java_order import in_java_order
 from .lists import TOPICS_A_STEP, add_sorted, first_brokers, system_topics
 from .queue_table import QueueTable
@@ -69,6 +71,7 @@ class Registry:
     balancers: dict[str, str] = attrs.field(default=attrs.Factory(lambda self: self.config.balancers, takes_self=True), init=False)
     """Read once: the key cannot change while the server runs."""
     queues: QueueTable = attrs.field(factory=QueueTable, init=False)
+    fencing: Fencing = attrs.field(factory=Fencing, init=False)
     _groups: dict[str, BrokerData] = attrs.field(factory=dict, init=False)
     _clusters: dict[str, dict[str, None]] = attrs.field(factory=dict, init=False)
     """cluster -> broker names, in order of arrival."""
@@ -106,6 +109,7 @@ class Registry:
             self.unregister([former])  # nothing else would ever remove it
         if group is None:
             group = self._groups[member.broker_name] = BrokerData(member.broker_name, {}, member.cluster)
+            group.trmq_generation = self.fencing.generation(member.broker_name) or None
             self.down.pop(member.broker_name, None)
         before = (dict(group.broker_addrs), group.enable_acting_master, group.zone_name)
         first = not group.broker_addrs
@@ -138,6 +142,27 @@ class Registry:
         if member.broker_id == MASTER_ID:
             return Registered(notice=notice, replaced=replaced)
         return Registered(*self._master_of(member), notice=notice)
+
+    def register_hidden(self, live: LiveBroker) -> Registered:
+        """Register a broker without its topics, and take it out of its group."""
+        member = live.member
+        if former := self.former(member):
+            self.unregister([former])
+        notices = self.unregister([member])
+        self._refresh(member, live.version, live.refreshed, live.link, live.ha_address, live.timeout)
+        self.fencing.add(self._live[member.cluster, member.address])
+        if member.broker_name not in self._groups:
+            self._note_down(member.broker_name, member.cluster)
+            return Registered()
+        return Registered(*self._master_of(member), notice=next(iter(notices), None))
+
+    def outdated_member(self, name: str) -> LiveBroker | None:
+        """One member, if the group is listed with an earlier generation than its highest. All must be hidden before a newer one joins."""
+        group = self._groups.get(name)
+        if group is None or group.generation >= self.fencing.generation(name):
+            return None
+        keys = ((cluster, address) for address in group.broker_addrs.values() for cluster in self._clusters_of.get(name, ()))
+        return next((self._live[key] for key in keys if key in self._live and self._live[key].member.broker_name == name), None)
 
     def former(self, member: BrokerMember) -> BrokerMember | None:
         """The earlier member at this address, if it had another broker name."""
@@ -288,10 +313,13 @@ class Registry:
         while group.enable_acting_master and group.broker_addrs and MASTER_ID not in group.broker_addrs and step(steps):
             yield
 
-    def _remove_group(self, name: str) -> None:
-        self.down[name] = self._groups[name].cluster
+    def _note_down(self, name: str, cluster: str) -> None:
+        self.down[name] = cluster
         if len(self.down) > DOWN_MAX:
             del self.down[next(iter(self.down))]
+
+    def _remove_group(self, name: str) -> None:
+        self._note_down(name, self._groups[name].cluster)
         del self._groups[name], self.groups_bytes[name]
         for cluster in list(self._clusters_of.get(name, ())):
             self._leave_cluster(name, cluster)
@@ -349,6 +377,10 @@ class Registry:
         groups = {name: msgspec.structs.replace(group, broker_addrs=dict(group.broker_addrs)) for name, group in self._groups.items()}
         if with_down:
             groups |= {name: BrokerData(name, {}, cluster) for name, cluster in self.down.items()}
+            for name, group in groups.items():
+                group.trmq_hidden = {live.member.address: live.member.broker_id for live in self.fencing.hidden(name)} or None
+                if not group.broker_addrs:
+                    group.trmq_generation = self.fencing.generation(name) or None
         return ClusterInfo(groups, {cluster: list(names) for cluster, names in self._clusters.items()})
 
     def has_id(self, member: BrokerMember) -> bool:
@@ -365,9 +397,9 @@ class Registry:
         return address is not None and any((cluster, address) in keys for cluster in self._clusters_of.get(broker_name, ()))
 
     def has_members(self, broker_name: str, count: int) -> bool:
-        """Whether a group has at least `count` members."""
+        """Whether a group has at least `count` members and hidden brokers."""
         group = self._groups.get(broker_name)
-        return group is not None and len(group.broker_addrs) >= count
+        return (len(group.broker_addrs) if group else 0) + len(self.fencing.hidden(broker_name)) >= count
 
     def member_group(self, cluster: str, broker_name: str) -> BrokerMemberGroup:
         group = self._groups.get(broker_name)
@@ -388,6 +420,8 @@ class Registry:
 
     def _forget(self, key: Key) -> None:
         live = self._live.pop(key, None)
+        if live is not None:
+            self.fencing.discard(live.member)
         if live is not None and live.link is not None:
             keys = self._links[live.link]
             keys.discard(key)

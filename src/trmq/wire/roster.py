@@ -15,6 +15,8 @@ DRAINED = "TRMQ_DRAINED"
 """The namespace of the groups whose drain has finished, and that have not been opened since."""
 RETIRED = "TRMQ_RETIRED"
 """The namespace of the groups that were once removed from the roster. It tells a client that remembers one not to wait for it."""
+GENERATIONS = "TRMQ_GENERATIONS"
+"""The namespace in which trmq's name server saves the highest generation of each group. It reads it only at its start."""
 TOPICS_MAX, ENTRY_CHARS_MAX = 2_000, 60_000
 """A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change."""
 

@@ -15,6 +15,7 @@ import logging
 import math
 import zlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from typing import NamedTuple
 
 import attrs
 import msgspec
@@ -43,10 +44,19 @@ PERIOD_MIN_S, PERIOD_MAX_S = 10.0, 60.0
 RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
 UNREGISTER_S = 3.0
 TELL_S = 3.0
+LATE_S = 1.0
+"""While another name server answers, a change waits only this long for a silent one. Its whole site may be lost."""
 TOPICS_A_PART = 10_000
 """The most topics in one request: about 5 MB with the longest names. Name servers accept 16 MB."""
 PART_COUNTER = -(1 << 40)
 """The versions of partial registrations count down from here. No real table has such a version."""
+
+
+class Marks(NamedTuple):
+    """What a voting broker adds to its registration."""
+
+    generation: int = 0
+    is_standby: bool = False
 
 
 @attrs.frozen
@@ -71,6 +81,8 @@ class Link:
         self.waits_since = math.inf
         """When the first attempt began that has not succeeded."""
         self.accepted_at = -math.inf
+        self.generation = 0
+        """The group's highest, by the latest answer."""
         self._pending: dict[str, None] = {}
         self._all_at = -math.inf
         """When everything is registered next."""
@@ -94,6 +106,10 @@ class Link:
     def lost(self) -> None:
         """The connection closed, so the name server has forgotten this broker."""
         self.registered = False
+        self.renew()
+
+    def renew(self) -> None:
+        """Register everything again."""
         self._all_at = -math.inf  # even if the remaining parts of a registration succeed
         self._due.set()
 
@@ -163,9 +179,25 @@ class Link:
             if answer.code != ResponseCode.SUCCESS:
                 raise RemoteProtocolError(f"registration refused: {answer.remark} (code {answer.code})")
         self._version = wrapper.data_version
+        self._note_generation(answer.header(RegisterBrokerResponse).trmq_generation or 0)
         owner.heard(answer)
         if answer.body:
             owner.topics.set_order(decode_body(answer.body, KVTable).table)
+
+    def _note_generation(self, generation: int) -> None:
+        before, self.generation = self.generation, generation
+        if generation == before:
+            return
+        if generation < before:  # the name server may have ignored this broker's topics so far
+            self.renew()
+        if generation > self.owner.marks().generation:
+            logger.warning(
+                "name server %s knows of a forced switch, and hides this broker until it has reached the new voters: "
+                "if you have founded or restored this group anew, or changed its mode, run `trmq ha retire %s --force`",
+                self.address,
+                self.owner.config.broker_name,
+            )
+        self.owner.on_generation()
 
     async def unregister(self) -> None:
         with trio.move_on_after(UNREGISTER_S):
@@ -226,6 +258,10 @@ class Registration:
         self.replaced = False
         """Another master has replaced this one, so routes must not lead here."""
         self.on_replaced: Callable[[str], None] = lambda address: None
+        self.marks: Callable[[], Marks] = Marks
+        self.on_generation: Callable[[], None] = lambda: None
+        """Called when `routed_generation` may have changed."""
+        self._sent_marks = Marks()
         self.client: RemotingClient
         self._registering = trio.CancelScope()
         self._tasks: trio.Nursery | None = None
@@ -233,6 +269,15 @@ class Registration:
     @property
     def ha_address(self) -> str:
         return f"{self.config.broker_ip2}:{self.config.announced_ha_port or self.ha_port}"
+
+    def routed_generation(self) -> int:
+        return max((link.generation for link in self.links), default=0)
+
+    def follow_marks(self) -> None:
+        """Call this when `marks` may have changed. A name server has taken no topics from a hidden broker, so all are sent."""
+        if self.marks() != self._sent_marks:
+            for link in self.links:
+                link.renew()
 
     def begin_round(self, config: BrokerConfig) -> None:
         """The next `run` registers everything again, with the role and id of `config`."""
@@ -306,9 +351,16 @@ class Registration:
 
     async def told(self) -> None:
         """Wait until every reachable name server has routes for the topics passed to `topics_changed`."""
+        registered = [link for link in self.links if link.registered]
+        answering = [link for link in registered if trio.current_time() < link.waits_since + LATE_S]
+
+        async def wait_for(link: Link) -> None:
+            await link.told()
+            nursery.cancel_scope.deadline = min(nursery.cancel_scope.deadline, trio.current_time() + LATE_S)
+
         async with trio.open_nursery() as nursery:
-            for link in self.links:
-                nursery.start_soon(link.told)
+            for link in answering or registered:
+                nursery.start_soon(wait_for, link)
 
     def connection_lost(self, address: Address) -> None:
         for link in self.links:
@@ -343,6 +395,7 @@ class Registration:
 
     def request(self, body: bytes) -> tuple[RegisterBroker, bytes]:
         config = self.config
+        marks = self._sent_marks = self.marks()
         header = RegisterBroker(
             broker_name=config.broker_name,
             broker_addr=self.broker_addr,
@@ -353,6 +406,8 @@ class Registration:
             enable_acting_master=False,
             compressed=False,
             body_crc32=zlib.crc32(body) & CRC_MASK,
+            trmq_generation=marks.generation or None,
+            trmq_standby=marks.is_standby or None,
         )
         return header, body
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -25,6 +26,8 @@ from trmq.wire.codes import RequestCode, ResponseCode
 GOOD_FOR_S = 10.0
 KEPT_MAX = 1_000
 ASK_S = 3.0
+HEAD_START_S = 0.5
+"""After this time, the next name server is asked too."""
 
 
 class Queues:
@@ -60,6 +63,7 @@ class Routes:
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
+        self._answered_last = ""
         self.unchecked: set[str] = set()
         """The static topics whose mapping a new master has not compared with their route yet; see `moved_queues`."""
         self.sends_wait_until = float("-inf")
@@ -83,16 +87,27 @@ class Routes:
         kept = self._kept.get(topic)
         if kept is not None and trio.current_time() < kept.until:
             return kept.queues
-        for name_server in name_servers:
-            try:
-                answer = await client.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
-                if answer.code != ResponseCode.SUCCESS:
-                    continue
-                queues = Queues(topic, decode_body(answer.body, TopicRouteData))
-            except (TrmqError, OSError):
-                continue  # the next one may know
+        if (queues := await self._ask(client, name_servers, topic)) is not None:
             if len(self._kept) >= KEPT_MAX:
                 self._kept.clear()
             self._kept[topic] = _Kept(trio.current_time() + GOOD_FOR_S, queues)
-            return queues
-        return None
+        return queues
+
+    async def _ask(self, client: RemotingClient, name_servers: tuple[str, ...], topic: str) -> Queues | None:
+        found: list[Queues] = []
+
+        async def ask(name_server: str, ended: trio.Event) -> None:
+            with suppress(TrmqError, OSError):  # the next one may know
+                answer = await client.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
+                if answer.code == ResponseCode.SUCCESS:
+                    found.append(Queues(topic, decode_body(answer.body, TopicRouteData)))
+                    self._answered_last = name_server
+                    nursery.cancel_scope.cancel()
+            ended.set()
+
+        async with trio.open_nursery() as nursery:
+            for name_server in sorted(name_servers, key=lambda one: one != self._answered_last):
+                nursery.start_soon(ask, name_server, ended := trio.Event())
+                with trio.move_on_after(HEAD_START_S):
+                    await ended.wait()
+        return found[0] if found else None

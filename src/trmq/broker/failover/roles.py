@@ -9,11 +9,13 @@ import trio
 
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.assignment import Elector, Failover, RoleAssignment, forget_epochs
+from trmq.broker.cluster.registration import Marks
 from trmq.broker.cluster.replica_state import Condition, Loss, Permission, ReplicaState, loss_at_start
 from trmq.broker.fitness.rule import delaying_acks
 from trmq.broker.roles.change_reader import ChangeReader, forget_position
 from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.state import BrokerState
+from trmq.common.generations import generation_of
 from trmq.errors import DiskFull
 from trmq.runtime.nursery import unless
 
@@ -45,6 +47,18 @@ class ElectedRoles:
         self.changes = ChangeReader(broker)
         failover.work_done = self._work_done
         nursery.start_soon(self.changes.run)
+        if voting:
+            registration = broker.registration
+            registration.marks, registration.on_generation = self._marks, failover.wake.set
+            failover.routed_generation = registration.routed_generation
+            failover.site_watchers.append(registration.follow_marks)
+
+    def _marks(self) -> Marks:
+        """A master learns of a forced switch some steps before its round ends. It must not pass for the new generation's master."""
+        failover = self._failover
+        if not self._broker.registration.config.is_slave:
+            return Marks(generation_of(failover.serving.epoch))
+        return Marks(failover.generation, failover.is_standby)
 
     def _work_done(self) -> tuple[int, ...]:
         """How far the log is read for the queues, the tables and the window, and how many queues a promotion has left unopened."""

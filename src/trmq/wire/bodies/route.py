@@ -43,6 +43,14 @@ class BrokerData(Body):
     cluster: str = ""
     enable_acting_master: bool = False
     zone_name: str | None = None
+    trmq_generation: int | None = None
+    """Only after a forced switch."""
+    trmq_hidden: dict[str, int] | None = None
+    """Only with `WITH_DOWN`: address -> broker id, of the standbys and of the brokers of earlier generations."""
+
+    @property
+    def generation(self) -> int:
+        return self.trmq_generation or 0
 
 
 class TopicQueues(Body):

@@ -23,7 +23,9 @@ class GetRouteInfo(Header):
 
 
 class RegisterBroker(Header):
-    """103. Addresses are `host:port`; `body_crc32` is that of the body as sent, 0 when the broker did not compute it."""
+    """103. Addresses are `host:port`; `body_crc32` is that of the body as sent, 0 when the broker did not compute it.
+
+    A voting trmq broker adds its generation if that is above 0, and a mark if it is a standby."""
 
     broker_name: str
     broker_addr: str
@@ -35,13 +37,16 @@ class RegisterBroker(Header):
     compressed: bool | None = None
     body_crc32: Int32 | None = msgspec.field(default=None, name="bodyCrc32")
     zone_name: str | None = msgspec.field(default=None, name="__ZONE_NAME")
+    trmq_generation: Int32 | None = None
+    trmq_standby: bool | None = None
 
 
 class RegisterBrokerResponse(Header):
-    """Answer to 103: the master's addresses, for slaves."""
+    """Answer to 103: the master's addresses, for slaves. trmq's name server adds the group's highest generation if that is above 0."""
 
     ha_server_addr: str | None = None
     master_addr: str | None = None
+    trmq_generation: Int32 | None = None
 
 
 class UnregisterBroker(Header):
