@@ -154,7 +154,9 @@ class Topics:
         """A group is read-only on purpose only if the routes say so before and after a roster in which it has a master."""
         while True:
             roster = await self._instance.name_servers.roster()
-            if before := route.read_only():
+            # The first route may come from a name server that has missed a forced switch. The roster has asked the others too.
+            is_switched = any(map(self._instance.name_servers.generations.highest, route.brokers))
+            if (before := route.read_only()) or is_switched:
                 route = await self._instance.table.refresh(route.topic)
             if route.read_only() <= before:
                 return route, roster

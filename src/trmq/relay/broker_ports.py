@@ -106,6 +106,8 @@ class BrokerPorts:
         self._steps[name] = steps
         at_master_port = group.addresses(now)[MASTER_ID]
         for destination in (port.destination for port in ports.values()):  # also the port that a promoted slave had
+            if group.is_switched and destination.address not in group.addresses(now).values():
+                destination.lead_to("", Patience.NONE)
             destination.set_shadow(destination.broker_id != MASTER_ID and destination.address == at_master_port)
 
     def _close(self, name: str, ports: Mapping[int, _Port]) -> None:

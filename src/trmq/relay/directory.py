@@ -3,6 +3,8 @@
 Name servers do not talk to each other, and their answers carry no epoch. So the latest *change* decides who the master is. A name server
 that is cut off from the brokers then cannot hold the proxy at a former master, or bring it back there.
 
+A forced switch is no such change: the former master may still run. `Watch` leaves the groups of earlier generations out of its reports.
+
 A group is *without a master* when a name server has removed the master, and none lists another. A name server that restarts has removed
 nothing: its empty table changes no connection. For `ELECTION_S`, new connections wait for a master. Then the master's port leads to a
 slave, which serves consumers, and refuses sends at once, so that producers turn to other groups.
@@ -46,6 +48,8 @@ class Group:
     """Former masters that a name server still lists."""
     unlisted_at: float | None = None
     """Since when the name servers answer without this group."""
+    is_switched: bool = False
+    """The proxy has seen a forced switch. A broker that is no longer listed may then be a master of the former voters."""
 
     def awaits_election(self, now: float) -> bool:
         return self.lost_at is not None and now < self.lost_at + ELECTION_S
@@ -98,6 +102,12 @@ class Directory:
             self._update(name, group, now, arrived=is_now if is_now != was else "", removed=bool(was) and not is_now)
             if group.unlisted_at is not None and now > group.unlisted_at + FORGET_S:
                 del self.groups[name]
+
+    def begin_generation(self, name: str, now: float) -> None:
+        """A forced switch has replaced all brokers of this group that were reported so far."""
+        self._reports = {server: {**report, name: {}} for server, report in self._reports.items()}
+        if name in self.groups:
+            self.groups[name] = Group(lost_at=now, is_switched=True)
 
     def _update(self, name: str, group: Group, now: float, *, arrived: str, removed: bool) -> None:
         listed = [report[name] for report in self._reports.values() if report.get(name)]

@@ -63,6 +63,7 @@ class Relay:
             remoting = RemotingClient(host, nursery, on_request=self._notified, on_closed=self._name_server_closed)
             self._names = names = NameServers(host, remoting, [parse_address(one) for one in config.namesrv_addresses], 0, lambda: False)
             self._watch = Watch(remoting, names, self._directory, self._apply)
+            names.on_generation = self._switched
             self._numbering = Numbering(remoting, names, self._directory, self._apply)
             name_port = NamePort(remoting, names, self._served, config)
             serve = partial(serve_remoting, key="remotingListenPort")
@@ -92,6 +93,10 @@ class Relay:
 
     def _notified(self, conn: Connection, command: Command) -> None:
         """A name server's only request is the notice of a new master."""
+        self._watch.poll_now()
+
+    def _switched(self, group: str) -> None:
+        self._directory.begin_generation(group, trio.current_time())
         self._watch.poll_now()
 
     def _name_server_closed(self, address: Address) -> None:

@@ -13,14 +13,14 @@ import attrs
 import trio
 
 from trmq.client.core.calls import API_TIMEOUT, call
-from trmq.client.core.name_servers import NameServers
+from trmq.client.core.name_servers import HEAD_START, NameServers
 from trmq.errors import RemoteRefused, RequestTimeout, TrmqError
 from trmq.host import Address
 from trmq.message import AUTO_CREATE_TOPIC
 from trmq.remoting import RemotingClient
 from trmq.runtime.signals import Signal
 from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import ClusterInfo
+from trmq.wire.bodies.route import WITH_DOWN, ClusterInfo
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.route import TELL_NEW_MASTERS
 
@@ -50,6 +50,7 @@ class Watch:
         self._polls: dict[Address, tuple[Signal, trio.CancelScope]] = {}
         self._failures: dict[Address, str] = {}
         self._answered = False
+        self._all_asked = trio.Event()
         self._quick_until = -math.inf
 
     def problem(self) -> str:
@@ -83,6 +84,8 @@ class Watch:
         with scope:
             while True:
                 await self._poll(server)
+                if not self._all_asked.is_set():
+                    await self._wait_for_others()
                 await self._apply()
                 polled_at = trio.current_time()
                 if polled_at > max(self._quick_until, self._directory.last_loss() + QUICK_FOR_S):
@@ -90,6 +93,13 @@ class Watch:
                         await due.wait()
                 await trio.sleep_until(polled_at + QUICK_POLL_S)
                 due.clear()
+
+    async def _wait_for_others(self) -> None:
+        """After a start, the nearest name server answers first. It may have missed a forced switch."""
+        if self._polls.keys() - {*self._directory.servers, *self._failures}:
+            with trio.move_on_after(HEAD_START):
+                await self._all_asked.wait()
+        self._all_asked.set()
 
     async def _poll(self, server: Address) -> None:
         try:
@@ -108,8 +118,11 @@ class Watch:
             fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
             await conn.request(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=API_TIMEOUT)
             notices.asked = True
-        answer = await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, None, b"", API_TIMEOUT)
-        return {name: group.broker_addrs for name, group in decode_body(answer.body, ClusterInfo).broker_addr_table.items()}
+        answer = await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
+        groups = decode_body(answer.body, ClusterInfo).broker_addr_table
+        self._names.note(server, groups.values())
+        stale = self._names.generations.stale(groups.values())
+        return {name: group.broker_addrs for name, group in groups.items() if name not in stale}
 
     def _failed(self, server: Address, error: TrmqError) -> None:
         self._directory.server_lost(server)

@@ -57,6 +57,7 @@ from .pop_resend import TO_ORIGIN, needs_way_for_pops
 from .results import BrokerInfo, QueueProgress, QueueStats
 from .retention import purge
 from .role_change import change_role
+from .sites import Sites
 
 logger = logging.getLogger("trmq.client")
 
@@ -88,6 +89,7 @@ class Admin:
     def __init__(self, instance: Instance) -> None:
         self.access = Access(instance, self.cluster)
         self.elections = Elections(instance, self.broker_config)
+        self.sites = Sites(instance, partial(self.cluster, own_addresses=True, with_standbys=True), self.generations)
         self.name_servers = instance.name_servers
         self._instance = instance
         self._groups = BrokerGroups(instance)
@@ -96,11 +98,13 @@ class Admin:
 
     # --- the cluster and its brokers
 
-    async def cluster(self, *, own_addresses: bool = False) -> list[BrokerInfo]:
+    async def cluster(self, *, own_addresses: bool = False, with_standbys: bool = False) -> list[BrokerInfo]:
         """All brokers, sorted by cluster, name and id.
 
         Behind the proxy, the addresses are its ports, and each leads to another broker after a failover. With `own_addresses`, they are
         those that the brokers have registered. This client's admin calls then reach exactly that broker, through the proxy.
+
+        `with_standbys` adds the standbys, and the brokers that a forced switch has replaced. The proxy does not show them.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq:
@@ -116,14 +120,27 @@ class Admin:
         """
         roster = await self._instance.name_servers.roster(with_entries=False)
         own = self._instance.proxied.learn(roster) if own_addresses else {}
-        return sorted(
-            (
-                BrokerInfo(group.cluster, name, member, own.get(address, address))
-                for name, group in roster.groups.items()
-                for member, address in group.broker_addrs.items()
-            ),
-            key=lambda info: (info.cluster, info.broker_name, info.broker_id),
-        )
+        found = [
+            BrokerInfo(group.cluster, name, member, own.get(address, address))
+            for name, group in roster.groups.items()
+            for member, address in group.broker_addrs.items()
+        ]
+        if with_standbys:
+            for name, group in roster.groups.items():
+                found += [BrokerInfo(group.cluster, name, member, address, standby=True) for address, member in roster.hidden(name).items()]
+        return sorted(found, key=lambda info: (info.cluster, info.broker_name, info.broker_id))
+
+    async def generations(self) -> dict[str, int]:
+        """For each broker group, the highest generation that an answering name server remembers. Each forced switch raises it.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         print(await mq.admin.generations())
+        >>> trio.run(main)
+        {'broker-a': 0}
+        """
+        roster = await self._instance.name_servers.roster(with_entries=False)
+        return {name: group.generation for name, group in roster.groups.items()}
 
     async def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
         """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""

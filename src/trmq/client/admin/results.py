@@ -15,6 +15,8 @@ class BrokerInfo:
     broker_name: str
     broker_id: int
     address: str
+    standby: bool = False
+    """Clients do not find it: it is a standby, or a forced switch has replaced it. In the latter case it may still have the id 0."""
 
 
 @attrs.frozen

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 
 import trio
 
@@ -25,6 +25,7 @@ from trmq.wire.headers.route import TELL_NEW_MASTERS
 from trmq.wire.roster import DRAINED, RETIRED, ROSTER, RosterEntry, retirement
 
 from .calls import API_TIMEOUT, call
+from .generations import Generations
 from .parallel import NO_ANSWER, ask_each, ask_first
 from .roster import Listing, Roster
 
@@ -34,6 +35,8 @@ REMEDY = "; check the host and the port (9876 unless it was changed), and that a
 HEAD_START = 0.5
 """If a name server has not answered after this many seconds, the next one is asked too."""
 RECENT_S = 1.0
+LATE_FOR_S = 30.0
+"""For this long, a roster does not wait again for a name server that was late, unless that shows a sign of life."""
 NO_NAME_SERVER = "no name server answers"
 CANNOT_TELL = NO_NAME_SERVER, "name server not ready"
 """So begin the refusals of the proxy, and of Apache's name server just after its start. They have no code of their own."""
@@ -47,6 +50,11 @@ class NameServers:
     ) -> None:
         self.addresses = list(addresses)
         self.may_be_several = len(addresses) > 1 or has_names(addresses)
+        self.generations = Generations()
+        self.on_generation: Callable[[str], None] = lambda name: None
+        """Called with a broker group, when an answer first tells of its forced switch."""
+        self._late: dict[Address, tuple[float, int | None]] = {}
+        """Since when, and its `_heard` at that time."""
         self._given = tuple(addresses)
         self._former: set[Address] = set()
         self._host = host
@@ -79,6 +87,7 @@ class NameServers:
             await self._names.look_up(self._given)
             self._former = {*self.addresses, *filter(self._remoting.connected, self._former)}
             self.addresses = self._names.servers(self._given)
+            self.generations.keep_only(self.addresses)
             if self._current not in self.addresses:
                 self._current = self._host.random.choice(self.addresses)
 
@@ -104,6 +113,18 @@ class NameServers:
             self._silent = False
             logger.warning("name server %s:%d answers again", *self._current)
         return answer
+
+    def note(self, server: Address, groups: Iterable[BrokerData]) -> None:
+        """Take the generations from an answer."""
+        risen = self.generations.note(server, groups)
+        if self.generations.knows_more(server, self._current):
+            self._current = server
+        for name in risen:
+            self.on_generation(name)
+
+    def _heard(self, address: Address) -> int | None:
+        conn = self._remoting.connected(address)
+        return None if conn is None else conn.heard
 
     def _place(self) -> int:
         return self.addresses.index(self._current) if self._current in self.addresses else 0
@@ -159,6 +180,7 @@ class NameServers:
         fields = {WITH_DOWN: "true"} | ({WITH_SILENT: "true"} if with_silent else {})
         answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, fields, b"", API_TIMEOUT)
         cluster = decode_body(answer.body, ProxiedClusterInfo)
+        self.note(address, cluster.broker_addr_table.values())
         enrolled = {name: BrokerData(name, {}, entry.cluster) for name, entry in entries.items()}
         groups = enrolled | cluster.broker_addr_table
         for name, entry in entries.items():
@@ -184,12 +206,19 @@ class NameServers:
         failures: dict[Address, TrmqError] = {}
 
         async def one(address: Address) -> None:
-            listings[address] = await self._listing(address, with_entries=with_entries)
-            waiting.deadline = min(waiting.deadline, trio.current_time() + HEAD_START)
+            try:
+                listings[address] = await self._listing(address, with_entries=with_entries)
+            except TrmqError as error:
+                failures[address] = error
+            if listings and (missing := {*self.addresses} - {*listings, *failures}):
+                waiting.deadline = min(waiting.deadline, trio.current_time() + (HEAD_START if missing - late.keys() else 0))
 
         await self._look_up()
+        now = trio.current_time()
+        late = {at: (since, heard) for at, (since, heard) in self._late.items() if now < since + LATE_FOR_S and heard == self._heard(at)}
         with trio.CancelScope() as waiting:
-            _, failures = await ask_each(self.addresses, one)
+            await ask_each(self.addresses, one)
+        self._late = {at: late.get(at) or (now, self._heard(at)) for at in self.addresses if at not in listings and at not in failures}
         if not listings:
             error = next(iter(failures.values()))
             raise self._no_answer(error) if isinstance(error, NO_ANSWER) and not self._remoting.closed else error
@@ -243,7 +272,7 @@ class NameServers:
         addresses if no name server lists a broker of it."""
         listings, errors = await self.listings()
         listed = [entry for listing in listings for entry in listing.groups.items()]
-        return dict(sorted(listed, key=lambda entry: len(entry[1].broker_addrs))), errors
+        return dict(sorted(listed, key=lambda entry: (entry[1].generation, len(entry[1].broker_addrs)))), errors
 
     async def forget(self, group: BrokerData) -> None:
         """Let every name server forget a group that is down. Raises the first failure."""
@@ -251,25 +280,53 @@ class NameServers:
             await self.ask_all(code, fields)
 
     async def route_data(self, topic: str) -> TopicRouteData:
-        """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it."""
+        """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it.
+
+        A stale route is never returned. Without another one, this raises `ConnectionLost`."""
         code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true", TELL_NEW_MASTERS: "true"}
         try:
             answer = await self.ask(code, fields)
         except RemoteRefused as error:
             if error.code != ResponseCode.TOPIC_NOT_EXIST or len(self.addresses) == 1:
                 raise
-            answers, _ = await ask_each(
-                self.addresses, lambda address: self._ask_one(address, code, fields, b"", API_TIMEOUT), patience=HEAD_START
-            )
-            if not answers:
+            if (other := await self._best_route(fields)) is None:
                 raise
-            self._current, answer = next(iter(answers.items()))
-        return decode_body(answer.body, TopicRouteData)
+            return other
+        route = decode_body(answer.body, TopicRouteData)
+        self.note(self._current, route.broker_datas)
+        if not (stale := self.generations.stale(route.broker_datas)):
+            return route
+        if (other := await self._best_route(fields)) is None:
+            problem = f"{NO_NAME_SERVER} with the brokers that {min(stale)} has since its forced switch"
+            raise ConnectionLost(f"{problem}: check the name servers of their site", definite=True)
+        return other
+
+    async def _best_route(self, fields: Mapping[str, str]) -> TopicRouteData | None:
+        """Ask every name server. Returns the first route that is not stale."""
+
+        async def one(address: Address) -> TopicRouteData:
+            answer = await self._ask_one(address, RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, b"", API_TIMEOUT)
+            route = decode_body(answer.body, TopicRouteData)
+            self.note(address, route.broker_datas)
+            return route
+
+        routes, _ = await ask_each(self.addresses, one, patience=HEAD_START)
+        for address, route in routes.items():
+            if not self.generations.stale(route.broker_datas):
+                self._current = address
+                return route
+        return None
 
     async def ask_for_notices(self) -> None:
-        """Ask every name server for its notices of new masters. The route in the answers is not needed."""
+        """Ask every name server for its notices of new masters, and for its generations: the one in use may have missed a forced switch."""
         code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
-        await ask_each(self.addresses, lambda address: self._ask_one(address, code, fields, b"", API_TIMEOUT))
+
+        async def one(address: Address) -> None:
+            with suppress(RemoteRefused):  # the route is not needed
+                await self._ask_one(address, code, fields, b"", API_TIMEOUT)
+            await self._listing(address, with_entries=False)
+
+        await ask_each(self.addresses, one)
 
     def prefer(self, address: Address) -> None:
         """Ask this name server first from now on."""

@@ -39,6 +39,7 @@ class NewMasters:
         self._nursery = nursery
         self._following: set[tuple[Address, str, str]] = set()
         self.first_route = Signal()
+        names.on_generation = self._switched
 
     def notified(self, conn: Connection, command: Command) -> None:
         """Handle TRMQ_NEW_MASTERS."""
@@ -57,6 +58,18 @@ class NewMasters:
             self._names.prefer(source)
             await ask_each(stale, table.refresh)
         self._following.remove((source, name, address))
+        await self._drop_former(name)
+
+    def _switched(self, name: str) -> None:
+        if not self._table.closed and self._table.topics_of(name):
+            self._nursery.start_soon(self._follow_switch, name)
+
+    async def _follow_switch(self, name: str) -> None:
+        await ask_each(self._table.topics_of(name), self._table.refresh)
+        await self._drop_former(name)
+
+    async def _drop_former(self, name: str) -> None:
+        table = self._table
         if (former := table.replaced.pop(name, None)) is not None and not table.knows(former):
             if (conn := self._remoting.connected(former)) is not None and conn.state_of(BrokerSession).hands_over:
                 conn.state_of(BrokerSession).hands_over = False

@@ -29,8 +29,18 @@ class Roster:
         self.groups: dict[str, BrokerData] = {}
         for listing in listings:
             for name, group in listing.groups.items():
-                if name not in self.groups or not self.groups[name].broker_addrs:
+                known = self.groups.setdefault(name, group)
+                if group.generation > known.generation or (group.generation == known.generation and not known.broker_addrs):
                     self.groups[name] = group
+
+    def hidden(self, name: str) -> dict[str, int]:
+        """Address -> broker id, of a group's standbys and its brokers of earlier generations. A stale name server lists the latter."""
+        present, found = self.groups[name], dict[str, int]()
+        for group in (one.groups[name] for one in reversed(self._listings) if name in one.groups and one.proxy is None):
+            found |= group.trmq_hidden or {}
+            if group.generation < present.generation:
+                found |= {address: member for member, address in group.broker_addrs.items()}
+        return {address: member for address, member in found.items() if address not in present.broker_addrs.values()}
 
     def own_addresses(self) -> dict[str, str] | None:
         """For each address at a proxy: the address that its broker has registered. None unless a proxy gives the routes."""

@@ -1,0 +1,47 @@
+"""`Generations`: tells which answers of name servers are *stale*, because they list the brokers from before a forced switch.
+
+The word of a name server holds until it says otherwise. So a stale one does not win while the others are silent. And a client follows a
+group that an operator has retired and founded again, which begins with generation 0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+import attrs
+
+from trmq.host import Address
+from trmq.wire.bodies.route import BrokerData
+
+
+@attrs.define
+class Generations:
+    _told: dict[Address, dict[str, int]] = attrs.Factory(dict)
+    """For each name server: the groups with a generation above 0."""
+
+    def note(self, server: Address, groups: Iterable[BrokerData]) -> list[str]:
+        """Returns the groups whose highest generation has risen."""
+        told, risen = self._told.setdefault(server, {}), list[str]()
+        for group in groups:
+            if not group.generation:
+                told.pop(group.broker_name, None)
+                continue
+            if group.generation > self.highest(group.broker_name):
+                risen.append(group.broker_name)
+            told[group.broker_name] = group.generation
+        return risen
+
+    def highest(self, name: str) -> int:
+        return max((told.get(name, 0) for told in self._told.values()), default=0)
+
+    def stale(self, groups: Iterable[BrokerData]) -> set[str]:
+        if not any(self._told.values()):
+            return set()
+        return {group.broker_name for group in groups if group.generation < self.highest(group.broker_name)}
+
+    def knows_more(self, server: Address, other: Address) -> bool:
+        theirs = self._told.get(other, {})
+        return any(generation > theirs.get(name, 0) for name, generation in self._told.get(server, {}).items())
+
+    def keep_only(self, servers: Collection[Address]) -> None:
+        self._told = {server: told for server, told in self._told.items() if server in servers}

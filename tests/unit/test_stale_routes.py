@@ -1,0 +1,29 @@
+"""Which name server a client believes after a forced switch."""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+from trmq.client.core.generations import Generations
+from trmq.client.core.roster import Listing, Roster
+from trmq.wire.bodies.route import BrokerData
+
+MAIN, STANDBY = ("main", 9876), ("standby", 9876)
+OLD, NEW = BrokerData("a", {0: "x"}, trmq_hidden={"y": 4}), BrokerData("a", {0: "y"}, trmq_generation=3)
+
+
+def test_only_the_name_server_that_told_a_generation_can_take_it_back() -> None:
+    generations = Generations()
+    assert generations.note(STANDBY, [NEW]) == ["a"]
+    assert generations.note(STANDBY, [NEW]) == []
+    generations.note(MAIN, [OLD])
+    generations.note(STANDBY, [])
+    assert generations.stale([OLD]) == {"a"}
+    generations.note(STANDBY, [OLD])
+    assert not generations.stale([OLD])
+
+
+def test_a_roster_has_the_newest_generation_and_hides_the_former_master() -> None:
+    for listings in permutations([Listing(MAIN, {"a": OLD}, {}), Listing(STANDBY, {"a": NEW}, {})]):
+        assert Roster(listings).groups == {"a": NEW}
+        assert Roster(listings).hidden("a") == {"x": 0}
