@@ -91,6 +91,7 @@ from .table_log.change_writer import ChangeWriter
 from .table_log.delay_table import DelayTable
 from .tables import deletion, groups, mappings, topics
 from .tables.deletion import DeletedTopics
+from .tables.forced_tails import ForcedTails
 from .tables.group_file import GroupFile
 from .tables.groups import GroupTable
 from .tables.identity import Identity, save_identity
@@ -166,6 +167,7 @@ class BrokerState:
         self.failover: Failover | None = None
         """None unless an election chooses the master."""
         self.lost_tail = LostTail(host.disk)
+        self.forced_tails = ForcedTails(host.disk)
         self.on_topics: Callable[[], None] = lambda: None
         """Called after each change of the topic table."""
         self.handlers: dict[int, Handler] = {}
@@ -237,6 +239,7 @@ class BrokerState:
         """How the previous round ended, in the words of recovery."""
         self.phy_at_start = self.store.max_phy
         self.lost_tail.damaged_at = None
+        self.forced_tails.load()
         self.use_store_host(self.store.config.store_host)
         self.store.on_arrival = self._arrived
         self.duplicates = Duplicates(self.config, service) if self.config.duplicate_window_keys else None

@@ -23,23 +23,25 @@ COPY_BYTES = 4 << 20
 UNFINISHED = "trmq/tail.new"
 
 
-def tail_path(start: int, end: int, number: int = 1) -> str:
-    """`number` distinguishes tails with the same offsets."""
-    return f"trmq/tail-{start}-{end}{'' if number == 1 else f'-{number}'}.log"
+def tail_path(start: int, end: int, number: int = 1, label: str = "") -> str:
+    """`number` distinguishes tails with the same offsets. Those of a forced switch have a `label`."""
+    return f"trmq/tail-{start}-{end}{label}{'' if number == 1 else f'-{number}'}.log"
 
 
-async def remove_tail(log: CommitLog, at: int, saved: Callable[[str], None], truncate: Callable[[int], Awaitable[None]]) -> None:
+async def remove_tail(
+    log: CommitLog, at: int, saved: Callable[[str], None], truncate: Callable[[int], Awaitable[None]], label: str = ""
+) -> None:
     """Run the driver's `truncate` if the log reaches beyond `at`. Save the tail first and give its path to `saved`."""
     if at < log.max_phy:
-        saved(await save_tail(log.disk, log, at))
+        saved(await save_tail(log.disk, log, at, label))
         await truncate(at)
 
 
-async def save_tail(disk: Disk, log: CommitLog, at: int) -> str:
+async def save_tail(disk: Disk, log: CommitLog, at: int, label: str = "") -> str:
     """Copy the log from `at` on into a durable file and return its path. Raises `DiskFull`, `DiskFailed`, `OffsetOutOfRange`."""
     end = log.max_phy
     for number in count(1):
-        path = tail_path(at, end, number)
+        path = tail_path(at, end, number, label)
         if not disk.exists(path):
             await _copy(disk, path, log, at, end)
             break
@@ -54,7 +56,7 @@ async def _copy(disk: Disk, path: str, log: CommitLog, at: int, end: int) -> Non
     with closing(Replacement(disk, path, temporary=UNFINISHED)) as file:
         try:
             while position < end:
-                piece = await _next_piece(disk, log, position, end)
+                piece = await next_piece(disk, log, position, end)
                 file.write(piece)
                 position += len(piece)
             await file.finish()
@@ -68,14 +70,14 @@ async def _holds(disk: Disk, path: str, log: CommitLog, at: int, end: int) -> bo
     with closing(disk.open_read(path)) as file:
         position = at
         while position < end:
-            piece = await _next_piece(disk, log, position, end)
+            piece = await next_piece(disk, log, position, end)
             if bytes(file.read_at(position - at, len(piece))) != piece:
                 return False
             position += len(piece)
         return file.size == end - at
 
 
-async def _next_piece(disk: Disk, log: CommitLog, position: int, end: int) -> bytes:
+async def next_piece(disk: Disk, log: CommitLog, position: int, end: int) -> bytes:
     await disk.sync_all((), ())  # an empty sync lets other tasks run
     await disk.ready()
     return await loaded(disk, partial(_piece, log, position, end))

@@ -211,9 +211,13 @@ class RequestCode(IntEnum):
     TRMQ_GET_SITE_STATE = 31024  # trmq only: an operator asks a voter or a standby about its group's sites
     TRMQ_SWITCH_VOTERS = 31025  # trmq only: an operator asks the master to replace the voters
     TRMQ_FORCE_VOTERS = 31026  # trmq only: an operator forces voters on a group without a master
+    TRMQ_LIST_TAILS = 31027  # trmq only: an operator asks for the tail files with messages that a forced switch has lost
+    TRMQ_READ_TAIL = 31028  # trmq only: an operator reads a piece of one
+    TRMQ_SETTLE_TAIL = 31029  # trmq only: an operator has sent its messages again, or gives them up
     TRMQ_NONCE = 31030  # trmq only: a client asks for the nonce of its connection
     TRMQ_GET_USERS = 31031  # trmq only: a slave copies the sealed users of its master
     TRMQ_GET_TABLE = 31032  # trmq only: a slave copies another table that Apache lacks
+    TRMQ_RESEND_RECORDS = 31033  # trmq only: an operator gives records of a tail file to the master
     TRMQ_KEEP_LEASES = 31040  # trmq only: a gRPC endpoint says that a push consumer lives, and which messages it has
     TRMQ_GET_GROUP_STATE = 31050  # trmq only: an operator asks for a consumer group's members, queues and their owners
     TRMQ_GET_GROUP_STATES = 31051  # trmq only: the same for all groups, in pages

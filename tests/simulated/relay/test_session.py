@@ -163,7 +163,7 @@ def test_no_change_by_an_operator_is_repeated():
 
 def test_each_request_of_producers_and_consumers_has_a_chosen_treatment():
     failing = {one.code for one in TABLE if one.action in ("Pub", "Sub") and treatment_of(one.code) is Treatment.FAIL}
-    assert failing == {RequestCode.CHANGE_MESSAGE_INVISIBLETIME, RequestCode.RESUME_CHECK_HALF_MESSAGE}
+    assert failing == {RequestCode.CHANGE_MESSAGE_INVISIBLETIME, RequestCode.RESUME_CHECK_HALF_MESSAGE, RequestCode.TRMQ_RESEND_RECORDS}
 
 
 def test_a_held_pull_is_told_to_ask_again_at_its_offset_and_another_is_repeated():

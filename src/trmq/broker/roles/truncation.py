@@ -19,7 +19,9 @@ import trio
 from trmq.broker.base.turns import finished
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
+from trmq.broker.tables.forced_tails import lost_label
 from trmq.broker.tables.offset_text import Offsets
+from trmq.common.generations import generation_of
 from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
 from trmq.log import Store
 from trmq.log.base.dispatch import UNQUEUED
@@ -66,16 +68,23 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
     what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
     if isinstance(cut, NewCopyNeeded) and not broker.identity.was_master:
         what = "the messages of its former log"
-    saved = partial(logger.warning, "%s: %s are kept in %s", cut, what)
+    if is_forced := _is_forced(broker, cut):
+        what = "the messages that a forced switch has left for `trmq ha resend`"
+
+    def saved(path: str) -> None:
+        broker.forced_tails.note(path)
+        logger.warning("%s: %s are kept in %s", cut, what, path)
+
     try:
+        label = await lost_label(broker.store.log, cut.at) if is_forced else ""
         if broker.lost_tail.damaged_at is not None:
             await broker.lost_tail.save()
         if isinstance(cut, NewCopyNeeded):
             if cut.at < broker.store.max_phy:
-                saved(await save_tail(broker.host.disk, broker.store.log, cut.at))
+                saved(await save_tail(broker.host.disk, broker.store.log, cut.at, label))
             await _drop_log(broker, cut)
         else:
-            await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker))
+            await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), label)
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
         if broker.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
             remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
@@ -84,6 +93,16 @@ async def truncate_log(broker: BrokerState, cut: TruncationNeeded) -> None:
             logger.error("the log was not cut at %d: %s", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
+
+
+def _is_forced(broker: BrokerState, cut: TruncationNeeded) -> bool:
+    """Whether the tail may have acknowledged records. Within a generation, each master has all of them.
+
+    A slave takes its master's epochs only after the truncation, so the answer is the same after a crash."""
+    failover = broker.failover
+    if failover is None or not cut.diverged or not broker.config.enable_dleger_commit_log:
+        return False
+    return generation_of(failover.epochs.at(cut.at).number) < generation_of(failover.assignment.epoch)
 
 
 async def _drop_log(broker: BrokerState, cut: NewCopyNeeded) -> None:

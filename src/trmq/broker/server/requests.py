@@ -25,13 +25,14 @@ from trmq.broker.handlers.admin import (
     replica,
     runtime_info,
     static_topic,
+    tails,
     topic,
     topic_numbers,
     waiting,
 )
 from trmq.broker.handlers.admin import server as admin
 from trmq.broker.handlers.consume import ack, assignment, client, keeping, lite, offset, pop, pull
-from trmq.broker.handlers.produce import reply, send, sendback, timer, transaction
+from trmq.broker.handlers.produce import reply, resend, send, sendback, timer, transaction
 from trmq.broker.state import BrokerState, Handler
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
@@ -88,6 +89,7 @@ from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMe
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
 from trmq.wire.retention import PurgeTopic
+from trmq.wire.tails import ReadTail, ResendRecords, SettleTail
 from trmq.wire.topic_numbers import GetTopicNumbers
 from trmq.wire.waiting import GetWaiting
 
@@ -229,6 +231,10 @@ TABLE = (
     Request(Code.TRMQ_GET_SITE_STATE, None, failover.site_state, "any", "Get", "cluster"),
     Request(Code.TRMQ_SWITCH_VOTERS, SwitchVoters, failover.switch_voters, "master", "Update", "cluster"),
     Request(Code.TRMQ_FORCE_VOTERS, SwitchVoters, failover.switch_voters, "any", "Update", "cluster"),
+    Request(Code.TRMQ_LIST_TAILS, None, tails.list_tails, "any", "Get", "cluster"),
+    Request(Code.TRMQ_READ_TAIL, ReadTail, tails.read_tail, "any", "Get", "super"),
+    Request(Code.TRMQ_SETTLE_TAIL, SettleTail, tails.settle_tail, "any", "Update", "super"),
+    Request(Code.TRMQ_RESEND_RECORDS, ResendRecords, resend.resend_records, "master", "Pub", "super", "now"),
     Request(Code.TRMQ_TRANSFER_MASTER, TransferMaster, failover.transfer, "master", "Update", "cluster"),
     Request(Code.NOTIFY_BROKER_ROLE_CHANGED, None, failover.role_changed, "any", "Update", "anyone", "now"),
     Request(Code.GET_BROKER_EPOCH_CACHE, None, failover.epochs, "any", "Get", "cluster"),

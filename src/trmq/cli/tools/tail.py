@@ -13,7 +13,6 @@ from trmq.cli.base.options import Format
 from trmq.cli.base.output import Output, as_json, show
 from trmq.client.values.messages import Received, decode_received
 from trmq.common.plain_text import printable
-from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK, decode_record
 from trmq.errors import ConfigError, CorruptRecord
 from trmq.log.base.timer_code import KIND_BITS, timer_code
 from trmq.message import (
@@ -29,6 +28,7 @@ from trmq.message import (
     MessageQueue,
 )
 from trmq.real_host import RealDisk
+from trmq.wire.tails import PIECE_BYTES, TailReader
 
 
 def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.table) -> int:
@@ -95,22 +95,14 @@ def _identity(message: Received) -> tuple[str, str, int, int]:
 
 def messages_of(path: Path) -> Iterator[Received]:
     """The records of the file in order, without the padding at the end of a segment. Raises `CorruptRecord`."""
-    file = RealDisk(path.parent).open_read(path.name)
+    file, reader = RealDisk(path.parent).open_read(path.name), TailReader()
     try:
-        at, end = 0, file.size
-        while at < end:
-            head = bytes(file.read_at(at, BLANK_SIZE_MIN))
-            size, magic = int.from_bytes(head[:4], "big"), int.from_bytes(head[4:], "big")
-            if magic == MAGIC_BLANK and size >= BLANK_SIZE_MIN:
-                at += size
-                continue
-            record = bytes(file.read_at(at, size)) if size <= end - at else b""
-            try:
-                decode_record(record)
+        for at in range(0, file.size, PIECE_BYTES):
+            for record, _ in reader.feed(bytes(file.read_at(at, PIECE_BYTES))):
                 yield from decode_received(record, "", Received)
-            except CorruptRecord as error:
-                raise CorruptRecord(f"{path} at byte {at}: {error}: is this a file trmq/tail-<from>-<to>.log?") from None
-            at += size
+        reader.finish()
+    except CorruptRecord as error:
+        raise CorruptRecord(f"{path} at byte {reader.position}: {error}: is this a file trmq/tail-<from>-<to>.log?") from None
     finally:
         file.close()
 

@@ -1,0 +1,33 @@
+"""The requests about the tail files of a forced switch. A tail has messages of all topics and the sealed users."""
+
+from __future__ import annotations
+
+from trmq.broker.state import BrokerState
+from trmq.remoting import Answer, Connection, Job
+from trmq.wire.bodies import encode_body
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.tails import ForcedTailList, ReadTail, SettleTail
+
+
+def list_tails(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(ForcedTailList(list(broker.forced_tails.tails.values()))))
+
+
+def read_tail(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(ReadTail)
+
+    async def work() -> bytes:
+        return encode_response(command, ResponseCode.SUCCESS, body=await broker.forced_tails.read(header.name, header.position))
+
+    return Job(work)
+
+
+def settle_tail(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    header = command.header(SettleTail)
+
+    async def work() -> bytes:
+        await broker.forced_tails.settle(header.name, given_up=header.given_up)
+        return encode_response(command, ResponseCode.SUCCESS)
+
+    return Job(work)

@@ -1,0 +1,193 @@
+"""Sends the messages that a forced switch has lost from the tail files of the former voters to the master.
+
+The tails are read twice: to choose the records (`wire.lost_messages`), and to send them. They count until the master has acknowledged all.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+import attrs
+
+from trmq.client.core.instance import Instance
+from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, RemoteRefused, RequestTimeout
+from trmq.message import StoredMessage
+from trmq.runtime.signals import paced
+from trmq.wire.bodies import decode_body
+from trmq.wire.codes import RequestCode, is_unknown_request
+from trmq.wire.frame import FRAME_BYTES_MAX
+from trmq.wire.lost_messages import LostMessages, destination, is_recall
+from trmq.wire.tails import PAGE_BYTES, PAGE_RECORDS, PIECE_BYTES, PRESENT, STORED, ForcedTail, ForcedTailList, TailReader, Verdicts
+
+from .admin import Admin
+
+ANSWER_S = 30.0
+HEADER_BYTES = 2048
+"""The room for a request's header in a frame."""
+
+
+@attrs.define
+class Report:
+    """What a run has done, or what a dry run would do."""
+
+    sent: int = 0
+    present: int = 0
+    """The master had these messages already."""
+    given_up: int = 0
+    """Those of the broker that had most."""
+    refused: Counter[str] = attrs.Factory(Counter)
+    """Messages by reason."""
+    problems: list[str] = attrs.Factory(list)
+    """Brokers that did not answer, and damaged files."""
+
+    @property
+    def is_complete(self) -> bool:
+        return not self.refused and not self.problems
+
+
+class Source(NamedTuple):
+    address: str
+    tail: ForcedTail
+
+    @property
+    def positions(self) -> range:
+        return range(0, self.tail.end - self.tail.start, PIECE_BYTES)
+
+
+async def resend(admin: Admin, group: str, *, dry_run: bool = False, progress: Callable[[str], None] = lambda text: None) -> Report:
+    """Raises a `TrmqError` if a broker fails meanwhile. Nothing is lost then, and the call can be repeated."""
+    report, instance = Report(), admin._instance
+    master = next((one.address for one in await admin.cluster(own_addresses=True) if (one.broker_name, one.broker_id) == (group, 0)), None)
+    if not (sources := await _sources(admin, group, report)):
+        return report
+    if master is None:
+        raise ConfigError(f"no master of {group} is registered: repeat this when `trmq ha status` shows one")
+    frame_bytes_max = int((await admin.broker_config(master)).get("frameBytesMax", FRAME_BYTES_MAX))
+    run = _Run(instance, master, frame_bytes_max - HEADER_BYTES, dry_run, report, progress)
+    numbers = [await run.scan(source) for source in sources]
+    chosen = run.lost.chosen()
+    for source, own in zip(sources, numbers, strict=True):
+        await run.send(source, own.start, chosen.intersection(own))
+    if not dry_run and not report.refused:
+        await _settle(instance, [source for source in sources if source not in run.damaged], given_up=False)
+    return report
+
+
+async def give_up(admin: Admin, group: str, *, dry_run: bool = False) -> Report:
+    """Let the tails count no longer, and send nothing. The files stay."""
+    report, counts = Report(), Counter[str]()
+    sources = await _sources(admin, group, report)
+    for address, tail in sources:
+        counts[address] += tail.messages
+    report.given_up = max(counts.values(), default=0)
+    if not dry_run:
+        await _settle(admin._instance, sources, given_up=True)
+    return report
+
+
+async def _sources(admin: Admin, group: str, report: Report) -> list[Source]:
+    """In log order. Of the tails with one start, the longest is first."""
+    addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
+    if not addresses:
+        raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
+    sources: list[Source] = []
+    for address in sorted(addresses):
+        try:
+            answer = await admin._instance.ask(address, RequestCode.TRMQ_LIST_TAILS)
+            sources += [Source(address, tail) for tail in decode_body(answer.body, ForcedTailList).tails]
+        except (ConnectionLost, RequestTimeout) as error:
+            report.problems.append(f"the broker at {address} may have more, but does not answer ({error}): repeat this when it runs")
+        except RemoteRefused as error:
+            if not is_unknown_request(error.code, error.remark):
+                raise
+    return sorted(sources, key=lambda source: (source.tail.start, -source.tail.end))
+
+
+async def _settle(instance: Instance, sources: list[Source], *, given_up: bool) -> None:
+    """The longest is last. If an interruption left only a shorter one, the next run could see a timer without its recall."""
+    for address, tail in sorted(sources, key=lambda source: source.tail.end):
+        await instance.ask(address, RequestCode.TRMQ_SETTLE_TAIL, {"name": tail.name, "givenUp": str(given_up).lower()}, timeout=ANSWER_S)
+
+
+class _Entry(NamedTuple):
+    record: bytes
+    queue_count: int
+    is_message: bool
+
+
+@attrs.define
+class _Run:
+    instance: Instance
+    master: str
+    body_bytes_max: int
+    dry_run: bool
+    report: Report
+    progress: Callable[[str], None]
+    lost: LostMessages = attrs.Factory(LostMessages)
+    damaged: list[Source] = attrs.Factory(list)
+    page: list[_Entry] = attrs.Factory(list)
+    page_bytes: int = 0
+
+    async def _read(self, source: Source, reader: TailReader, position: int) -> Iterator[tuple[bytes, StoredMessage]]:
+        fields = {"name": source.tail.name, "position": str(position)}
+        return reader.feed(bytes((await self.instance.ask(source.address, RequestCode.TRMQ_READ_TAIL, fields, timeout=ANSWER_S)).body))
+
+    async def scan(self, source: Source) -> range:
+        """Returns the numbers of its intact records."""
+        reader, first = TailReader(), self.lost.taken
+        self.lost.begin_tail()
+        try:
+            for position in source.positions:
+                self.progress(f"reading the tail of {source.address}: {position >> 20:,} MiB")
+                async for _, message in paced(await self._read(source, reader, position)):
+                    self.lost.take(message)
+            if reader.position < source.positions.stop:
+                raise CorruptRecord("the file ends too early")
+        except CorruptRecord as error:
+            self.damaged.append(source)
+            where = f"{source.tail.name} at {source.address} is damaged from byte {reader.position} on ({error})"
+            self.report.problems.append(f"{where}: only another broker's tail can bring the rest, so give this one up after those")
+        return range(first, self.lost.taken)
+
+    async def send(self, source: Source, number: int, wanted: set[int]) -> None:
+        """`number` is that of its first record. The reading ends at the last wanted one, and so before any damage."""
+        reader, positions = TailReader(), iter(source.positions)
+        while wanted:
+            async for record, message in paced(await self._read(source, reader, next(positions))):
+                if number in wanted:
+                    wanted.remove(number)
+                    await self._add(record, message)
+                number += 1
+                if not wanted:
+                    break
+        while self.page:
+            await self._send_page()
+
+    async def _add(self, record: bytes, message: StoredMessage) -> None:
+        queue = destination(message)
+        assert queue is not None
+        if len(record) > self.body_bytes_max:
+            self.report.refused[f"they are too large for a request to topic {queue[0]}: raise the master's frameBytesMax"] += 1
+            return
+        while self.page and (len(self.page) == PAGE_RECORDS or self.page_bytes + len(record) > min(PAGE_BYTES, self.body_bytes_max)):
+            await self._send_page()
+        self.page.append(_Entry(record, self.lost.queue_counts[queue[0]], not is_recall(message)))
+        self.page_bytes += len(record)
+
+    async def _send_page(self) -> None:
+        """One request at a time keeps the order."""
+        report, body = self.report, b"".join(one.record for one in self.page)
+        fields = {"queueCounts": ",".join(str(one.queue_count) for one in self.page), "dryRun": str(self.dry_run).lower()}
+        answer = await self.instance.ask(self.master, RequestCode.TRMQ_RESEND_RECORDS, fields, body, timeout=ANSWER_S)
+        for verdict in decode_body(answer.body, Verdicts).verdicts:
+            entry = self.page.pop(0)
+            self.page_bytes -= len(entry.record)
+            if verdict == STORED:
+                report.sent += entry.is_message
+            elif verdict == PRESENT:
+                report.present += entry.is_message
+            else:
+                report.refused[verdict] += 1
+        self.progress(f"{report.sent + report.present:,} of {self.lost.count:,} messages")

@@ -1,0 +1,151 @@
+"""Chooses the records of tail files that must be sent again. The broker counts by these rules, and `trmq ha resend` sends by them.
+
+A message may have several records, and several tails may have each. The record that has come furthest stands for the message:
+
+    half message ─▶ delayed message or timer ─▶ in its topic         a rollback or a recall ends the way, and nothing is sent
+    retry 1 ─▶ retry 2 ─▶ dead letter                                for each consumer group
+
+A retry is left out if its original is in a tail, because the group gets that again. Otherwise it is sent: its consumer may have committed
+past the original at the new master. Only that master knows whether it has an earlier record of a message, so it makes the last check.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum, auto
+from hashlib import blake2b
+from typing import NamedTuple
+
+from trmq import message as names
+from trmq.message import StoredMessage
+from trmq.wire.names import NOT_SENDABLE_TOPICS
+from trmq.wire.transaction import CHECK_TIMES
+
+HALF_TOPICS = names.HALF_TOPIC, names.CHECK_MAX_TOPIC
+WAITING_TOPICS = names.SCHEDULE_TOPIC, names.TIMER_TOPIC
+OF_GROUPS = names.RETRY_PREFIX, names.DLQ_PREFIX
+CHANGING = names.TIMER_PROPERTIES | {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.LITE_OFFSET, CHECK_TIMES}
+"""These properties differ among the records of one message, and so do those that begin with TRMQ_."""
+
+
+def destination(message: StoredMessage) -> tuple[str, int] | None:
+    """The topic and queue that it was sent to. None for a record of the broker's own."""
+    topic, queue = message.topic, str(message.queue_id)
+    if topic in HALF_TOPICS or topic in WAITING_TOPICS:
+        topic, queue = message.properties.get(names.REAL_TOPIC, ""), message.properties.get(names.REAL_QID, "")
+    if not topic or topic in NOT_SENDABLE_TOPICS or topic.startswith((names.REVIVE_TOPIC_PREFIX, names.MEMBER_TOPIC_PREFIX)):
+        return None
+    return topic, int(queue) if queue.isdecimal() and len(queue) < 10 else 0
+
+
+def is_recall(message: StoredMessage) -> bool:
+    return message.topic == names.TIMER_TOPIC and names.TIMER_DEL_UNIQKEY in message.properties
+
+
+def fingerprint(message: StoredMessage) -> bytes:
+    """Equal for the records of one message on the way to its topic. The id is not enough: Java can change a `Message` and send it again."""
+    lasting = sorted(pair for pair in message.properties.items() if pair[0] not in CHANGING and not pair[0].startswith("TRMQ_"))
+    return _digest(message, destination(message), message.flag, message.reconsume_times, lasting)
+
+
+def _digest(message: StoredMessage, *more: object) -> bytes:
+    # The messages of a batch may have no ids, and be equal in all but their place.
+    key = message.properties.get(names.UNIQ_KEY) or (message.phy_offset, message.queue_offset, message.store_ms)
+    return blake2b(repr((key, message.born_ms, message.born_host, message.body_crc, more)).encode(), digest_size=16).digest()
+
+
+class Stage(IntEnum):
+    HALF = auto()
+    DECIDED = auto()
+    WAITING = auto()
+    RECALLED = auto()
+    IN_TOPIC = auto()
+    DEAD = auto()
+    RECALL = auto()
+    """Not a message. It is sent because the new master may have its timer."""
+
+
+class Choice(NamedTuple):
+    retries: int
+    stage: Stage
+    number: int
+
+
+class LostMessages:
+    """Takes the records of one tail after the other, each in log order, and numbers them from 0."""
+
+    def __init__(self) -> None:
+        self.taken = 0
+        self.count = 0
+        """The messages to send."""
+        self.queue_counts: dict[str, int] = {}
+        self._choices: dict[bytes, Choice] = {}
+        self._originals: set[bytes] = set()
+        self.begin_tail()
+
+    def begin_tail(self) -> None:
+        """Two tails may have diverged from each other, so a record ends only what comes before it in its own."""
+        self._halves: dict[bytes, bytes] = {}  # by queue offset, in the digits of an op record
+        self._last_half: dict[bytes, bytes] = {}
+        self._timers: dict[tuple[str, str, str], list[bytes]] = {}
+
+    def chosen(self) -> set[int]:
+        """The numbers of the records to send."""
+        return {one.number for one in self._choices.values() if one.stage not in (Stage.DECIDED, Stage.RECALLED)}
+
+    def take(self, message: StoredMessage) -> None:
+        if message.topic == names.OP_HALF_TOPIC:
+            for offset in message.body.split(b","):
+                if (mark := self._halves.pop(offset, None)) is not None:
+                    self._advance(mark, 0, Stage.DECIDED)
+        elif (queue := destination(message)) is not None:
+            topic, queue_id = queue
+            self.queue_counts[topic] = max(self.queue_counts.get(topic, 0), queue_id + 1)
+            if is_recall(message):
+                self._take_recall(message, topic)
+            elif message.topic in HALF_TOPICS:
+                self._take_half(message)
+            elif topic.startswith(OF_GROUPS) and names.RETRY_TOPIC in message.properties:
+                self._take_retry(message, topic)
+            else:
+                self._take_message(message, topic)
+        self.taken += 1
+
+    def _take_message(self, message: StoredMessage, topic: str) -> None:
+        mark, properties = fingerprint(message), message.properties
+        if message.topic == names.TIMER_TOPIC:
+            self._timers.setdefault((topic, properties.get(names.UNIQ_KEY, ""), properties.get(names.TIMER_OUT_MS, "")), []).append(mark)
+        elif message.topic == topic:
+            self._originals.add(_digest(message, topic))
+        self._advance(mark, 0, Stage.IN_TOPIC if message.topic == topic else Stage.WAITING)
+
+    def _take_half(self, message: StoredMessage) -> None:
+        """A check or a discard stores a copy, and then an op record for the former half message. That is no decision."""
+        mark = fingerprint(message)
+        self._halves.pop(self._last_half.pop(mark, b""), None)
+        if message.topic == names.HALF_TOPIC:
+            self._last_half[mark] = offset = b"%d" % message.queue_offset
+            self._halves[offset] = mark
+        self._advance(mark, 0, Stage.HALF)
+
+    def _take_recall(self, message: StoredMessage, topic: str) -> None:
+        if names.TIMER_ROLL_TIMES not in message.properties:  # a rolled copy would cancel a timer that came after the recall
+            key = message.properties[names.TIMER_DEL_UNIQKEY].removeprefix(f"{topic}+")
+            for mark in self._timers.pop((topic, key, message.properties.get(names.TIMER_OUT_MS, "")), ()):
+                self._advance(mark, 0, Stage.RECALLED)
+            self._advance(fingerprint(message), 0, Stage.RECALL)
+
+    def _take_retry(self, message: StoredMessage, topic: str) -> None:
+        origin, group = message.properties[names.RETRY_TOPIC], topic.split("%", 2)[2]
+        if _digest(message, origin) not in self._originals:
+            stage = Stage.DEAD if topic.startswith(names.DLQ_PREFIX) else Stage.IN_TOPIC if message.topic == topic else Stage.WAITING
+            self._advance(_digest(message, origin, group), message.reconsume_times, stage)
+
+    def _advance(self, mark: bytes, retries: int, stage: Stage) -> None:
+        former = self._choices.get(mark)
+        if former is None or (retries, stage) > (former.retries, former.stage):
+            self._choices[mark] = Choice(retries, stage, self.taken)
+            self.count += _counts(stage) - (former is not None and _counts(former.stage))
+
+
+def _counts(stage: Stage) -> bool:
+    return stage not in (Stage.DECIDED, Stage.RECALLED, Stage.RECALL)
