@@ -12,6 +12,7 @@ from typing import NamedTuple
 import attrs
 
 from trmq.client.core.instance import Instance
+from trmq.client.core.proxied import FROM_INSIDE
 from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, RemoteRefused, RequestTimeout
 from trmq.message import StoredMessage
 from trmq.runtime.signals import paced
@@ -90,6 +91,8 @@ async def give_up(admin: Admin, group: str, *, dry_run: bool = False) -> Report:
 async def _sources(admin: Admin, group: str, report: Report) -> list[Source]:
     """In log order. Of the tails with one start, the longest is first."""
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
+    if admin._instance.proxied.has_proxy:
+        raise ConfigError(f"the former voters are standbys, and the proxy leads to none: {FROM_INSIDE}")
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
     sources: list[Source] = []

@@ -11,7 +11,6 @@ from __future__ import annotations
 from trmq import message as names
 from trmq.broker.handlers.produce.send import check_replicas, wait_for_index
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.mappings import led_parts
 from trmq.broker.timers.admission import QUEUE, slot_ms
 from trmq.broker.timers.worker import PRIVATE
 from trmq.broker.transactions import half
@@ -132,7 +131,7 @@ def _check_queue(broker: BrokerState, topic: str, queue_id: int) -> None:
         raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or export its messages with `trmq store tail`")
     if config is not None and not config.perm & names.WRITE:
         raise MessageIllegal(f"topic {topic} takes no sends: give it the permission to write")
-    if mapping is not None and all(led_parts(mapping, number)[-1].queue_id != queue_id for number in mapping.led()):
+    if mapping is not None and queue_id not in mapping.led().values():
         raise MessageIllegal(f"a queue of the static topic {topic} has moved: export its messages with `trmq store tail`")
 
 
