@@ -48,6 +48,42 @@ groups:
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
             Slave {{ $labels.slave }} of {{ $labels.node_id }} is {{ $value | humanizeDuration }} behind.
           runbook: docs/monitoring.md#alerts
+      - alert: TrmqStandbyLag
+        expr: max by (namespace, trmq_release, cluster, node_id, standby) (trmq_standby_lag_seconds) > 1 * 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Standby {{ $labels.standby }} of {{ $labels.node_id }} is {{ $value | humanizeDuration }} behind.
+          runbook: docs/monitoring.md#alerts
+      - alert: TrmqStandbyMissing
+        expr: max by (namespace, trmq_release, cluster, node_id, standby) (trmq_standby_connected) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Standby {{ $labels.standby }} of {{ $labels.node_id }} does not copy the log.
+          runbook: docs/monitoring.md#alerts
+      - alert: TrmqAwaitsConsent
+        expr: max by (namespace, trmq_release, cluster, node_id) (trmq_awaits_consent) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Most voters of {{ $labels.node_id }} have returned empty, so it waits for your consent.
+          runbook: docs/monitoring.md#alerts
+      - alert: TrmqLostMessages
+        expr: max by (namespace, trmq_release, cluster, node_id) (trmq_lost_messages) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            A forced switch of {{ $labels.node_id }} has left {{ $value }} messages to send again.
+          runbook: docs/monitoring.md#alerts
       - alert: TrmqFrequentElections
         expr: max by (namespace, trmq_release, cluster, node_id) (increase(trmq_elections_total[15m])) >= 4
         labels: {severity: warning}

@@ -317,6 +317,11 @@ class StoreReader:
             return max(0, (self.time_at(mark) or 0) - 1)
         return 0
 
+    def stored_from_ms(self, phy: int) -> int:
+        """Like `time_at`, for any offset. If no record begins there, as in the filler of a segment, the time is a later record's."""
+        size = self.log.segment_size
+        return self.time_at(phy) or self.stored_before_ms(phy - phy % size + size)
+
     def begun_ms(self, segment: Segment, now_ms: int) -> int | None:
         """The store time of a segment's first record. An unreadable one gets a future time, so `ages` uses the next segment's."""
         try:

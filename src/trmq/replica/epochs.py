@@ -18,7 +18,10 @@ from __future__ import annotations
 import zlib
 from bisect import bisect_right
 from collections.abc import Iterable
+from itertools import pairwise
 from typing import NamedTuple
+
+from trmq.common.generations import generation_of
 
 from .quorum import EVERYTHING
 
@@ -89,6 +92,10 @@ class EpochList:
         """The end of each epoch in a log that ends at `log_end`."""
         following = [epoch.start for epoch in self.entries[1:]] + [log_end]
         return {epoch: min(end, log_end) for epoch, end in zip(self.entries, following, strict=False)}
+
+    def forced_switches(self) -> list[int]:
+        """The offsets at which a new generation begins."""
+        return [later.start for former, later in pairwise(self.entries) if generation_of(later.number) > generation_of(former.number)]
 
     def encode(self) -> bytes:
         lines = b"".join(b"%d-%d\n" % epoch for epoch in self.entries)

@@ -2,6 +2,7 @@
 
     commit ─▶ each slave that is up to date gets the new frame in the same step, without a task switch
     a slave is behind, or its transport is full ─▶ its own task sends frame by frame from the log; nothing is buffered for it
+    a standby is up to date ─▶ its own task waits `STANDBY_BATCH_S`, and sends the records of that time in one frame
     report ─▶ `Replicas` ─▶ `on_ack` ─▶ the answers that waited for it leave
 
 Source: ref:ha#1; `DefaultHAService`, `DefaultHAConnection`. Upholds P-HA-2, P-HA-4, P-HA-6, P-ACK-1.
@@ -34,6 +35,8 @@ logger = logging.getLogger("trmq.replica")
 COPY_BYTES_MAX = 64 * 1024
 """A body up to this size is copied behind its header. A larger one is sent straight from the mapped log."""
 READ_BYTES = 4096
+STANDBY_BATCH_S = 0.2
+"""A frame and a report for each commit would delay the sends, although none waits for a standby."""
 
 
 @attrs.frozen
@@ -59,6 +62,7 @@ class _SlaveConnection:
         self._stream = stream
         self._sessions = sessions
         self._scope = trio.CancelScope()
+        self._gathering = trio.CancelScope()
         self._wake_writer = Signal()
         self._busy = True  # the writer is sending, or the slave has not reported yet: a commit sends nothing
         self._unsent: list[memoryview] = []
@@ -96,7 +100,7 @@ class _SlaveConnection:
         if self._busy:
             return
         try:
-            if self._send_frame():
+            if not self._sessions.is_standby(self.session) and self._send_frame():
                 return
         except (trio.BrokenResourceError, PeerRefused) as error:
             self.drop(str(error))
@@ -148,9 +152,15 @@ class _SlaveConnection:
         self._busy = False
         with trio.move_on_at(self.session.heartbeat_at):
             await self._wake_writer.wait()
+        if self._busy and self._sessions.is_standby(self.session):
+            with trio.CancelScope() as self._gathering:
+                await trio.sleep(STANDBY_BATCH_S)
         if not self._busy and (frame := self.session.heartbeat(trio.current_time())):
             self._unsent = [memoryview(frame)]
         self._busy = True
+
+    def end_batch(self) -> None:
+        self._gathering.cancel()
 
     def statistics(self) -> SlaveStatistics:
         session, (ip, port) = self.session, self.session.peer
@@ -191,6 +201,12 @@ class Master:
         with self._service.cleaner.policy.keeping_for(self.sessions), self._service.written.watching(self._push):
             task_status.started(self._host.bound(listeners[0]))
             await trio.serve_listeners(self._serve, listeners)
+
+    def set_standbys(self, broker_ids: frozenset[int]) -> None:
+        """Sends may wait for a former standby from now on."""
+        self.sessions.replicas.set_standbys(broker_ids)
+        for connection in self._connections.values():
+            connection.end_batch()
 
     async def log_copied(self) -> None:
         """Return when as many slaves as are connected now hold the whole log, which may still grow."""
@@ -263,4 +279,5 @@ class Master:
             logger.warning("%s", self.last_refusal)
 
     def statistics(self) -> list[SlaveStatistics]:
-        return [connection.statistics() for connection in self._connections.values()]
+        """Without the standbys."""
+        return [connection.statistics() for session, connection in self._connections.items() if not self.sessions.is_standby(session)]

@@ -271,8 +271,12 @@ class MasterSessions:
         return any(self.begins[one] <= start and acks.get(one, -1) >= end for one in self.begins.keys() - self.learners())
 
     def learners(self) -> set[int]:
-        """The ids of the connected slaves that never count."""
-        return {one.broker_id for one in self._sessions if one.broker_id and one.end.handshake and one.end.handshake.learner}
+        """The ids of the slaves that neither count nor can be elected."""
+        declared = {one.broker_id for one in self._sessions if one.broker_id and one.end.handshake and one.end.handshake.learner}
+        return declared | self.replicas.standbys
+
+    def is_standby(self, session: MasterSession) -> bool:
+        return session.broker_id in self.replicas.standbys
 
     def _why_token(self, ip: str) -> str:
         if self.config.enable_dleger_commit_log:
@@ -284,10 +288,14 @@ class MasterSessions:
 
     # --- retention
 
+    def _retained_for(self) -> list[MasterSession]:
+        """A slow standby must not fill this disk."""
+        return [session for session in self._sessions if not self.is_standby(session)]
+
     def needed_from(self) -> int:
         """The lowest offset that a slave still has to get. A slave that got nothing since the last call does not count."""
         needed = self.log.max_phy
-        for session in self._sessions:
+        for session in self._retained_for():
             if 0 <= session.end.next_offset != session.retained_from:
                 needed = min(needed, session.end.next_offset)
             session.retained_from = session.end.next_offset
@@ -295,5 +303,5 @@ class MasterSessions:
 
     def needed_by_new_slaves(self) -> int:
         """The lowest offset still to send to the slaves that began after the last call of `needed_from`."""
-        offsets = (session.end.next_offset for session in self._sessions if session.retained_from < 0 <= session.end.next_offset)
+        offsets = (session.end.next_offset for session in self._retained_for() if session.retained_from < 0 <= session.end.next_offset)
         return min(offsets, default=self.log.max_phy)

@@ -99,15 +99,27 @@ def counted(acks: Sequence[int], allowed: int) -> Sequence[int]:
 
 
 class Replicas:
-    """The reports of the connected slaves: `identified` by broker id, `unidentified` by ip and number of the connection."""
+    """The reports of the connected slaves: `identified` by broker id, `unidentified` by ip and number of the connection.
 
-    __slots__ = ("_marks", "_registered", "identified", "unidentified")
+    `identified` also has the reports of the `standbys`. These count only in a quorum that names them."""
+
+    __slots__ = ("_left_at", "_marks", "_registered", "identified", "standbys", "unidentified")
 
     def __init__(self) -> None:
         self.identified: dict[int, int] = {}
         self.unidentified: dict[str, dict[int, int]] = {}
         self._registered: Mapping[str, int] | None = None
         self._marks: list[int] | None = None
+        self.standbys: frozenset[int] = frozenset()
+        self._left_at: dict[int, int] = {}
+
+    def set_standbys(self, broker_ids: frozenset[int]) -> None:
+        self.standbys, self._marks = broker_ids, None
+
+    def last_ack(self, standby: int, default: int) -> int:
+        """A standby's last report, also after its connection has ended."""
+        offset = self.identified.get(standby, -1)
+        return offset if offset >= 0 else self._left_at.get(standby, default)
 
     def report(self, broker_id: int | None, ip: str, number: int, offset: int) -> None:
         """Store a slave's reported offset. -1 means that the slave is connected and has not reported yet."""
@@ -119,7 +131,8 @@ class Replicas:
 
     def leave(self, broker_id: int | None, ip: str, number: int) -> None:
         if broker_id is not None:
-            self.identified.pop(broker_id, None)
+            if (offset := self.identified.pop(broker_id, -1)) >= 0 and broker_id in self.standbys:
+                self._left_at[broker_id] = offset
         elif ip in self.unidentified:
             self.unidentified[ip].pop(number, None)
             if not self.unidentified[ip]:
@@ -144,7 +157,7 @@ class Replicas:
     def acks(self) -> Sequence[int]:
         """The reported offset of each slave that counts."""
         if self._marks is None:
-            self._marks = [offset for offset in self.identified.values() if offset >= 0]
+            self._marks = [offset for broker_id, offset in self.identified.items() if offset >= 0 and broker_id not in self.standbys]
             for ip, count in self._allowed().items() if self.unidentified else ():
                 if count:
                     self._marks += counted([offset for offset in self.unidentified[ip].values() if offset >= 0], count)
@@ -174,4 +187,5 @@ class Replicas:
     @property
     def present(self) -> int:
         """The number of distinct connected slaves, with or without a report."""
-        return len(self.identified) + sum(min(len(self.unidentified[ip]), allowed) for ip, allowed in self._allowed().items())
+        identified = len(self.identified.keys() - self.standbys)
+        return identified + sum(min(len(self.unidentified[ip]), allowed) for ip, allowed in self._allowed().items())

@@ -31,6 +31,7 @@ DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
 BY_PROMTOOL = {"Unfit", "MasterUnreachable", "ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
 """These are tested with given series. Their metrics have tests of their own."""
+BY_PROMTOOL |= {"StandbyLag", "StandbyMissing", "AwaitsConsent", "LostMessages"}
 
 
 class Prometheus(ServerProcess):
@@ -206,6 +207,27 @@ def test_held_files_alert_with_their_topic_and_group_only_on_a_filling_disk(tmp_
     topic = {"node_id": "filling", "topic": "audit"}, f"Topic audit {keeps}."
     checks = [expected("TrmqRetentionHeld", 15, group, topic), expected("TrmqRetentionHeld", 25)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_the_alerts_of_sites_name_the_standby_and_count_overlapping_tails_once(tmp_path):
+    values = {
+        'trmq_standby_lag_seconds{node_id="a",standby="n3"}': "90x10",
+        'trmq_standby_lag_seconds{node_id="a",standby="n4"}': "0x10",
+        'trmq_standby_connected{node_id="a",standby="n3"}': "1x10",
+        'trmq_standby_connected{node_id="a",standby="n4"}': "0x10",
+        'trmq_awaits_consent{node_id="a"}': "1x10",
+        'trmq_lost_messages{node_id="a",instance="0"}': "7x10",
+        'trmq_lost_messages{node_id="a",instance="1"}': "5x10",
+    }
+    alerts = {
+        "TrmqStandbyLag": ({"standby": "n3"}, "Standby n3 of a is 1m 30s behind."),
+        "TrmqStandbyMissing": ({"standby": "n4"}, "Standby n4 of a does not copy the log."),
+        "TrmqAwaitsConsent": ({"severity": "critical"}, "Most voters of a have returned empty, so it waits for your consent."),
+        "TrmqLostMessages": ({}, "A forced switch of a has left 7 messages to send again."),
+    }
+    checks = [expected(name, 8, ({"node_id": "a"} | labels, summary)) for name, (labels, summary) in alerts.items()]
+    promtool_agrees(tmp_path, {"input_series": [{"series": name, "values": values[name]} for name in values], "alert_rule_test": checks})
 
 
 def test_no_rule_and_no_panel_mixes_two_releases():

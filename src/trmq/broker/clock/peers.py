@@ -81,7 +81,9 @@ def peer_addresses(replication: Replication) -> list[str]:
         master = replication.slave.master
         return [] if master is None or parse_address(master.name) == master.ha_address else [master.name]
     joined = {slave.broker_id: slave.address for conn, slave in replication.joined.items() if not conn.closed}
-    return sorted(set({**replication.policy.registered, **joined}.values()))
+    # The standbys must neither delay nor outvote the voters. But a single voter has no other clock to check its own.
+    ignored = replication.replicas.standbys if replication.policy.size() > 1 else frozenset[int]()
+    return sorted({address for broker_id, address in {**replication.policy.registered, **joined}.items() if broker_id not in ignored})
 
 
 async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: GroupClock, own: Reading) -> list[Peer]:

@@ -34,6 +34,7 @@ from trmq.runtime.durable_file import read_file, remove_file, replace_file
 from trmq.runtime.signals import Signal
 from trmq.wire.bodies.sites import SiteState
 
+from .committed_marks import CommittedMarks
 from .replica_state import Condition, Loss, Permission, ReplicaState
 
 PATH = "epochFileCheckpoint"
@@ -117,6 +118,7 @@ class Failover:
         """The assignment with which the present round began."""
         self.epochs = _load(store.disk)
         """Always durable. A slave's list is its master's, so it can name epochs beyond the slave's log."""
+        self.marks = CommittedMarks(store, lambda phy: self.epochs.at(phy).number, self.committed)
         self.spent_epoch = self.epochs.last_number
         """This broker must not become the master of this epoch or an earlier one. It may have lost records that it wrote there. It would
         write others at their offsets, and a slave that has the lost ones could not tell the two logs apart."""
@@ -208,10 +210,13 @@ class Failover:
         """The keys that an election adds to GET_BROKER_RUNTIME_INFO."""
         rule = self.serving.rule
         waits_for = "" if rule is None else ",".join(map(str, sorted(rule.quorum.among or ())))
-        committed = self.replica.committed if rule is None else rule.committed
-        return {"haEpoch": str(self.assignment.epoch), "haCommitted": str(committed), "haWaitsFor": waits_for}
+        return {"haEpoch": str(self.assignment.epoch), "haCommitted": str(self.committed()), "haWaitsFor": waits_for}
 
     # --- the log
+
+    def committed(self) -> int:
+        """The end of the committed log, as far as this broker knows it."""
+        return self.replica.committed if self.serving.rule is None else self.serving.rule.committed
 
     def own_end(self) -> int:
         """The end of the copy that this broker may count as a replica."""

@@ -233,6 +233,12 @@ class ReplicaState:
         """A slave's role begins or ends, perhaps after a truncation. What was heard about offsets beyond the log is forgotten."""
         self.committed = min(self.committed, self._store.max_phy)
 
+    def generation_joined(self) -> None:
+        """The log is a prefix of a master's after a forced switch. The former masters' commits beyond its end may be void."""
+        self.log_trimmed()
+        if not self.intact:
+            self._intact_at = None
+
     def tail_lost(self, at: int, epoch: int, end: int) -> None:
         """The log is damaged from `at` on. It ended at `end`, in this epoch."""
         self.lost_tail.note(at, epoch, end)

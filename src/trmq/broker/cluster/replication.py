@@ -92,6 +92,11 @@ class Replication:
 
     # --- notices of changed tables
 
+    @property
+    def members(self) -> dict[Connection, SlaveIdentity]:
+        """`joined` without the standbys. Nothing waits for those, and they get no notices: the log brings them each change."""
+        return {conn: slave for conn, slave in self.joined.items() if slave.broker_id not in self.replicas.standbys}
+
     async def slaves_know(self) -> None:
         """Return when the connected slaves have copied the topic table and its deletions, or after `TELL_S`."""
         await self.tables_copied((deletion.PATH,), TELL_S)
@@ -104,7 +109,7 @@ class Replication:
             copies.append(await self.table_copied(conn, path, timeout_s))
 
         async with trio.open_nursery() as nursery:
-            for conn in list(self.joined):
+            for conn in self.members:
                 for path in paths:
                     nursery.start_soon(ask, conn, path)
         return sum(copies)
@@ -134,7 +139,7 @@ class Replication:
         while True:
             await self._tell.wait()
             stale, self._stale = self._stale, {}
-            for conn in list(self.joined):
+            for conn in self.members:
                 if conn.closed:
                     del self.joined[conn]
                     continue

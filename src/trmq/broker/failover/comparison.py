@@ -53,7 +53,7 @@ async def ask_slaves(broker: BrokerState, ids: Container[int], successor: int = 
             reports[broker_id] = _take(broker, answer)
 
     async with trio.open_nursery() as nursery:
-        for conn, slave in broker.replication.joined.items():
+        for conn, slave in broker.replication.members.items():
             if slave.broker_id in ids:
                 nursery.start_soon(ask, conn, slave.broker_id)
     return reports

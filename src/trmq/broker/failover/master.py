@@ -13,6 +13,7 @@ from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.replica_state import Permission
 from trmq.broker.operations import late_log
+from trmq.broker.operations.parting import renew_doubt_of_forced_switch
 from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
@@ -98,6 +99,7 @@ class ElectedMaster(MasterRole):
     async def prepare(self) -> None:
         """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
         lack records that consumers have read, the offset at which the logs part must be durable first."""
+        await renew_doubt_of_forced_switch(self._broker, self._failover.epochs)
         await prepare_master_tables(self._broker)
         if self._broker.offsets.guard.knows_of_loss:
             await self._broker.note_role()
@@ -105,6 +107,8 @@ class ElectedMaster(MasterRole):
     async def start(self, nursery: trio.Nursery) -> None:
         self._disk.start(nursery, self._rule)
         self._succession.start(nursery)
+        if self._failover.sites is not None:
+            self._failover.marks.start(nursery, self._broker.store_service)
         await nursery.start(self._count_own_copy)
         if self._broker.replica.may(Permission.SERVE_AS_MASTER):
             await nursery.start(self._writer.run)
@@ -128,6 +132,8 @@ class ElectedMaster(MasterRole):
         """The master's own copy may be the last one that a record needs."""
         broker, service = self._broker, self._broker.store_service
         self._rule.on_change, self._rule.on_transfer = broker.replication.recount, self._pause_log
+        self._failover.site_watchers.append(self._note_standbys)
+        self._note_standbys()
         broker.replication.recount()
         try:
             with service.flushed.watching(self._flushed) if service.config.sync_flush else service.written.watching(self._written):
@@ -135,7 +141,11 @@ class ElectedMaster(MasterRole):
                 await trio.sleep_forever()
         finally:
             self._rule.on_change = self._rule.on_transfer = None
+            self._failover.site_watchers.remove(self._note_standbys)
             self._pause_log(False)
+
+    def _note_standbys(self) -> None:
+        self.master.set_standbys(self._failover.standby_ids)
 
     def _pause_log(self, paused: bool) -> None:
         """A successor needs the whole log. So timers, checks, pops and acks wait for the transfer, at most one election timeout."""

@@ -16,6 +16,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.base.turns import finished
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import broker_config
 from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation_for
@@ -29,6 +30,7 @@ from trmq.broker.roles.offset_fit import compare_ahead
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import groups, offsets, topics
+from trmq.common.generations import generation_of
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RequestTimeout, TrmqError
 from trmq.log.follower import Follower
 from trmq.remoting import Answer, Connection, parse_address
@@ -52,6 +54,11 @@ ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 60.0
 GROWING_TABLES = topics.PATH, groups.PATH, offsets.PATH
 LARGE_PERIOD_S = 600.0
 """Between two copies of large tables that no notice has asked for."""
+
+
+def _follows_forced_switch(failover: Failover) -> bool:
+    """Whether the master is of a later generation than this log. It may lack records that this broker knows as committed."""
+    return generation_of(failover.assignment.epoch) > generation_of(failover.position()[0])
 
 
 class ElectedJoining(Joining):
@@ -150,6 +157,9 @@ class ElectedJoining(Joining):
             )
         if common < log.min_phy:
             await self._outlived(f"this slave's log diverged from its master's at {common}, before its oldest record")
+        if _follows_forced_switch(self._failover) and self._broker.deleted.removes_from(common):
+            # No truncation brings those queues back. As the master, this broker would hide messages that its group still has.
+            await self._outlived("a forced switch has undone the deletion or the purge of a topic")
         self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
 
     async def _outlived(self, reason: str) -> None:
@@ -199,6 +209,28 @@ class ElectedSlave(SlaveRole):
     async def prepare(self) -> None:
         await super().prepare()
         await self._trim()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        await super().start(nursery)
+        if self._failover.sites is not None:
+            self._failover.marks.start(nursery, self._broker.store_service)
+
+    async def _find(self) -> MasterAddress:
+        master = await super()._find()
+        if _follows_forced_switch(self._failover):
+            self._broker.replica.generation_joined()
+            await self._drop_owed_commits()
+        return master
+
+    async def _drop_owed_commits(self) -> None:
+        """They may count lost messages, even if this log needed no truncation. Handed back, they would skip the new master's messages."""
+        broker, table = self._broker, self._broker.offsets
+        if table.owed:
+            await finished(table.end_with(broker.store.indexes.known_end, {}, list(table.owed)))
+            table.owed.clear()
+            table.dirty = True
+            broker.metadata.mark(offsets.PATH)
+            await broker.metadata.write_or_wait()
 
     async def _ask_for_older_records(self) -> None:
         """No event reports that another slave has caught up, that the disk has room, or that the master has deleted the records."""

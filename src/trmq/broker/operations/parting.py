@@ -7,14 +7,30 @@ The point must outlive this master, because such a consumer may return only afte
 (`Identity.parted_at`), where it outlasts restarts and failovers for `DOUBT_MS`. A master saves it before it serves, and checks consumers
 until its role ends. It names the point in each answer to a JOIN, the request with which a slave connects, and the slave saves it before it
 copies. So each broker that has a record of the new history has the point.
+
+The consumers of a lost site may return only after days. The log's epochs show each forced switch, so each new master renews that doubt.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
 import trio
 
+from trmq.broker.base.reading_rule import must_read
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN, DOUBT_MS, NO_LOSS
+from trmq.replica.epochs import EpochList
+
+
+async def renew_doubt_of_forced_switch(broker: BrokerState, epochs: EpochList) -> None:
+    """Call this before `doubt_as_master`. A switch counts for fileReservedTime, after which a consumer may miss messages anyway."""
+    store = broker.store
+    for start in epochs.forced_switches():
+        if store.min_phy <= start < store.max_phy:
+            stored_ms = await must_read(store.disk, partial(store.stored_from_ms, start))
+            if broker.now_ms() < broker.store_service.clock.ages_from(start, stored_ms) + store.config.reserve_ms:
+                broker.identity.record_divergence(broker.now_ms(), start, lacks=True, is_new=False, stored_ms=store.last_store_ms)
 
 
 def doubt_as_master(broker: BrokerState) -> None:

@@ -101,6 +101,10 @@ class DeletedTopics:
         self.table.update(dict.fromkeys(late, log_end))
         return bool(late)
 
+    def removes_from(self, phy: int) -> bool:
+        """Whether a topic was deleted or purged at this log offset or later."""
+        return any(end >= phy and not name.startswith((GROUP, QUEUES, AGED)) for name, end in self.table.items())
+
     def covers(self, topic: str, phy: int) -> bool:
         """Whether the record at `phy` was stored before the topic was deleted."""
         return phy < self.table.get(topic, 0)

@@ -7,8 +7,6 @@ from functools import partial
 from trmq.broker.cluster.replica_state import Condition
 from trmq.broker.operations import late_log
 from trmq.broker.state import BrokerState
-from trmq.config.fields import peer_entries
-from trmq.log import Store
 from trmq.metrics.family import Family, Points
 from trmq.replica.commit import DEPOSED, HANDING_OVER
 
@@ -91,7 +89,9 @@ def replication_points(broker: BrokerState) -> Points:
         yield ELECTIONS, (), failover.elections
     if not is_master:
         return
-    policy, voters = replication.policy, peer_entries("" if failover is None else failover.voters)
+    sites = None if failover is None or failover.sites is None else failover.sites.state()
+    # Both sites vote during a switch, and the alert would expect that number for a day.
+    policy, voters = replication.policy, [] if sites is None else sites.goal or sites.voters
     yield IN_SYNC, (), policy.in_sync()
     yield EXPECTED, (), len(voters) or max(policy.size(), broker.config.holders_needed * policy.sync, 1 + len(policy.registered))
     slaves = sorted(replication.slaves(), key=lambda slave: -slave.acked)  # of Apache's slaves at one address, the slowest counts
@@ -99,11 +99,5 @@ def replication_points(broker: BrokerState) -> Points:
     for name, end in acked.items():
         end = max(end, store.min_phy)
         yield LAG_BYTES, (name,), (lag := max(0, store.max_phy - end))
-        stored_ms = (yield from read_number(broker, partial(_stored_from, store, end))) if lag else None
+        stored_ms = (yield from read_number(broker, partial(store.stored_from_ms, end))) if lag else None
         yield LAG_SECONDS, (name,), age_ms(broker, stored_ms) / 1000
-
-
-def _stored_from(store: Store, phy: int) -> int:
-    """No record begins in the filler of a segment, and Apache's slaves report any offset. A later record then gives a lower bound."""
-    size = store.log.segment_size
-    return store.time_at(phy) or store.stored_before_ms(phy - phy % size + size)

@@ -16,6 +16,7 @@ from .clients import client_points
 from .lag import Lag
 from .limits import limit_points
 from .replication import problem_of, replication_points, why_not_master
+from .sites import site_points
 from .storage import DiskForecast, storage_points
 from .traffic import feature_points, table_points, traffic_points
 
@@ -58,6 +59,7 @@ class BrokerSource:
     def _of_the_round(self) -> Points:
         broker = self._broker
         yield from replication_points(broker)
+        yield from site_points(broker)
         yield from storage_points(broker, self._forecast)
         yield from client_points(broker)
         yield from limit_points(broker)

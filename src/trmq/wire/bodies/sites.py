@@ -33,6 +33,8 @@ class SiteState(Body):
     """Why this broker knows no master."""
     complete_until_ms: int = 0
     """This log has each acknowledged message that was stored before this time of the group's clock. 0 if that is unknown."""
+    connected_standbys: list[str] = field(default_factory=list)
+    """From the master: those that copy its log now."""
     behind_s: dict[str, float] = field(default_factory=dict)
     """From the master, for each standby that is connected or expected: the age of the oldest committed record that it lacks."""
     lost_messages: int = 0

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from trmq.broker.cluster.assignment import Failover, Sites, no_voters
 from trmq.broker.operations import hand_over
+from trmq.broker.operations.cold import waits_for_the_disk
+from trmq.broker.operations.standby import with_log_state
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError, TrmqError
 from trmq.raft.peers import LIST_MAX
@@ -76,8 +78,9 @@ def _sites(broker: BrokerState) -> Sites:
     return broker.failover.sites
 
 
+@waits_for_the_disk
 def site_state(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(_sites(broker).state()))
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(with_log_state(broker, _sites(broker).state())))
 
 
 def switch_voters(broker: BrokerState, conn: Connection, command: Command) -> Answer:

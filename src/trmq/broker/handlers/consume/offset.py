@@ -10,6 +10,7 @@ from functools import partial
 
 from trmq.broker.operations.cold import waits_for_the_disk, waits_in_order
 from trmq.broker.operations.offset_check import commits_a_choice, offset_to_store, store_commit
+from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
@@ -61,6 +62,7 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
 
     Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
     header = command.header(QueryConsumerOffset)
+    refuse_at_standby(broker, header.consumer_group)
     group, topic, queue_id, began = header.consumer_group, header.topic, header.queue_id, command.ext.get(BEGAN_MS)
     if (earlier := command.ext.get(EARLIER_MS, "")[:18]).isdecimal():
         return Job(partial(_start_earlier, broker, conn, command, header, int(earlier)))
@@ -180,6 +182,7 @@ def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
 @waits_in_order
 def update_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(UpdateConsumerOffset)
+    refuse_at_standby(broker, header.consumer_group)
     remark = None
     handed_back = command.ext.get("onlyForward") == "true"
     if handed_back and broker.deleted.knows(command.ext, header.topic, header.consumer_group):

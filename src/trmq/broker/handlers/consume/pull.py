@@ -45,6 +45,7 @@ from trmq.broker.operations.offset_check import (
 )
 from trmq.broker.operations.offset_rule import AskMaster
 from trmq.broker.operations.parts import is_physical
+from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.deletion import without_deleted
@@ -258,6 +259,7 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
     Apache checks the group's permissions only if the pull has no filter of its own.
     """
     topic, group = header.topic, header.consumer_group
+    refuse_at_standby(broker, group, ResponseCode.SYSTEM_BUSY)
     if broker.is_slave and not broker.config.slave_read_enable:
         raise RemoteProtocolError(
             f"the slave broker[{broker.config.broker_ip1}] does not serve pulls: slaveReadEnable=false", ResponseCode.SYSTEM_BUSY

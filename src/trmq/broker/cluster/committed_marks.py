@@ -1,0 +1,81 @@
+"""`CommittedMarks`: a recent record of this log that is known to be committed. A forced switch loses only messages that came after it.
+
+The log's last record cannot tell that. A deposed master may have written it, while its successor acknowledged other messages.
+
+A start knows of no commit until it finds a master, and before a forced switch there is none. So `trmq/committed.json` has one such record.
+It may be old or missing: the operator is then told an earlier time, or none.
+
+    {"epoch": 3, "phy": 8192}
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from trmq.errors import DiskFull, Unreadable
+from trmq.log import Store, StoreService
+from trmq.runtime.durable_file import read_file, replace_file
+from trmq.runtime.signals import Signal
+
+PATH = "trmq/committed.json"
+MARK_S, SAVE_S = 0.25, 10.0
+"""The pauses between two marks and between two saves, while the log grows."""
+MARKS_MAX = 64
+
+
+class Mark(msgspec.Struct, frozen=True):
+    """The start of a record. After a truncation, a record of another epoch may have its place."""
+
+    epoch: int
+    phy: int
+
+
+class CommittedMarks:
+    """Lives as long as the store is open. `committed` gives the end of the committed log, as far as this broker knows it."""
+
+    def __init__(self, store: Store, epoch_at: Callable[[int], int], committed: Callable[[], int]) -> None:
+        self._store, self._epoch_at, self._committed = store, epoch_at, committed
+        self._recent: deque[Mark] = deque(maxlen=MARKS_MAX)
+        self._marked = Signal()
+        self._saved: Mark | None = None
+        with suppress(ValueError, Unreadable):
+            self._saved = msgspec.json.decode(read_file(store.disk, PATH) or b"", type=Mark)
+
+    def newest(self) -> Mark | None:
+        committed, store = self._committed(), self._store
+        for mark in (*(mark for mark in reversed(self._recent) if mark.phy < committed), self._saved):
+            if mark is not None and store.min_phy <= mark.phy < store.max_phy and self._epoch_at(mark.phy) == mark.epoch:
+                return mark
+        return None
+
+    def start(self, nursery: trio.Nursery, service: StoreService) -> None:
+        """Watch the log for one round."""
+        nursery.start_soon(self._keep_marking, service)
+        nursery.start_soon(self._keep_saving, service)
+
+    async def _keep_marking(self, service: StoreService) -> None:
+        log = self._store.log
+        end = log.max_phy
+        while True:
+            await service.written.reach(end + 1)
+            last = log.max_phy - 1
+            phy, end = max(end, last - last % log.segment_size), log.max_phy
+            if end % log.segment_size:  # otherwise a slave may have got only the filler of a segment
+                self._recent.append(Mark(self._epoch_at(phy), phy))
+                self._marked.set()
+            await trio.sleep(MARK_S)
+
+    async def _keep_saving(self, service: StoreService) -> None:
+        while True:
+            await self._marked.wait()
+            await trio.sleep(SAVE_S)
+            if (mark := self.newest()) is not None and mark != self._saved:
+                await service.flushed.reach(mark.phy + 1)
+                with suppress(DiskFull):
+                    await replace_file(self._store.disk, PATH, msgspec.json.encode(mark))
+                    self._saved = mark
