@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 from types import ModuleType
 
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, STORE
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, SITES, STORE
 from trmq_specs.citations import ANCHOR, CITATION, TITLES, label
 from trmq_specs.clause import REGISTRY, Clause
 from trmq_specs.pages import clauses, facts, prose
@@ -35,6 +35,7 @@ GROUPS = {
     "CLUSTER": CLUSTER,
     "ELECTIONS": ELECTIONS,
     "HEALING": HEALING,
+    "SITES": SITES,
     "PROXY": PROXY,
     "RAFT": RAFT,
     "CONTROLLER": CONTROLLER,

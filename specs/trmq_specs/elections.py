@@ -23,10 +23,12 @@ copies the log again.
 **Not promised**:
 
 - A record that was acknowledged or read before faults that the group does not survive (P-EL-R2).
+- A record or a change from before a forced switch, which is such a fault. The page `sites` says what holds then.
 - Anything about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a send with `WAIT=false`.
 - A master while every member of the SyncStateSet is down, or after all have lost their disks. Under Apache's controller, a new master
   is the only member until a slave has caught up. This holds even if it never serves.
 - A new master while the old one runs with a full disk.
+- A master after a majority of the voters has lost its disks, until an operator consents (P-SITE-5).
 - That a send without a success code was not stored (P-EL-R1).
 - A change of a topic, a group or an offset at a master of Apache's, or what such a master knows of earlier changes.
 """
@@ -260,7 +262,7 @@ def read_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-6",
-    "Under a vote, a majority of the brokers has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A"
+    "Under a vote, a majority of the voters has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A"
     " broker that has lost data counts as having it until the group is whole. This requires faults that the group survives.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
@@ -336,7 +338,7 @@ def the_set_changes_in_order(history: History) -> Witnesses:
 @clause(
     "P-EL-9",
     "After a master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later."
-    " Exception: a retry whose first copy it has committed (P-EL-4).",
+    " Exceptions: a retry whose first copy it has committed (P-EL-4), and a master that has not heard of a forced switch (P-SITE-3).",
     source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,

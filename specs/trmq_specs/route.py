@@ -156,7 +156,7 @@ def the_older_does_not_replace(history: History) -> Witnesses:
     "P-RT-4",
     "Within 1 s a name server's route lists every registered member of each group that has a master, independently of other name servers. "
     "This covers a topic that was listed under that master. It excludes one that was deleted there, or whose master has lost its disk, "
-    "until 65 s after it is created again.",
+    "until 65 s after it is created again. A standby, or a broker of a replaced generation, is no member (P-SITE-1, P-SITE-4).",
     source=WHOLE,
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),

@@ -28,13 +28,14 @@ from chaos.features import every as features
 from chaos.store_faults import upkeep
 from simulated.controller import random_requests
 from simulated.failover import healing_stories, stories
+from simulated.failover.sites import stories as site_stories
 from simulated.raft import stories as raft_stories
 from simulated.relay import stories as proxy_stories
 from support.seeded import Bug, load_bugs
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, STORE, pages
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, SITES, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -68,6 +69,7 @@ SUBJECTS = (
     (load_bugs("simulated.controller"), random_requests.SCENARIOS, CONTROLLER),
     (features.BUGS, features.SCENARIOS, FEATURES),
     (load_bugs("simulated.failover.healing_bugs"), healing_stories.SCENARIOS, HEALING),
+    (load_bugs("simulated.failover.sites.clause_bugs"), site_stories.SCENARIOS, SITES),
     (load_bugs("simulated.relay"), proxy_stories.SCENARIOS, PROXY),
 )
 """The seeded bugs, the stories and the clauses of each subject."""
