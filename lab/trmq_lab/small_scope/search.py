@@ -11,7 +11,7 @@ from trmq_lab.model_checker import Explored
 
 S = TypeVar("S", bound=Hashable)
 F = TypeVar("F", bound=Callable[..., Any])
-NAMES = "ABC"
+NAMES = "ABCDEF"
 Step = tuple[str, int, S]
 """What happens, the number of the broker to which it happens, and the next state."""
 
