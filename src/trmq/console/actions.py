@@ -153,11 +153,13 @@ async def set_group(mq: Client, asked: SetGroup) -> View:
 
 async def transfer(mq: Client, asked: Transfer) -> View:
     """Only an address that the name servers list is dialled."""
-    brokers = await mq.admin.cluster()
+    brokers = await mq.admin.cluster(with_standbys=True)
     slave = next((info for info in brokers if info.address == asked.address), None)
     if slave is None:
         raise ConfigError(f"no broker is registered at {asked.address}: choose a slave on the overview")
-    master = next((info.address for info in brokers if info.broker_name == slave.broker_name and info.broker_id == 0), None)
+    if slave.standby:
+        raise ConfigError(f"the broker at {slave.address} is a standby: choose a voter, or change the site with `trmq ha switch`")
+    master = {info.broker_name: info.address for info in brokers if info.broker_id == 0 and not info.standby}.get(slave.broker_name)
     if master is None:
         raise ConfigError(f"no master of {slave.broker_name} is registered, so none can hand over: the overview says why")
     if master == slave.address:

@@ -7,6 +7,7 @@ from typing import Any
 
 from trmq.survey.replication import describe_member
 from trmq.survey.reports import BrokerReport, moves_single_queues, release, traffic
+from trmq.survey.sites import member_id
 
 LOST_MS = 3_600_000
 """Name servers forget a dead broker at once. The picture shows it as down for this long."""
@@ -57,7 +58,8 @@ class Picture:
             group = groups.setdefault(
                 info.broker_name, {"cluster": info.cluster, "broker": info.broker_name, "problems": [], "members": []}
             )
-            group["members"].append(describe_member(lost, None, now) | _extras(lost))
+            is_standby = "sites" in group and member_id(self._seen[address][0]) not in group["sites"]["voters"]
+            group["members"].append(describe_member(lost, None, now) | _extras(lost) | ({"standby": True} if is_standby else {}))
         self.groups = [_with_master(groups[name]) for name in sorted(groups)]
 
 
@@ -71,6 +73,7 @@ def _extras(report: BrokerReport) -> dict[str, Any]:
 def _with_master(group: dict[str, Any]) -> dict[str, Any]:
     """The brokers' own roles count, because the name servers may be down or behind. Of two masters, the later epoch counts."""
     members = sorted(group["members"], key=lambda member: member["address"])
-    masters = [member for member in members if member["role"].endswith("MASTER") or (member["denied"] and member["id"] == 0)]
+    main = [member for member in members if "fenced" not in member and "standby" not in member]
+    masters = [member for member in main if member["role"].endswith("MASTER") or (member["denied"] and member["id"] == 0)]
     master: dict[str, Any] = max(masters, key=lambda member: (member.get("epoch", 0), member["id"] == 0), default={})
     return group | {"members": members, "master": master.get("address"), "epoch": master.get("epoch")}

@@ -14,7 +14,7 @@ from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.master_check import unreached_masters
 from trmq.errors import RemoteRefused, TrmqError
-from trmq.survey.cluster import down_groups
+from trmq.survey.cluster import down_groups, generations_of
 from trmq.survey.elections import ask_controllers
 from trmq.survey.groups import group_rows
 from trmq.survey.replication import describe
@@ -85,13 +85,16 @@ class Watcher:
         known, errors = await servers.groups()
         name_servers = {f"{ip}:{port}": "" for ip, port in servers.addresses} | errors
         listed = [BrokerInfo(group.cluster, name, *member) for name, group in known.items() for member in group.broker_addrs.items()]
+        if any(group.trmq_hidden or group.generation for group in known.values()):
+            listed += await self._standbys({info.address for info in listed})
         reports, unlisted = await self._ask_brokers(listed, may_forget=not all(name_servers.values()))
         controllers = await ask_controllers(self.mq, [report.config for report in reports])
         unreached = await unreached_masters(servers, self._wall_ms()) if listed else {}
         now, self.name_servers = self._wall_ms(), name_servers
-        groups = describe(reports, now, controllers, unreached)
+        groups = describe(reports, now, controllers, unreached, generations_of(known))
         for group in groups:
-            if missing := [info.address for info in unlisted if info.broker_name == group["broker"]]:
+            main = {member["address"] for member in group["members"] if "standby" not in member}
+            if missing := [info.address for info in unlisted if info.address in main]:
                 group["problems"].append(f"no name server lists {', '.join(missing)} now")
         if not errors:
             self.picture.forget(self._down - known.keys())
@@ -101,6 +104,11 @@ class Watcher:
         if members := [member for group in self.picture.groups for member in group["members"] if member["alive"]]:
             self.totals["in_per_s"].add(now, sum(member["in_per_s"] for member in members if member["role"] != "SLAVE"))
             self.totals["out_per_s"].add(now, sum(member["out_per_s"] for member in members))
+
+    async def _standbys(self, listed: set[str]) -> list[BrokerInfo]:
+        with suppress(TrmqError):
+            return [info for info in await self.mq.admin.cluster(with_standbys=True) if info.standby and info.address not in listed]
+        return []
 
     async def _ask_brokers(self, listed: list[BrokerInfo], may_forget: bool) -> tuple[list[BrokerReport], list[BrokerInfo]]:
         """A name server that is down or has restarted lacks brokers that still run. They are asked too, and are the second result."""

@@ -5,26 +5,46 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+import trio
+
 from trmq.client import Client
 from trmq.client.core.master_check import unreached_masters
+from trmq.client.core.proxied import FROM_INSIDE
 from trmq.real_host import RealHost
 from trmq.wire.bodies.route import BrokerData
 
 from .elections import ask_controllers
 from .replication import describe
-from .reports import ask_all, members_of
+from .reports import BrokerReport, ask_all, members_of
 
 
 async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     """One group, or all, as `describe` has them. A name server that is down is a problem of each."""
-    known, errors = await mq.admin.name_servers.groups()
-    members = [info for info in await mq.admin.cluster(own_addresses=True) if broker in (None, info.broker_name)]
+    members = [info for info in await mq.admin.cluster(own_addresses=True, with_standbys=True) if broker in (None, info.broker_name)]
+    reports: list[BrokerReport] = []
+
+    async def ask_brokers() -> None:
+        reports.extend(await ask_all(mq, members))
+
+    async with trio.open_nursery() as nursery:  # the brokers and the name servers of a silent site cost one timeout together
+        nursery.start_soon(ask_brokers)
+        known, errors = await mq.admin.name_servers.groups()
     unasked = known.keys() - {info.broker_name for info in members}
     down = down_groups({name: BrokerData(name, {}, known[name].cluster) for name in unasked}, broker)
-    reports = await ask_all(mq, members if members or down else await members_of(mq, broker))  # which refuses an unknown name
+    if not members and not down:
+        reports = await ask_all(mq, await members_of(mq, broker))  # which refuses an unknown name
     unreached = await unreached_masters(mq.admin.name_servers, mq.admin._instance.host.wall_ms())
-    groups = describe(reports, now_ms(), await ask_controllers(mq, [report.config for report in reports]), unreached) + down
+    controllers = await ask_controllers(mq, [report.config for report in reports])
+    groups = describe(reports, now_ms(), controllers, unreached, generations_of(known)) + down
+    for group in groups if mq.admin._instance.proxied.has_proxy else ():
+        if not any(member["id"] == 0 and member["alive"] for member in group["members"]) and ("sites" in group or not group["members"]):
+            group["problems"].append(f"the proxy hides standbys, which could take over: if this group has some, {FROM_INSIDE}")
     return [group | {"problems": group["problems"] + name_server_problems(errors)} for group in groups]
+
+
+def generations_of(known: Mapping[str, BrokerData]) -> dict[str, int]:
+    """If only the former voters answer, the name servers alone know of a forced switch."""
+    return {name: group.generation for name, group in known.items()}
 
 
 def now_ms() -> int:

@@ -70,13 +70,17 @@ def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, 
     return [f"SEND_OK needs {need} brokers in the SyncStateSet (inSyncReplicas), and it has {size}"]
 
 
-def voter_problems(configs: Sequence[Config]) -> list[str]:
-    """`configs` has one entry for each registered broker of a group. It is empty for a broker that does not answer."""
+def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list[str]:
+    """`configs` has one entry for each registered broker of a group, except for standbys. It is empty for a broker that does not answer.
+
+    The `blank` voters have begun with an empty store already. A majority of empty stores may lose acknowledged messages."""
     voting = [config for config in configs if config.get("enableDLegerCommitLog") == "true"]
     lists = [dict(peer_entries(config["dLegerPeers"])) for config in voting]
     if len({frozenset(voters) for voters in lists}) > 1:
         return ["the voters have different dLegerPeers: give the voters of a new group the same ids; else repeat `trmq ha voters`"]
     voters, present = lists[0] if lists else {}, {config["dLegerSelfId"] for config in voting}
     missing, guests = sorted(voters.keys() - present), sorted(present - voters.keys())
-    found = [f"the voter {member}-{voters[member]} is missing: start it, with an empty store if its own is gone" for member in missing]
+    is_majority = 2 * len(voters.keys() & {*missing, *blank}) > len(voters)
+    remedy = "start it" if is_majority else "start it, with an empty store if its own is gone"
+    found = [f"the voter {member}-{voters[member]} is missing: {remedy}" for member in missing]
     return found + [f"{member} runs, but is no voter: add it with `trmq ha voters`, or stop it" for member in guests]

@@ -13,10 +13,11 @@ from trmq.common.usage import FULL_FIELD, NEARLY_FULL_FIELD
 from trmq.wire.bodies.report import HARuntimeInfo
 
 from .disks import describe_deletions, disk_problem
-from .elections import controller_problems, describe_controller, voter_problems
+from .elections import controller_problems, describe_controller
 from .fitness import fitness_problems
 from .reports import BrokerReport, is_read_only
 from .settings import setup_warnings
+from .sites import GroupSites
 
 SILENT_MS = 20_000
 """A link counts as broken after this long without data. Masters send a heartbeat every 5 s (haSendHeartbeatInterval)."""
@@ -31,20 +32,23 @@ def describe(
     now: int,
     controllers: Mapping[str, ControllerReport] | None = None,
     unreached: Mapping[str, Unreached] | None = None,
+    generations: Mapping[str, int] | None = None,
 ) -> list[dict[str, Any]]:
     """One object per broker group, as `-o json` prints it. `controllers` has the report of each group that has a controller."""
     groups = []
     for (cluster, name), members in groupby(reports, lambda report: (report.info.cluster, report.info.broker_name)):
         mine = list(members)
-        end = next((max_offset(report) for report in mine if report.info.broker_id == 0), None)
-        described = [describe_member(report, end, now) for report in mine]
-        problems = problems_of(described) + voter_problems([report.config for report in mine])
-        disks = [(report.info, disk_problem(report.runtime, report.config)) for report in mine]
-        problems += [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
-        problems += [report.runtime[FULL_FIELD] for report in mine if FULL_FIELD in report.runtime]
-        problems += fitness_problems(mine, (unreached or {}).get(name))
+        sites = GroupSites(mine, (generations or {}).get(name, 0))
+        end = next((max_offset(report) for report in sites.main if report.info.broker_id == 0), None)
+        described = [describe_member(report, end, now) | sites.marks(report) for report in mine]
+        problems = problems_of([describe_member(report, end, now) for report in sites.main]) + sites.problems()
+        problems += _room_problems(sites.main) + fitness_problems(sites.main, (unreached or {}).get(name))
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
         reported = [report.runtime[key] for report in mine for key in ("haMissedMaster", NEARLY_FULL_FIELD) if key in report.runtime]
+        troubles = [problem for report in sites.standbys for problem in member_problems(describe_member(report, end, now))]
+        if of_sites := sites.describe(troubles + _room_problems(sites.standbys)):
+            group["sites"] = of_sites
+            reported += of_sites["warnings"]
         if warnings := reported + setup_warnings(mine):
             group["warnings"] = warnings
         controller = (controllers or {}).get(name)
@@ -55,6 +59,12 @@ def describe(
             problems += controller_problems(name, group["controller"], {report.info.address: report.config for report in mine})
         groups.append(group)
     return groups
+
+
+def _room_problems(reports: Sequence[BrokerReport]) -> list[str]:
+    disks = [(report.info, disk_problem(report.runtime, report.config)) for report in reports]
+    found = [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
+    return found + [report.runtime[FULL_FIELD] for report in reports if FULL_FIELD in report.runtime]
 
 
 def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str, Any]:

@@ -14,8 +14,10 @@ from trmq.client.admin import BrokerInfo
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import ConfigError, RemoteRefused, TrmqError
 from trmq.message import WRITE
+from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import HARuntimeInfo
-from trmq.wire.codes import ResponseCode
+from trmq.wire.bodies.sites import SiteState
+from trmq.wire.codes import RequestCode, ResponseCode
 
 
 @attrs.frozen
@@ -29,11 +31,12 @@ class BrokerReport:
     ha: HARuntimeInfo | None = None
     ha_error: str = ""
     denied: bool = False
+    site: SiteState | None = None
 
 
-async def members_of(mq: Client, broker: str | None) -> list[BrokerInfo]:
+async def members_of(mq: Client, broker: str | None, *, with_standbys: bool = False) -> list[BrokerInfo]:
     """The registered brokers of one group, or of all. Raises `ConfigError` for an unknown group."""
-    infos = await mq.admin.cluster(own_addresses=True)
+    infos = await mq.admin.cluster(own_addresses=True, with_standbys=with_standbys)
     if broker is not None and broker not in {info.broker_name for info in infos}:
         known = ", ".join(sorted({info.broker_name for info in infos})) or "none"
         raise ConfigError(f"no broker group {broker} is registered at the name server; registered: {known}")
@@ -60,9 +63,17 @@ async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
     except TrmqError as error:
         return BrokerReport(info, error=str(error).removesuffix(UNREACHABLE_HINT), denied=is_denial(error))
     try:
-        return BrokerReport(info, runtime=runtime, config=config, ha=await mq.admin.ha_status(info.address))
+        ha = await mq.admin.ha_status(info.address)
+        return BrokerReport(info, runtime=runtime, config=config, ha=ha, site=await _ask_site(mq, info.address, config))
     except TrmqError as error:
         return BrokerReport(info, runtime=runtime, config=config, ha_error=str(error))
+
+
+async def _ask_site(mq: Client, address: str, config: Mapping[str, str]) -> SiteState | None:
+    """Apache's brokers and earlier releases have neither the key standbyPeers nor this request."""
+    if config.get("enableDLegerCommitLog") != "true" or "standbyPeers" not in config:
+        return None
+    return decode_body((await mq.admin._instance.ask(address, RequestCode.TRMQ_GET_SITE_STATE)).body, SiteState)
 
 
 def is_denial(error: BaseException) -> bool:

@@ -43,7 +43,9 @@ def _difference(key: str, reports: Sequence[BrokerReport]) -> str:
 
 
 def _shared_zone(reports: Sequence[BrokerReport]) -> str:
-    """A voter that is missing, or that names no zone, may be in another one."""
+    """A voter that is missing, or that names no zone, may be in another one. A standby site is the other remedy for this risk."""
+    if any(report.site and report.site.expected_standbys for report in reports):
+        return ""
     voters = [report for report in reports if report.config.get("enableDLegerCommitLog") == "true"]
     if len(voters) < 2 or len(voters) < len(peer_entries(voters[0].config["dLegerPeers"])):
         return ""

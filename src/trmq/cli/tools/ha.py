@@ -28,6 +28,8 @@ from trmq.survey.reports import ask_all, members_of
 from .ha_cluster import retire_ha as retire_ha
 from .ha_elections import show_controllers
 from .ha_elections import voters_ha as voters_ha
+from .ha_resend import resend_ha as resend_ha
+from .ha_switch import switch_ha as switch_ha
 
 
 def status_ha(
@@ -50,8 +52,8 @@ def status_ha(
     check
         Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk.
     strict
-        Like --check, and a warning gives exit code 1 too: keys that differ within a group, voters that share one zone, or a controller
-        that the proxy hides.
+        Like --check, and a warning gives exit code 1 too: keys that differ within a group, voters that share one zone, a controller
+        that the proxy hides, a standby that is missing or far behind, or messages that a forced switch has lost.
     """
 
     async def work(mq: Client) -> int:
@@ -202,7 +204,7 @@ def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Ou
 
     async def work(mq: Client) -> int:
         found, code = [], 0
-        for info in await members_of(mq, broker):
+        for info in await members_of(mq, broker, with_standbys=True):
             try:
                 log, where = await mq.admin.elections.epochs(info.address), {"id": info.broker_id, "address": info.address}
             except (ConnectionLost, RequestTimeout) as error:
@@ -238,6 +240,8 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
         show(slaves, Output.table, title="slaves, as their masters see them")
     if links:
         show(links, Output.table, title="links to the master, as the slaves see them")
+    if standbys := [standby_row(group, one) for group in groups if "sites" in group for one in group["sites"]["standbys"]]:
+        show(standbys, Output.table, title="standbys")
     show_controllers(groups)
     for group in groups:
         for problem in group["problems"]:
@@ -269,7 +273,7 @@ def rows(groups: Sequence[Mapping[str, Any]], now: int) -> tuple[list[dict[str, 
 def member_row(member: Mapping[str, Any], with_epoch: bool) -> dict[str, Any]:
     return {
         "address": member["address"],
-        "role": member["role"],
+        "role": "FENCED" if "fenced" in member else "STANDBY" if "standby" in member else member["role"],
         **({"epoch": member.get("epoch")} if with_epoch else {}),
         "state": "no answer" if not member["alive"] else "up, read-only" if member["read_only"] else "up",
         "max offset": member["max_offset"],
@@ -286,6 +290,16 @@ def slave_row(group: Mapping[str, Any], slave: Mapping[str, Any]) -> dict[str, A
         "lag": amount(slave["lag_bytes"]),
         "per second": amount(slave["bytes_per_s"]),
         "in sync": "yes" if slave["in_sync"] else "NO",
+    }
+
+
+def standby_row(group: Mapping[str, Any], standby: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "broker": group["broker"],
+        "standby": standby["member"],
+        "address": standby["address"] or "",
+        "state": standby["state"],
+        "behind": "" if standby["behind_s"] is None else f"{standby['behind_s']:,.1f} s",
     }
 
 

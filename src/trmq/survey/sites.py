@@ -1,0 +1,165 @@
+"""The sites of a voting group: its standbys, a switch, and the brokers that a forced switch has fenced.
+
+The group keeps its promises without its standbys. So their troubles are warnings, which do not hold up an upgrade.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from trmq.config.fields import peer_entries
+from trmq.wire.bodies.sites import SiteState
+
+from .elections import voter_problems
+from .reports import BrokerReport
+
+BEHIND_MAX_S = 30.0
+
+
+def member_id(report: BrokerReport) -> str:
+    """The dLegerSelfId. It is empty for a master that does not answer."""
+    return report.config.get("dLegerSelfId") or (f"n{report.info.broker_id - 1}" if report.info.broker_id else "")
+
+
+class GroupSites:
+    """`reports` are those of one group, and `routed_generation` is the highest that a name server knows for it."""
+
+    def __init__(self, reports: Sequence[BrokerReport], routed_generation: int = 0) -> None:
+        self._reports, self._name = reports, reports[0].info.broker_name
+        self._generation = max([routed_generation, *(report.site.generation for report in reports if report.site)])
+        self._states = {report.site.member: report.site for report in reports if report.site and not self._is_fenced(report)}
+        self._best = max(self._states.values(), key=_knowledge, default=SiteState())
+        self._empty = sorted({member for state in self._states.values() for member in state.empty_majority})
+        self._fenced = [report for report in reports if self._is_fenced(report)]
+        # Several brokers of the old site hold the same messages.
+        self._lost_count = max((report.site.lost_messages for report in reports if report.site), default=0)
+        self.main = [report for report in reports if not self.marks(report)]
+        """The brokers that are neither standbys nor fenced."""
+        self.standbys = [report for report in reports if "standby" in self.marks(report) and not report.error]
+        """Those that answer."""
+
+    def _is_fenced(self, report: BrokerReport) -> bool:
+        """A blank broker has no generation yet."""
+        return report.site is not None and not report.site.blank and report.site.generation < self._generation
+
+    def marks(self, report: BrokerReport) -> dict[str, bool]:
+        """The keys that this member gets. The brokers' word counts first, because Apache's name server marks no standby."""
+        if self._is_fenced(report):
+            return {"fenced": True}
+        member = member_id(report)
+        says_so = report.info.standby if report.site is None else member in report.site.standbys
+        return {"standby": True} if member not in self._best.voters and (says_so or member in self._best.standbys) else {}
+
+    def describe(self, troubles: Sequence[str]) -> dict[str, Any] | None:
+        """The group's key `sites`, unless there is nothing to tell. `troubles` are the problems that the standbys have as brokers."""
+        best, standbys = self._best, self._describe_standbys()
+        warnings = [*filter(None, map(_standby_warning, standbys)), *troubles, *self._different_settings(), *self._lost_messages()]
+        if not (standbys or warnings or best.standbys or best.goal or self._generation or self._empty):
+            return None
+        return {
+            "voters": best.voters,
+            "generation": self._generation,
+            "goal": best.goal,
+            "obstacle": best.obstacle,
+            "empty_majority": self._empty,
+            "lost_messages": self._lost_count,
+            "fenced": sorted(map(member_id, self._fenced)),
+            "standbys": standbys,
+            "warnings": warnings,
+        }
+
+    # --- warnings
+
+    def _describe_standbys(self) -> list[dict[str, Any]]:
+        """A retired voter that the settings do not name as a standby may be gone for good. It is listed only while it runs."""
+        answering = {member_id(report): report for report in self._reports if not report.error}
+        members = {*self._best.expected_standbys, *self._best.connected_standbys, *map(member_id, self.standbys)}
+        return [self._describe_standby(member, answering.get(member)) for member in sorted(members)]
+
+    def _describe_standby(self, member: str, report: BrokerReport | None) -> dict[str, Any]:
+        """The proxy hides the standbys, so only the master can tell that one is missing."""
+        behind_s = self._best.behind_s.get(member)
+        if report is None and member not in self._best.connected_standbys:
+            state = "missing" if self._best.master == self._best.member else "unknown"
+        elif report is not None and self._is_fenced(report):
+            state = "fenced"
+        elif report is not None and report.runtime.get("haState") != "following":
+            state = "not following"
+        else:
+            state = "far behind" if (behind_s or 0) > BEHIND_MAX_S else "following"
+        return {"member": member, "address": report.info.address if report else None, "state": state, "behind_s": behind_s}
+
+    def _different_settings(self) -> list[str]:
+        holders: dict[str, list[str]] = {}
+        for report in self._reports:
+            if report.config.get("enableDLegerCommitLog") == "true":
+                listed = ",".join(sorted(member for member, _ in peer_entries(report.config.get("standbyPeers", ""))))
+                holders.setdefault(listed or "none", []).append(report.info.address)
+        if len(holders) < 2:
+            return []
+        values = "; ".join(f"{listed} at {', '.join(addresses)}" for listed, addresses in holders.items())
+        return [f"standbyPeers differs ({values}): give it one value in the files of both sites"]
+
+    def _lost_messages(self) -> list[str]:
+        if not self._lost_count:
+            return []
+        holders = ", ".join(sorted(report.site.member for report in self._reports if report.site and report.site.lost_messages))
+        count = "1 message" if self._lost_count == 1 else f"{self._lost_count:,} messages"
+        return [f"a forced switch has left {count} only at {holders}: send them again with `trmq ha resend -b {self._name}`"]
+
+    # --- problems
+
+    def problems(self) -> list[str]:
+        if goal := self._best.goal:  # meanwhile the lists of voters differ
+            cause = self._best.obstacle or ("the master goes on with it" if self._best.master else "it waits for a master")
+            found = [f"the switch to {', '.join(goal)} is not finished: {cause}"]
+        else:
+            blank = [member for member, state in self._states.items() if state.blank]
+            found = voter_problems([report.config for report in self.main], blank)
+        found += [
+            f"{member_id(report)} at {report.info.address} is fenced, because a forced switch has begun generation {self._generation} "
+            "without it: let it reach the new voters, and it follows them"
+            for report in self._fenced
+        ]
+        return found + (self._empty_majority() if self._empty else self._lost_majority())
+
+    def _lost_majority(self) -> list[str]:
+        """The advised list has all brokers that run, because the best log among them wins."""
+        voters, states = set(self._best.voters), self._states.values()
+        missing = voters - {member_id(report) for report in self._reports if report.denied or not report.error}
+        voting = voters - missing - {state.member for state in states if state.blank}
+        if not missing or 2 * len(voting) > len(voters) or any(state.master for state in states) or all(state.blank for state in states):
+            return []
+        what = "only standbys run" if missing == voters else "the voters have no majority"
+        return [
+            f"{what}: start {', '.join(sorted(missing))} with the old stores; if these are lost, run {self._force(self._states)}, "
+            "which may lose acknowledged messages"
+        ]
+
+    def _empty_majority(self) -> list[str]:
+        """If a standby has the best log, the present voters alone would give it up."""
+        voters = set(self._best.voters)
+        members = voters if self._best.member in voters else self._states.keys() - set(self._empty)
+        return [
+            f"a majority of the voters ({', '.join(self._empty)}) has returned with empty stores, so acknowledged messages may be lost: "
+            f"bring one of their stores back, or consent with {self._force(members)}"
+        ]
+
+    def _force(self, members: Iterable[str]) -> str:
+        return f"`trmq ha switch {','.join(sorted(members))} -b {self._name} --force`"
+
+
+def _knowledge(state: SiteState) -> tuple[int, ...]:
+    """Highest for the master, and without one for the best log."""
+    return not state.blank, state.last_epoch, state.master == state.member, state.log_end, state.member in state.voters
+
+
+def _standby_warning(standby: dict[str, Any]) -> str:
+    """A standby that does not follow tells the reason itself."""
+    who = f"the standby {standby['member']}"
+    if standby["state"] == "missing":
+        return f"{who} is missing: start it, or check the network between the sites"
+    if standby["state"] == "far behind":
+        return f"{who} is {standby['behind_s']:,.0f} s behind: check its disk, and the network between the sites"
+    return ""
