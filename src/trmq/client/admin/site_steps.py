@@ -14,6 +14,7 @@ import trio
 
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER, ask_each, ask_together
+from trmq.client.core.proxied import FROM_INSIDE
 from trmq.client.core.routes import MASTER
 from trmq.errors import ConfigError, RemoteRefused, RequestTimeout
 from trmq.wire.bodies import decode_body
@@ -63,6 +64,8 @@ class SwitchSteps:
 
     async def plan(self, survey: GroupSurvey, voters: list[str], *, force: bool) -> SwitchPlan:
         """This changes nothing. Raises `ConfigError`."""
+        if self._instance.proxied.has_proxy:
+            raise ConfigError(f"the proxy leads to no standby: {FROM_INSIDE}")
         deadline = trio.current_time() + PATIENCE_S
         while True:
             for reason in survey.unable.values():
