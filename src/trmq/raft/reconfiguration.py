@@ -25,7 +25,7 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from trmq.common.generations import GENERATION_MAX, first_term, generation_of, next_generation
+from trmq.common.generations import GENERATION_MAX, LANES, first_term, generation_of, next_generation
 from trmq.errors import ConfigError
 
 from .election import Election, Role
@@ -155,7 +155,9 @@ class Reconfiguration:
         if election.leader is not None and known_generation <= self.generation:
             raise ConfigError(f"the master {election.leader} answers: switch without --force, which loses nothing")
         numbers = [int(member[1:]) for member in (*self.roster.members, *self.standbys)]
-        generation = next_generation(max(known_generation, self.generation), int(me[1:]), numbers)
+        # An operator forces a surviving voter, which dies unheard, and then gives that site up. The voter must not win when it returns.
+        unheard = LANES if set(members).isdisjoint(self.roster.members) else 0
+        generation = next_generation(max(known_generation, self.generation) + unheard, int(me[1:]), numbers)
         if generation > GENERATION_MAX:
             raise ConfigError("this group has no generation left for a forced switch: restore its backup as a new group")
         election.see_term(first_term(generation), now)

@@ -81,7 +81,9 @@ def cluster(
     'a-1'
     """
     try:
-        shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, settings=settings, mode=mode, standbys=standbys)
+        shape = ClusterShape(
+            groups, usual_slaves(mode) if slaves is None else slaves, role, settings=settings, mode=mode, standbys=standbys
+        )
     except ConfigError as error:  # it names the options of `trmq dev`
         raise ConfigError(re.sub(r"--(\w+) ", r"\1=", str(error)).replace("--", "")) from None
     return ClusterStarter(shape, topics, seed)

@@ -139,6 +139,20 @@ async def test_one_surviving_voter_goes_on_alone_and_takes_the_others_back(autoj
         assert await made.read(await led_by(made, "012")) == [b"1", b"2"]
 
 
+async def test_a_voter_that_was_forced_and_died_unheard_does_not_take_the_group_from_the_other_site(autojump_clock, seed):
+    async with group("vote", 3, seed, standbys=1) as made:
+        await with_one_message(made)
+        made.cut("0")
+        await lose(made, "12")
+        await sites(made, "0").force(ids("0"), 0)
+        await lose(made, "0")
+        await sites(made, "3").force(ids("3"), 0)
+        assert await made.send(await led_by(made, "3"), b"2") == [OK]
+        made.world.net.heal()
+        await made.start("0")
+        assert await made.read(await led_by(made, "3")) == [b"1", b"2"]
+
+
 @pytest.mark.parametrize(("wiped", "standbys", "forced"), [("12", 0, "012"), ("012", 1, "3")])
 async def test_an_empty_majority_elects_nobody_before_the_consent(autojump_clock, seed, wiped, standbys, forced):
     async with group("vote", 3, seed, standbys=standbys) as made:
