@@ -69,3 +69,8 @@ def test_a_forced_list_that_only_elects_gets_no_second_generation(more, forces):
 
 def test_a_switch_can_turn_back_while_a_former_voter_is_down():
     assert plan_switch(survey(n0={"master": "n0", "goal": WEST}, n1={}), EAST).asks_master
+
+
+def test_a_standby_whose_log_begins_later_does_not_become_a_voter():
+    with pytest.raises(ConfigError, match="n4 lacks the master's oldest messages"):
+        plan_switch(survey(n0={"master": "n0"}, n4={"log_start": 50}), WEST)

@@ -445,7 +445,9 @@ class Election:
 
     def _send_survey(self, now: float) -> None:
         asked = [*self._others, *self.witnesses] if self.blank else self._others
-        self._outbox += [Survey(*self._to(member), self._survey_token) for member in asked if member not in self._survey]
+        # A witness may die after it has answered the others. They then found the group, and their next answers end the wait for it.
+        settled = [member for member, answer in self._survey.items() if not (answer.blank and self.witnesses)]
+        self._outbox += [Survey(*self._to(member), self._survey_token) for member in asked if member not in settled]
         self._finish_survey(now)
 
     def _unanswered(self) -> list[str]:

@@ -140,7 +140,7 @@ class Reconfiguration:
 
     def _tell_election(self) -> None:
         election, goal = self._election, self.roster.goal
-        election.witnesses = tuple(sorted(self.expected_standbys - {election.me}))
+        election.witnesses = tuple(sorted(self.standbys - {election.me}))
         # A preferred voter that a switch is about to remove would take the role back.
         election.preferred = None if goal and self._preferred not in goal else self._preferred
 
@@ -159,7 +159,7 @@ class Reconfiguration:
         unheard = LANES if set(members).isdisjoint(self.roster.members) else 0
         generation = next_generation(max(known_generation, self.generation) + unheard, int(me[1:]), numbers)
         if generation > GENERATION_MAX:
-            raise ConfigError("this group has no generation left for a forced switch: restore its backup as a new group")
+            raise ConfigError("this group has no generation left for a forced switch: run `trmq ha retire`, and restore its backup")
         election.see_term(first_term(generation), now)
         self._use(replace(self.roster.changed(members, (), retires=True), term=first_term(generation)), now)
 
@@ -227,7 +227,10 @@ class Reconfiguration:
     def asked_for(self, now: float) -> tuple[str, ...] | None:
         """The next roster on the way to an edited list, if all its voters run with it. Removals come first: those voters are stopped."""
         members, listed = set(self.roster.members), set(self._listed)
-        if members == listed or self.roster.goal or not (others := listed - {self._election.me}) <= self.callers(now):
+        # After a switch, dLegerPeers lists the standby site. An edit there asks nothing of the voters.
+        if self.roster.goal or self._election.me not in listed:
+            return None
+        if members == listed or not (others := listed - {self._election.me}) <= self.callers(now):
             return None
         views = [self.view, *(self._views[member] for member in others)]
         if any(view.listed != self._listed for view in views) or not any(view.edited for view in views):

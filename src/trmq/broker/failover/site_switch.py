@@ -71,6 +71,7 @@ class SiteSwitch:
             blank=election.blank,
             empty_majority=list(election.empty_majority),
             last_epoch=election.position.last_term,
+            log_start=self._broker.store.min_phy,
             log_end=election.position.end,
             problem=self._failover.problem,
         )

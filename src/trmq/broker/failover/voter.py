@@ -201,12 +201,15 @@ class Voter:
                 "bring one of their stores back, or consent with `trmq ha switch --force`"
             )
         if election.awaited:
-            key = "dLegerPeers" if election.awaited[0] in election.members else "standbyPeers"
-            return f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} ({key})"
+            why = "(dLegerPeers)" if election.awaited[0] in election.members else "(standbyPeers): start these, or remove that key for now"
+            return f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} {why}"
         if election.leader:
             return ""
         if self._failover.routed_generation() > self._failover.generation:
-            return "a name server says that a forced switch has replaced these voters: connect this broker to the new ones"
+            return (
+                "a name server says that a forced switch has replaced these voters: connect this broker to the new ones; "
+                "if you have restored the group instead, run `trmq ha retire` with --force"
+            )
         if election.me not in election.members:
             return f"{election.me} is no voter, and finds no master among {', '.join(election.members)}"
         if election.fitness.rebooted:

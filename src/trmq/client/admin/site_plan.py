@@ -130,6 +130,12 @@ def plan_switch(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     only_removes_slaves = master.member in voters and set(voters) <= set(master.voters)
     if not only_removes_slaves:
         _require_answers(survey, voters)
+    for state in survey.among(voters):
+        if state.member not in master.voters and state.log_start > master.log_start:
+            raise ConfigError(
+                f"{state.member} lacks the master's oldest messages, which consumers would skip: "
+                "give it the master's disk size and retention, and an empty store; or wait until these messages have expired"
+            )
     return SwitchPlan(survey, voters, asks_master=True)
 
 

@@ -120,7 +120,10 @@ class SwitchSteps:
                         raise
                 survey = await self.survey_again(survey, plan.voters)
             return survey
-        raise RequestTimeout(f"no broker has confirmed the switch in {STALL_S:g} s, and it may still take place: see `trmq ha status`")
+        advice = "see `trmq ha status`"
+        if plan.forcing is not None:
+            advice = f"if you force another list now, let the broker at {plan.forcing.address} return only with an empty store"
+        raise RequestTimeout(f"no broker has confirmed the switch in {STALL_S:g} s, and it may still take place: {advice}")
 
     async def _request(self, plan: SwitchPlan, survey: GroupSurvey) -> bool:
         """Whether the brokers have the list now."""

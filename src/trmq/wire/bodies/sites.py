@@ -28,6 +28,7 @@ class SiteState(Body):
     empty_majority: list[str] = field(default_factory=list)
     """These voters have returned empty, and the group waits for an operator's consent."""
     last_epoch: int = 0
+    log_start: int = 0
     log_end: int = 0
     problem: str = ""
     """Why this broker knows no master."""

@@ -77,6 +77,7 @@ def a_forced_master_trusts_all_offsets(patch: Patch) -> None:
 @bug("P-SITE-4", stories=TWO_OPERATORS)
 def generations_have_no_lanes(patch: Patch) -> None:
     patch.setattr(reconfiguration, "next_generation", lambda known, own_number, numbers: known + 1)
+    patch.setattr(reconfiguration, "LANES", 0)
 
 
 @bug("P-SITE-4", stories=TWO_OPERATORS)

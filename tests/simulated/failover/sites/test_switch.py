@@ -159,13 +159,24 @@ async def test_an_empty_majority_elects_nobody_before_the_consent(autojump_clock
         await with_one_message(made)
         await lose(made, wiped, "disk")
         await start(made, wiped)
-        await trio.sleep(45)
+        await trio.sleep(15)
         assert not masters(made)
         assert "acknowledged messages may be lost" in sites(made, "1").state().problem
         await sites(made, forced[0]).force(ids(forced), 0)
         assert await made.read(await led_by(made, forced)) == [b"1"]
         await made.settled()
         assert not sites(made, "1").state().empty_majority
+
+
+async def test_the_only_voter_that_returns_empty_asks_the_retired_ones(autojump_clock, seed):
+    async with group("vote", 3, seed) as made:
+        await with_one_message(made)
+        await sites(made, await led_by(made, "012")).begin(ids("0"))
+        await led_by(made, "0")
+        await lose(made, "0", "disk")
+        await made.start("0")
+        await trio.sleep(10)
+        assert (masters(made), sites(made, "0").state().empty_majority) == ([], ["n0"])
 
 
 def test_no_two_brokers_of_a_group_begin_the_same_generation(seed):

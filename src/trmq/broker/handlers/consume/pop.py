@@ -221,6 +221,8 @@ class Poll:
 
     def start(self, conn: Connection) -> bytes | None:
         broker, header, config, terms = self.broker, self.header, self.broker.config, self.terms()
+        if self.superseded:  # the client has repeated this pop while it waited for the disk
+            return self.answer(Search(broker.pops, terms))
         if terms.invisible_ms is not None:
             broker.offsets.begin(header.consumer_group, header.topic)
             broker.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
