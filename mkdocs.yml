@@ -55,7 +55,7 @@ nav:
   - Tutorial: tutorial.md
   - Concepts: concepts.md
   - Use: [client.md, java.md, grpc.md, services.md, testing.md, features.md]
-  - Run: [deploy.md, moving.md, definitions.md, retention.md, rate-limits.md, proxy.md, operate.md, diagnose.md, monitoring.md, console.md, from-apache.md, guarantees.md, security.md]
+  - Run: [deploy.md, moving.md, definitions.md, retention.md, rate-limits.md, proxy.md, operate.md, standby.md, diagnose.md, monitoring.md, console.md, from-apache.md, guarantees.md, security.md]
   - Look up: [configuration.md, benchmarks.md, known-defects.md, compatibility.md, changelog.md, glossary.md]
   - Python API: [api/client.md, api/send.md, api/consume.md, api/typed.md, api/admin.md, api/testing.md, api/errors.md]
   - For contributors: [architecture.md, adding-a-feature.md, store.md, spec.md, verification.md, fault-counts.md, mqadmin.md]
@@ -70,6 +70,7 @@ nav:
       - internals/broker-groups.md
       - internals/replication.md
       - internals/elections.md
+      - internals/standby.md
       - internals/controller.md
       - internals/backup.md
       - internals/security.md
@@ -99,6 +100,7 @@ nav:
       - zh/deploy.md
       - zh/moving.md
       - zh/operate.md
+      - zh/standby.md
       - zh/diagnose.md
       - zh/guarantees.md
       - zh/from-apache.md
