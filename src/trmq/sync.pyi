@@ -212,11 +212,16 @@ class Admin:
 
     access: Access
 
-    def cluster(self, *, own_addresses: bool = False) -> list[BrokerInfo]:
+    def cluster(self, *, own_addresses: bool = False, with_standbys: bool = False) -> list[BrokerInfo]:
         """All brokers, sorted by cluster, name and id.
 
         Behind the proxy, the addresses are its ports, and each leads to another broker after a failover. With `own_addresses`, they are
-        those that the brokers have registered. This client's admin calls then reach exactly that broker, through the proxy."""
+        those that the brokers have registered. This client's admin calls then reach exactly that broker, through the proxy.
+
+        `with_standbys` adds the standbys, and the brokers that a forced switch has replaced. The proxy does not show them."""
+
+    def generations(self) -> dict[str, int]:
+        """For each broker group, the highest generation that an answering name server remembers. Each forced switch raises it."""
 
     def masters(self, cluster: str | None = None) -> list[BrokerInfo]:
         """Brokers with id 0. Raises `ConfigError` when there is none (of that cluster)."""
