@@ -27,3 +27,14 @@ def test_a_roster_has_the_newest_generation_and_hides_the_former_master() -> Non
     for listings in permutations([Listing(MAIN, {"a": OLD}, {}), Listing(STANDBY, {"a": NEW}, {})]):
         assert Roster(listings).groups == {"a": NEW}
         assert Roster(listings).hidden("a") == {"x": 0}
+
+
+def test_a_generation_outlasts_the_address_of_its_name_server_but_not_a_retirement() -> None:
+    generations, moved = Generations(), ("moved", 9876)
+    generations.note(STANDBY, [NEW])
+    generations.keep_only([MAIN])
+    generations.note(MAIN, [OLD])
+    assert generations.stale([OLD]) == {"a"}
+    assert generations.note(moved, [NEW]) == []
+    generations.note(moved, [OLD])
+    assert not generations.stale([OLD])

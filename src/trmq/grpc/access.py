@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -20,10 +21,11 @@ from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER, ask_first
 from trmq.config import BrokerConfig
-from trmq.errors import ConnectionLost, RemoteRefused
+from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
 from trmq.remoting import parse_address
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.access import SUBJECT_PREFIX, AclInfo, UserInfo
+from trmq.wire.bodies.route import BrokerData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.signature import ADMIN_PORT, GRPC_SIGNATURE, GRPC_TIME, GRPC_VALID, NOT_AUTHENTICATED, is_grpc_signature
@@ -63,6 +65,9 @@ class Access:
         self._known_until = -math.inf
         self._checks: dict[str, set[tuple[str, str]]] = {}  # by ip
         self._brokers: list[str] = []
+        self._listing = trio.Lock()
+        self._listed_until = -math.inf
+        self._moves_seen = 0
 
     def known_user(self, call: Call) -> User | None:
         """None unless the call's signature was found valid a moment ago."""
@@ -115,22 +120,41 @@ class Access:
         """The broker that has answered last is asked first."""
         if self._own is not None:
             return await self._ask_one(code, fields, self._own())
-        brokers = self._brokers or await self._listed()
+        # Standbys may have been added since the last list. Then a master that has moved is the only sign of a switch.
+        if self._instance.name_servers.knows_sites or self._moves_seen != self._instance.table.moves:
+            await self._follow_switch()
+        brokers = self._brokers = self._brokers or await self._listed()
         try:
             address, answer = await ask_first(brokers, partial(self._ask_one, code, fields), head_start=SOON / 2)
         except NO_ANSWER:
             self._brokers = []
             raise
-        self._brokers = sorted(brokers, key=lambda one: one != address)
+        self._brokers = sorted(self._brokers, key=lambda one: one != address)
         return answer
 
-    async def _listed(self) -> list[str]:
+    async def _follow_switch(self) -> None:
+        """The brokers of the former site still answer, but their users may be outdated. Without a name server, the known brokers serve."""
+        names = self._instance.name_servers
+        async with self._listing:
+            if trio.current_time() < self._listed_until:
+                return
+            self._listed_until, self._moves_seen = trio.current_time() + KEPT_S, self._instance.table.moves
+            with trio.move_on_after(SOON), suppress(TrmqError):
+                groups = (await names.roster(with_entries=False)).groups
+                if (listed := self._members(groups.values())) or any(map(names.generations.highest, groups)):
+                    self._brokers = sorted(listed, key=lambda one: one not in self._brokers[:1])
+
+    def _members(self, groups: Collection[BrokerData]) -> list[str]:
         """The brokers of the proxy's cluster, the masters first."""
+        stale = self._instance.name_servers.generations.stale(groups)
+        own = [group for group in groups if group.cluster == self._config.broker_cluster_name and group.broker_name not in stale]
+        return [address for _, address in sorted(member for group in own for member in group.broker_addrs.items())]
+
+    async def _listed(self) -> list[str]:
         cluster, (groups, _) = self._config.broker_cluster_name, await self._instance.name_servers.groups()
-        members = sorted(member for group in groups.values() if group.cluster == cluster for member in group.broker_addrs.items())
-        if not members:
+        if not (members := self._members(groups.values())):
             raise ConnectionLost(f"no broker of {cluster} can tell the proxy its users: check the proxy's --cluster", definite=True)
-        return [address for _, address in members]
+        return members
 
     async def _ask_one(self, code: int, fields: dict[str, str], address: str) -> Command:
         answer = await self._instance.remoting.request(address, code, fields)

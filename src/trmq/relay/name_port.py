@@ -19,7 +19,7 @@ from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.route import WITH_DOWN, WITH_SILENT, BrokerMemberGroup, ClusterInfo, ProxiedClusterInfo, ProxyFacts, TopicList
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.route import GetRouteInfo
+from trmq.wire.headers.route import VIA_PROXY, GetRouteInfo
 
 from .routes import Served, any_master, cluster_for_client, members_for_client, route_for_client
 
@@ -129,7 +129,7 @@ class NamePort:
 
     async def _ask_all(self, conn: Connection, command: Command) -> bytes:
         async def ask(server: Address) -> Command:
-            return await call(self._remoting, server, command.code, command.ext, command.body, API_TIMEOUT)
+            return await call(self._remoting, server, command.code, {**command.ext, VIA_PROXY: "true"}, command.body, API_TIMEOUT)
 
         answers, failures = await ask_each(await self._names.present(), ask)
         for error in failures.values():

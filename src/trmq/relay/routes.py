@@ -55,4 +55,4 @@ def any_master(served: Mapping[str, Served]) -> str | None:
 
 
 def _at(group: BrokerData, addresses: Mapping[int, str]) -> BrokerData:
-    return replace(group, broker_addrs=dict(addresses), trmq_hidden=None)
+    return replace(group, broker_addrs=dict(addresses), trmq_hidden={} if group.trmq_hidden else None)

@@ -143,6 +143,9 @@ class BrokerRequests:
         """Without an address, an operator retires a group that is down. Apache's name server finds nothing to remove then."""
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
+        if not member.address and headers.VIA_PROXY in command.ext and self._registry.fencing.generation(member.broker_name):
+            remark = "the proxy's clients cannot retire a group that has had a forced switch: give the addresses of the name servers"
+            return encode_response(command, ResponseCode.NO_PERMISSION, remark=remark)
         if not member.address and self._registry.down.pop(member.broker_name, None) is not None:
             self._configuration.retire(member.broker_name)
             for live in list(self._registry.fencing.hidden(member.broker_name)):

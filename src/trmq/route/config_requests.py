@@ -15,6 +15,7 @@ from posixpath import basename
 
 import trio
 
+from trmq.common.generations import GENERATION_MAX
 from trmq.config import properties_text
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError
 from trmq.host import Disk
@@ -60,7 +61,7 @@ class ConfigRequests:
         for name, text in islice((self.kv.namespace(ROSTER) or {}).items(), DOWN_MAX):
             self._registry.down[name] = RosterEntry.decode(text).cluster
         for name, text in (self.kv.namespace(GENERATIONS) or {}).items():
-            if re.fullmatch("[0-9]{1,4}", text):
+            if re.fullmatch("[0-9]{1,4}", text) and int(text) <= GENERATION_MAX:
                 self._registry.fencing.begin(name, int(text))
 
     def begin_generation(self, name: str, generation: int) -> None:
@@ -123,6 +124,7 @@ class ConfigRequests:
 
     def put_kv(self, conn: Connection, command: Command) -> Job | bytes:
         header = command.header(headers.PutKVConfig)
+        _require_writable(header.namespace)
         if header.namespace == ROSTER and any(live.link is conn for live in self._registry.fencing.hidden(header.key)):
             return encode_response(command, ResponseCode.SUCCESS)  # a master of an earlier generation has outdated topics
         self.kv.put(header.namespace, header.key, header.value)
@@ -135,6 +137,7 @@ class ConfigRequests:
 
     def delete_kv(self, conn: Connection, command: Command) -> Job:
         header = command.header(headers.DeleteKVConfig)
+        _require_writable(header.namespace)
         self.kv.delete(header.namespace, header.key)
         if header.namespace == ROSTER:
             self._kept_by_master.discard(header.key)
@@ -176,6 +179,12 @@ class ConfigRequests:
             return encode_response(command, ResponseCode.SUCCESS)
 
         return Job(run)
+
+
+def _require_writable(namespace: str) -> None:
+    """Every client of a proxy can change the KV table."""
+    if namespace == GENERATIONS:
+        raise RemoteProtocolError(f"only the name server writes {GENERATIONS}: use `trmq ha retire`", ResponseCode.NO_PERMISSION)
 
 
 def _inside(folder: str, name: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from trmq.client import Client
+from trmq.client.admin import BrokerInfo
 from trmq.client.core.master_check import unreached_masters
 from trmq.client.core.proxied import FROM_INSIDE
 from trmq.real_host import RealHost
@@ -20,7 +21,7 @@ from .reports import BrokerReport, ask_all, members_of
 
 async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     """One group, or all, as `describe` has them. A name server that is down is a problem of each."""
-    members = [info for info in await mq.admin.cluster(own_addresses=True, with_standbys=True) if broker in (None, info.broker_name)]
+    members = await _members(mq, broker)
     reports: list[BrokerReport] = []
 
     async def ask_brokers() -> None:
@@ -29,6 +30,10 @@ async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     async with trio.open_nursery() as nursery:  # the brokers and the name servers of a silent site cost one timeout together
         nursery.start_soon(ask_brokers)
         known, errors = await mq.admin.name_servers.groups()
+    running = {name for name, group in known.items() if (group.broker_addrs or group.trmq_hidden) and broker in (None, name)}
+    if running - {info.broker_name for info in members}:  # a group has registered between the two questions
+        members = await _members(mq, broker)
+        reports = await ask_all(mq, members)
     unasked = known.keys() - {info.broker_name for info in members}
     down = down_groups({name: BrokerData(name, {}, known[name].cluster) for name in unasked}, broker)
     if not members and not down:
@@ -37,9 +42,21 @@ async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     controllers = await ask_controllers(mq, [report.config for report in reports])
     groups = describe(reports, now_ms(), controllers, unreached, generations_of(known)) + down
     for group in groups if mq.admin._instance.proxied.has_proxy else ():
-        if not any(member["id"] == 0 and member["alive"] for member in group["members"]) and ("sites" in group or not group["members"]):
-            group["problems"].append(f"the proxy hides standbys, which could take over: if this group has some, {FROM_INSIDE}")
+        if group["broker"] in known:
+            _note_hidden(group, known[group["broker"]])
     return [group | {"problems": group["problems"] + name_server_problems(errors)} for group in groups]
+
+
+async def _members(mq: Client, broker: str | None) -> list[BrokerInfo]:
+    return [info for info in await mq.admin.cluster(own_addresses=True, with_standbys=True) if broker in (None, info.broker_name)]
+
+
+def _note_hidden(group: dict[str, Any], listed: BrokerData) -> None:
+    """Add what cannot be checked through the proxy."""
+    if listed.trmq_hidden is not None and not any(member["id"] == 0 and member["alive"] for member in group["members"]):
+        group["problems"].append(f"the proxy hides standbys or fenced brokers, which could take over: {FROM_INSIDE}")
+    if listed.generation:
+        group.setdefault("warnings", []).append(f"lost messages are not checked, because the proxy hides standbys: {FROM_INSIDE}")
 
 
 def generations_of(known: Mapping[str, BrokerData]) -> dict[str, int]:

@@ -122,7 +122,20 @@ class GroupSites:
             "without it: let it reach the new voters, and it follows them"
             for report in self._fenced
         ]
-        return found + (self._empty_majority() if self._empty else self._lost_majority())
+        return found + self._lost_generation() + (self._empty_majority() if self._empty else self._lost_majority())
+
+    def _lost_generation(self) -> list[str]:
+        """A restored group begins with generation 0. Its brokers may be blank, or may not vote at all."""
+        if not self._generation or any(map(self._may_be_current, self._reports)):
+            return []
+        return [
+            f"the name servers hide this group, because none of its brokers has generation {self._generation}: start the voters of the "
+            f"last forced switch; if their stores are gone for good, as after a restore, run `trmq ha retire {self._name} --force` "
+            "while these brokers run"
+        ]
+
+    def _may_be_current(self, report: BrokerReport) -> bool:
+        return not report.info.standby if report.site is None else report.site.generation == self._generation
 
     def _lost_majority(self) -> list[str]:
         """The advised list has all brokers that run, because the best log among them wins."""

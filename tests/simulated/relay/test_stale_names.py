@@ -8,7 +8,12 @@ import trio
 import trmq
 from simulated.relay.rig import BOTH, MASTER_PORT, SECOND_NAMES, ProxyRig, cluster
 from trmq.broker.cluster.registration import Marks
+from trmq.client.core.name_servers import HEAD_START
 from trmq.client.core.route_table import POLL_NAME_SERVER
+from trmq.survey.cluster import survey
+from trmq.wire.bodies.route import BrokerData
+from trmq.wire.codes import RequestCode
+from trmq.wire.roster import GENERATIONS, retirement
 
 
 async def start_new_master(lab: ProxyRig) -> None:
@@ -53,16 +58,46 @@ async def test_a_client_that_has_missed_the_notice_leaves_the_stale_name_server_
             await mq.admin.route("TBW102")
 
 
-async def test_a_silent_name_server_delays_only_the_first_requests(autojump_clock) -> None:
-    async with cluster() as lab:
+async def test_a_client_drops_the_fenced_master_although_the_new_one_lacks_the_topic(autojump_clock) -> None:
+    async with cluster("a") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq, mq.producer() as producer:
+        await mq.admin.create_topic("Lost", queues=1)
+        await producer.send("Lost", "before")
         await lab.start_names("names2", SECOND_NAMES)
-        broker = await lab.start_broker("a", **BOTH)
-        async with trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
-            lab.nodes.cut("names", "broker-a")
-            lab.nodes.cut("names", "client")
-            for topic, within in (("TBW102", 2.5), ("SELF_TEST_TOPIC", 0.2)):
-                with trio.fail_after(within):  # simulated
-                    broker.registration.topics_changed([topic])
-                    await broker.registration.told()
-                    assert await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
-                    assert await mq.admin.cluster()
+        await start_new_master(lab)
+        await trio.sleep(POLL_NAME_SERVER + 5)
+        with pytest.raises(trmq.TrmqError):
+            await producer.send("Lost", "after")
+
+
+async def test_a_stale_group_does_not_take_the_others_out_of_a_route(autojump_clock) -> None:
+    async with cluster("a", "b") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
+        mq.admin.name_servers.generations.note((SECOND_NAMES, 9876), [BrokerData("a", trmq_generation=3)])
+        assert (await mq.admin.route("TBW102")).masters() == {"b": lab.address("b")}
+
+
+async def test_without_standbys_a_roster_waits_for_a_name_server_that_was_late(autojump_clock) -> None:
+    async with cluster("a") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
+        await lab.start_names("names2", SECOND_NAMES)
+        lab.nodes.cut("names", "client")
+        assert await mq.admin.cluster() == []
+        with trio.move_on_after(HEAD_START / 2) as waiting:
+            await mq.admin.cluster()
+        assert waiting.cancelled_caught
+
+
+async def test_a_client_of_the_proxy_can_neither_set_nor_lift_a_fence(autojump_clock) -> None:
+    async with cluster("a") as lab:
+        lab.brokers["a"].registration.marks = lambda: Marks(generation=3)
+        lab.brokers["a"].registration.follow_marks()
+        await trio.sleep(1)
+        await lab.start_proxy()
+        lab.crash("a")
+        await trio.sleep(2)
+        entry = {"namespace": GENERATIONS, "key": "a", "value": "9"}
+        async with lab.connect() as mq:
+            for code, fields in (RequestCode.PUT_KV_CONFIG, entry), (RequestCode.DELETE_KV_CONFIG, entry), retirement("a", "C")[0]:
+                with pytest.raises(trmq.RemoteRefused, match="retire"):
+                    await mq.admin.name_servers.ask_all(code, fields)
+            (found,) = await survey(mq, "a")
+        assert lab.name_servers["names"].kv.get(GENERATIONS, "a") == "3"
+        assert (len(found["problems"]), "lost messages are not checked" in found["warnings"][0]) == (1, True)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from simulated.client.lab import running
 from trmq.broker.cluster.registration import Marks
 from trmq.cli.tools.ha_cluster import forget_group
+from trmq.errors import ConfigError, ConnectionLost
+from trmq.grpc.access import KEPT_S, Access
 from trmq.route.fencing import GENERATIONS_MAX, Fencing
+from trmq.wire.codes import RequestCode
 from trmq.wire.roster import ROSTER, RosterEntry
 
 
@@ -54,6 +58,8 @@ async def test_a_generation_outlasts_its_brokers_and_a_restart_until_the_group_i
         assert names.kv.get(ROSTER, "a") == entry
         async with lab.connect() as mq:
             assert await mq.admin.generations() == {"a": 3}
+            with pytest.raises(ConfigError, match="old log"):
+                await forget_group(mq, "a")
             await forget_group(mq, "a", force=True)
             await trio.sleep(1)
             assert (await mq.admin.route("TBW102")).masters() == {"a": lab.address("a")}
@@ -64,6 +70,19 @@ async def test_a_generation_that_no_switch_could_exceed_is_refused(autojump_cloc
     async with running() as lab:
         await mark(lab.brokers["a"], generation=1 << 20)
         assert lab.name_servers["names"].registry.fencing.generation("a") == 0
+
+
+async def test_the_grpc_proxy_asks_no_fenced_broker_for_users(autojump_clock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await mark(standby := await lab.start_slave(), is_standby=True)
+        access = Access(standby.config, mq.admin._instance, None, None)
+        assert b"brokerId=0" in bytes((await access._ask(RequestCode.GET_BROKER_CONFIG, {})).body)
+        await mark(standby, generation=3)
+        assert b"brokerId=1" in bytes((await access._ask(RequestCode.GET_BROKER_CONFIG, {})).body)
+        await mark(standby, generation=4, is_standby=True)
+        await trio.sleep(KEPT_S)
+        with pytest.raises(ConnectionLost, match="no broker"):
+            await access._ask(RequestCode.GET_BROKER_CONFIG, {})
 
 
 def test_a_full_table_forgets_the_oldest_switch() -> None:

@@ -45,7 +45,7 @@ RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
 UNREGISTER_S = 3.0
 TELL_S = 3.0
 LATE_S = 1.0
-"""While another name server answers, a change waits only this long for a silent one. Its whole site may be lost."""
+"""With standbys, a change waits only this long for a silent name server while another answers. Its whole site may be lost."""
 TOPICS_A_PART = 10_000
 """The most topics in one request: about 5 MB with the longest names. Name servers accept 16 MB."""
 PART_COUNTER = -(1 << 40)
@@ -193,7 +193,8 @@ class Link:
         if generation > self.owner.marks().generation:
             logger.warning(
                 "name server %s knows of a forced switch, and hides this broker until it has reached the new voters: "
-                "if you have founded or restored this group anew, or changed its mode, run `trmq ha retire %s --force`",
+                "only if their stores are gone for good, as after a restore, or the group has changed its mode, "
+                "run `trmq ha retire %s --force`, which lets this broker serve its log, even an old one",
                 self.address,
                 self.owner.config.broker_name,
             )
@@ -351,12 +352,13 @@ class Registration:
 
     async def told(self) -> None:
         """Wait until every reachable name server has routes for the topics passed to `topics_changed`."""
+        late_s = LATE_S if self.config.standby_peers else math.inf
         registered = [link for link in self.links if link.registered]
-        answering = [link for link in registered if trio.current_time() < link.waits_since + LATE_S]
+        answering = [link for link in registered if trio.current_time() < link.waits_since + late_s]
 
         async def wait_for(link: Link) -> None:
             await link.told()
-            nursery.cancel_scope.deadline = min(nursery.cancel_scope.deadline, trio.current_time() + LATE_S)
+            nursery.cancel_scope.deadline = min(nursery.cancel_scope.deadline, trio.current_time() + late_s)
 
         async with trio.open_nursery() as nursery:
             for link in answering or registered:

@@ -7,6 +7,7 @@ Source: `TopicRouteInfoManager` of Apache's broker.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections.abc import Iterable
 from contextlib import suppress
@@ -27,7 +28,7 @@ GOOD_FOR_S = 10.0
 KEPT_MAX = 1_000
 ASK_S = 3.0
 HEAD_START_S = 0.5
-"""After this time, the next name server is asked too."""
+"""With standbys: after this time, the next name server is asked too."""
 
 
 class Queues:
@@ -63,7 +64,8 @@ class Routes:
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
-        self._answered_last = ""
+        self.has_standbys = False
+        self._preferred, self._preferred_until = "", -math.inf
         self.unchecked: set[str] = set()
         """The static topics whose mapping a new master has not compared with their route yet; see `moved_queues`."""
         self.sends_wait_until = float("-inf")
@@ -94,20 +96,23 @@ class Routes:
         return queues
 
     async def _ask(self, client: RemotingClient, name_servers: tuple[str, ...], topic: str) -> Queues | None:
+        """A name server that has answered is preferred only for a while, so that all brokers return to the same one."""
         found: list[Queues] = []
+        first = self._preferred if self.has_standbys and trio.current_time() < self._preferred_until else ""
 
         async def ask(name_server: str, ended: trio.Event) -> None:
             with suppress(TrmqError, OSError):  # the next one may know
                 answer = await client.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
                 if answer.code == ResponseCode.SUCCESS:
                     found.append(Queues(topic, decode_body(answer.body, TopicRouteData)))
-                    self._answered_last = name_server
+                    if name_server != first:
+                        self._preferred, self._preferred_until = name_server, trio.current_time() + GOOD_FOR_S
                     nursery.cancel_scope.cancel()
             ended.set()
 
         async with trio.open_nursery() as nursery:
-            for name_server in sorted(name_servers, key=lambda one: one != self._answered_last):
+            for name_server in sorted(name_servers, key=lambda one: one != first):
                 nursery.start_soon(ask, name_server, ended := trio.Event())
-                with trio.move_on_after(HEAD_START_S):
+                with trio.move_on_after(HEAD_START_S if self.has_standbys else math.inf):
                     await ended.wait()
         return found[0] if found else None

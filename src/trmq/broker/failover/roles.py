@@ -52,6 +52,7 @@ class ElectedRoles:
             registration.marks, registration.on_generation = self._marks, failover.wake.set
             failover.routed_generation = registration.routed_generation
             failover.site_watchers.append(registration.follow_marks)
+            broker.routes.has_standbys = bool(broker.config.standby_peers)
 
     def _marks(self) -> Marks:
         """A master learns of a forced switch some steps before its round ends. It must not pass for the new generation's master."""

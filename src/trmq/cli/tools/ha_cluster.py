@@ -23,7 +23,8 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
     broker
         The broker group (brokerName). All its brokers must be down.
     force
-        Also if the group is known to hold unfinished messages. They are then given up.
+        Also if the group is known to hold unfinished messages. They are then given up. Also if it has standbys, or has had a forced
+        switch. Its fenced brokers may run, and then serve their log, even an old one.
     """
 
     async def work(mq: Client) -> int:
@@ -45,6 +46,11 @@ async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
         raise ConfigError(f"no name server knows a broker group {name}")
     if known[name].broker_addrs:
         raise ConfigError(f"brokers of {name} are running: stop them first")
+    if not force and (known[name].has_sites or roster.hidden(name)):
+        raise ConfigError(
+            f"{name} has standbys or replaced brokers, which could serve an old log: "
+            "use `trmq ha switch`, or add --force if the newest stores are gone for good"
+        )
     has_unfinished = False if force or await has_mark(mq.admin._instance, name) else roster.has_unfinished(name)
     if has_unfinished:
         raise ConfigError(

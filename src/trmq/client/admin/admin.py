@@ -23,13 +23,13 @@ import trio
 from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses, no_route, without_master
 from trmq.client.core.calls import properties_of
 from trmq.client.core.instance import Instance
-from trmq.client.core.parallel import ask_each
+from trmq.client.core.parallel import NO_ANSWER, ask_each
 from trmq.client.core.routes import MASTER, TopicRoute
 from trmq.client.fetch.offsets import BrokerOffsets
 from trmq.client.values.messages import Received, decode_received
 from trmq.client.values.namespace import full_name
 from trmq.client.values.options import whole_ms
-from trmq.errors import ConfigError, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
+from trmq.errors import ConfigError, ConnectionLost, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import AUTO_CREATE_TOPIC, CHECK_MAX_TOPIC, DLQ_PREFIX, RETRY_PREFIX, TRACE_TOPIC, MessageQueue, decode_message_id
 from trmq.wire import fastjson
 from trmq.wire.bodies import decode_body
@@ -381,7 +381,14 @@ class Admin:
         for address in dict.fromkeys([*self._groups.masters(await self._all_groups(cluster))[0], *homes.values()]):
             await self._instance.ask(address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=5.0)
         only = {} if cluster is None else {"clusterName": cluster}
-        await self._instance.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
+        try:
+            await self.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
+        except NO_ANSWER as error:
+            if not self.name_servers.knows_sites:
+                raise
+            self._instance.forget_route(topic)
+            problem = f"the topic {topic} is deleted, but a silent name server may keep its route ({error})"
+            raise ConnectionLost(f"{problem}: delete it again if it reappears") from error
         self._instance.forget_route(topic)
 
     async def purge_topic(self, topic: str, *, cluster: str | None = None) -> int:

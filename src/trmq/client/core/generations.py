@@ -18,6 +18,8 @@ from trmq.wire.bodies.route import BrokerData
 class Generations:
     _told: dict[Address, dict[str, int]] = attrs.Factory(dict)
     """For each name server: the groups with a generation above 0."""
+    _left: dict[str, int] = attrs.Factory(dict)
+    """The generations that only name servers have told which a lookup has dropped since. One that restarts leaves DNS for a while."""
 
     def note(self, server: Address, groups: Iterable[BrokerData]) -> list[str]:
         """Returns the groups whose highest generation has risen."""
@@ -29,13 +31,15 @@ class Generations:
             if group.generation > self.highest(group.broker_name):
                 risen.append(group.broker_name)
             told[group.broker_name] = group.generation
+            if group.generation >= self._left.get(group.broker_name, 0):
+                self._left.pop(group.broker_name, None)
         return risen
 
     def highest(self, name: str) -> int:
-        return max((told.get(name, 0) for told in self._told.values()), default=0)
+        return max(told.get(name, 0) for told in (self._left, *self._told.values()))
 
     def stale(self, groups: Iterable[BrokerData]) -> set[str]:
-        if not any(self._told.values()):
+        if not self._left and not any(self._told.values()):
             return set()
         return {group.broker_name for group in groups if group.generation < self.highest(group.broker_name)}
 
@@ -44,4 +48,6 @@ class Generations:
         return any(generation > theirs.get(name, 0) for name, generation in self._told.get(server, {}).items())
 
     def keep_only(self, servers: Collection[Address]) -> None:
-        self._told = {server: told for server, told in self._told.items() if server in servers}
+        dropped = [self._told.pop(server) for server in list(self._told) if server not in servers]
+        for told in dropped:
+            self._left |= {name: generation for name, generation in told.items() if generation > self.highest(name)}

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 
 import trio
@@ -28,6 +28,7 @@ from .calls import API_TIMEOUT, call
 from .generations import Generations
 from .parallel import NO_ANSWER, ask_each, ask_first
 from .roster import Listing, Roster
+from .routes import without_groups
 
 logger = logging.getLogger("trmq.client")
 
@@ -36,7 +37,7 @@ HEAD_START = 0.5
 """If a name server has not answered after this many seconds, the next one is asked too."""
 RECENT_S = 1.0
 LATE_FOR_S = 30.0
-"""For this long, a roster does not wait again for a name server that was late, unless that shows a sign of life."""
+"""With two sites: for this long, a roster does not wait again for a name server that was late, unless that shows a sign of life."""
 NO_NAME_SERVER = "no name server answers"
 CANNOT_TELL = NO_NAME_SERVER, "name server not ready"
 """So begin the refusals of the proxy, and of Apache's name server just after its start. They have no code of their own."""
@@ -51,6 +52,8 @@ class NameServers:
         self.addresses = list(addresses)
         self.may_be_several = len(addresses) > 1 or has_names(addresses)
         self.generations = Generations()
+        self.knows_sites = False
+        """An answer has shown a standby or a forced switch."""
         self.on_generation: Callable[[str], None] = lambda name: None
         """Called with a broker group, when an answer first tells of its forced switch."""
         self._late: dict[Address, tuple[float, int | None]] = {}
@@ -114,8 +117,9 @@ class NameServers:
             logger.warning("name server %s:%d answers again", *self._current)
         return answer
 
-    def note(self, server: Address, groups: Iterable[BrokerData]) -> None:
+    def note(self, server: Address, groups: Collection[BrokerData]) -> None:
         """Take the generations from an answer."""
+        self.knows_sites = self.knows_sites or any(group.has_sites for group in groups)
         risen = self.generations.note(server, groups)
         if self.generations.knows_more(server, self._current):
             self._current = server
@@ -211,7 +215,8 @@ class NameServers:
             except TrmqError as error:
                 failures[address] = error
             if listings and (missing := {*self.addresses} - {*listings, *failures}):
-                waiting.deadline = min(waiting.deadline, trio.current_time() + (HEAD_START if missing - late.keys() else 0))
+                patience = 0 if self.knows_sites and missing <= late.keys() else HEAD_START
+                waiting.deadline = min(waiting.deadline, trio.current_time() + patience)
 
         await self._look_up()
         now = trio.current_time()
@@ -282,7 +287,7 @@ class NameServers:
     async def route_data(self, topic: str) -> TopicRouteData:
         """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it.
 
-        A stale route is never returned. Without another one, this raises `ConnectionLost`."""
+        If all routes are stale, their stale groups are left out. If no group remains, this raises `ConnectionLost`."""
         code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true", TELL_NEW_MASTERS: "true"}
         try:
             answer = await self.ask(code, fields)
@@ -296,10 +301,13 @@ class NameServers:
         self.note(self._current, route.broker_datas)
         if not (stale := self.generations.stale(route.broker_datas)):
             return route
-        if (other := await self._best_route(fields)) is None:
-            problem = f"{NO_NAME_SERVER} with the brokers that {min(stale)} has since its forced switch"
-            raise ConnectionLost(f"{problem}: check the name servers of their site", definite=True)
-        return other
+        if (other := await self._best_route(fields)) is not None:
+            return other
+        if (rest := without_groups(route, self.generations.stale(route.broker_datas))).broker_datas:
+            return rest
+        problem = f"{NO_NAME_SERVER} with the brokers that {min(stale)} has since its forced switch"
+        remedy = "check the name servers of their site, or restart this client and its proxy if that site is gone for good"
+        raise ConnectionLost(f"{problem}: {remedy}", definite=True)
 
     async def _best_route(self, fields: Mapping[str, str]) -> TopicRouteData | None:
         """Ask every name server. Returns the first route that is not stale."""

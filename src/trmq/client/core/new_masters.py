@@ -61,7 +61,10 @@ class NewMasters:
         await self._drop_former(name)
 
     def _switched(self, name: str) -> None:
-        if not self._table.closed and self._table.topics_of(name):
+        if self._table.closed:
+            return
+        self._table.fence(name)
+        if self._table.topics_of(name):
             self._nursery.start_soon(self._follow_switch, name)
 
     async def _follow_switch(self, name: str) -> None:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
+import attrs
 import trio
 
 from trmq.errors import CLIENT_CLOSED, ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
@@ -75,6 +76,9 @@ class RouteTable:
         """Broker group -> its master's address, by the last route that named one."""
         self.replaced: dict[str, str] = {}
         """Broker group -> the address of the master before that one."""
+        self.moves = 0
+        """How often a master has been replaced."""
+        self._fences = 0
         self._watchers: dict[str, list[Callable[[], None]]] = {}
         self._stale: set[str] = set()
         self._wanted = Signal()
@@ -116,7 +120,11 @@ class RouteTable:
 
     async def _answer(self, question: _RouteQuery, topic: str, create: bool) -> None:
         try:
-            route = await self._look_up(topic, create or topic in self.borrowed)
+            while True:
+                fences = self._fences
+                route = await self._look_up(topic, create or topic in self.borrowed)
+                if fences == self._fences:  # else the route may have brokers that were fenced meanwhile
+                    break
             self._keep(topic, route)
             question.route = route
         except TrmqError as error:
@@ -160,7 +168,9 @@ class RouteTable:
         self.routes[topic] = route
         if old != route:
             masters = route.masters()
-            self.replaced |= {name: self._masters[name] for name, at in masters.items() if self._masters.get(name, at) != at}
+            moved = {name: self._masters[name] for name, at in masters.items() if self._masters.get(name, at) != at}
+            self.replaced |= moved
+            self.moves += len(moved)
             self._masters |= masters
             self._changed(old, route)
             for wake in self._watchers.get(topic, []):
@@ -183,6 +193,17 @@ class RouteTable:
     def knows(self, address: str) -> bool:
         """Whether a route names this broker, or a missing master is expected at this address."""
         return any(address in route.addresses() for route in self.routes.values()) or address in self.awaited()
+
+    def fence(self, broker_name: str) -> None:
+        """A forced switch has replaced this group's brokers. They may still acknowledge sends, so no route is better than the old one."""
+        self._fences += 1
+        for topic, old in list(self.routes.items()):
+            if broker_name in old.brokers:
+                publish = tuple(queue for queue in old.publish if queue.broker_name != broker_name)
+                route = attrs.evolve(old, publish=publish, brokers={**old.brokers, broker_name: {}})
+                self._masterless[topic] = masterless(self._masterless.get(topic, {}), old, route, trio.current_time())
+                self._keep(topic, route)
+                self.masters_changed()
 
     def forget(self, topic: str) -> None:
         """The topic was deleted."""

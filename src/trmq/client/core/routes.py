@@ -113,6 +113,17 @@ def keep_groups(old: TopicRoute, new: TopicRoute, names: Collection[str]) -> Top
     return TopicRoute(new.topic, both(old.publish, new.publish), both(old.subscribe, new.subscribe), brokers)
 
 
+def without_groups(data: TopicRouteData, names: Collection[str]) -> TopicRouteData:
+    """A name server's answer as if these broker groups were down."""
+    mappings = {name: mapping for name, mapping in (data.topic_queue_mapping_by_broker or {}).items() if name not in names}
+    return msgspec.structs.replace(
+        data,
+        broker_datas=[one for one in data.broker_datas if one.broker_name not in names],
+        queue_datas=[one for one in data.queue_datas if one.broker_name not in names],
+        topic_queue_mapping_by_broker=mappings or None,
+    )
+
+
 def borrow_route(topic: str, template: TopicRouteData, queues_max: int) -> TopicRoute:
     """The route an unknown topic will get: the template topic's brokers, with at most `queues_max` queues each."""
     queues = [

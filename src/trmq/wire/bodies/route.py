@@ -46,11 +46,16 @@ class BrokerData(Body):
     trmq_generation: int | None = None
     """Only after a forced switch."""
     trmq_hidden: dict[str, int] | None = None
-    """Only with `WITH_DOWN`: address -> broker id, of the standbys and of the brokers of earlier generations."""
+    """Only with `WITH_DOWN`: address -> broker id, of the standbys and of the brokers of earlier generations. The proxy empties it."""
 
     @property
     def generation(self) -> int:
         return self.trmq_generation or 0
+
+    @property
+    def has_sites(self) -> bool:
+        """Whether this shows a standby or a forced switch."""
+        return self.trmq_hidden is not None or self.generation > 0
 
 
 class TopicQueues(Body):

@@ -9,6 +9,8 @@ import msgspec
 
 from .base import Header, Int32, Int64
 
+VIA_PROXY = "trmqViaProxy"
+"""The proxy adds this field to a change that it passes to the name servers."""
 TELL_NEW_MASTERS = "tellNewMasters"
 """A field of a route request, trmq only: the client wants TRMQ_NEW_MASTERS on this connection."""
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 
+import trmq
 from simulated.failover.group import OK, Group, group, until
 from simulated.relay.rig import BOTH, SECOND_NAMES, cluster
 from trmq.broker.cluster.registration import Marks
+from trmq.cli.tools.ha_cluster import forget_group
+from trmq.survey.cluster import survey
 
 pytestmark = pytest.mark.slow
 STANDBYS = ("n3", "n4", "n5")
@@ -59,3 +62,38 @@ async def test_a_master_registers_the_generation_of_its_own_epoch(autojump_clock
         master = voters[await voters.master()]
         master.failover.generation = 3
         assert master.registration.marks() == Marks(0)
+
+
+async def test_a_group_that_begins_again_after_a_forced_switch_serves_after_the_advised_command(autojump_clock) -> None:
+    async with group("vote", start=False) as voters, voters.lab.connect() as mq:
+        voters.lab.name_servers["names"].registry.fencing.begin("a", 3)
+        for name in voters.names:
+            await voters.start(name)
+        await trio.sleep(3)
+        (found,) = await survey(mq, "a")
+        assert any("`trmq ha retire a --force`" in problem for problem in found["problems"])
+        await forget_group(mq, "a", force=True)
+        master = await voters.master()
+        await trio.sleep(1)
+        assert (await mq.admin.route("TBW102")).masters() == {"a": voters.lab.address(master)}
+        assert await voters.send(master, b"after") == [OK]
+
+
+async def test_a_silent_name_server_delays_only_the_first_requests(autojump_clock) -> None:
+    async with cluster() as lab:
+        await lab.start_names("names2", SECOND_NAMES)
+        voters = Group(lab, "vote", 3, BOTH, standbys=1)
+        for name in "0123":
+            await voters.start(name)
+        master = await voters.master()
+        await voters.settled()
+        broker = voters[master]
+        async with trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
+            lab.nodes.cut("names", f"broker-{master}")
+            lab.nodes.cut("names", "client")
+            for topic, within in (("TBW102", 2.5), ("SELF_TEST_TOPIC", 0.2)):
+                with trio.fail_after(within):  # simulated
+                    broker.registration.topics_changed([topic])
+                    await broker.registration.told()
+                    assert await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
+                    assert await mq.admin.cluster()
