@@ -72,6 +72,10 @@ class Joining:
     def leads_to_master(self, conn: Connection) -> bool:
         return conn is self._compared
 
+    def shared_end(self) -> int:
+        """Retention must keep the log from here on, because it may have committed messages that the master never had."""
+        return EVERYTHING
+
     async def _is_copy(self) -> bool:
         if self.apache:
             return await ApacheMaster(self.client, self.master).continues(self.rules.records)

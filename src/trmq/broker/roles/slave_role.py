@@ -160,7 +160,7 @@ class SlaveRole:
             own.start_soon(self._reconnect)
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)
-            with self._broker.log_start.following(self._source.log_start):
+            with self._broker.log_start.following(self._source.log_start, self._joining.shared_end):
                 await self.slave.run()
 
     async def _find(self) -> MasterAddress:

@@ -66,6 +66,7 @@ class LogStart:
         self._store, self._offsets, self._topics, self._group_file = store, offsets, topics, group_file
         self._is_slave, self._copied_out, self._waiting, self._now_ms = is_slave, copied_out, waiting, now_ms
         self._masters_start: Callable[[], Awaitable[int | None]] | None = None
+        self._shared_end: Callable[[], int] = lambda: 0
         self._asking = trio.CancelScope()
         self._waited_below: dict[str, int] = {}
         """The kinds of messages that waited in the files of this round."""
@@ -79,9 +80,9 @@ class LogStart:
         """This broker is elected, and has not applied the changes in its log yet."""
 
     @contextmanager
-    def following(self, masters_start: Callable[[], Awaitable[int | None]]) -> Iterator[None]:
-        """A slave can ask its master inside this block."""
-        self._masters_start = masters_start
+    def following(self, masters_start: Callable[[], Awaitable[int | None]], shared_end: Callable[[], int]) -> Iterator[None]:
+        """A slave can ask its master inside this block. That master's deletions say nothing about this log beyond `shared_end`."""
+        self._masters_start, self._shared_end = masters_start, shared_end
         try:
             yield
         finally:
@@ -112,7 +113,7 @@ class LogStart:
                 if (start := await self._masters_start()) is not None:
                     self._blocked = -inf, -inf
                     self._group_file.compare(start)
-                    return end <= start
+                    return end <= min(start, self._shared_end())
         return self._elects and self._blocks_elections()
 
     def _blocks_elections(self) -> bool:
