@@ -246,6 +246,8 @@ REQUESTS = {int(request.code): request for request in TABLE}
 
 def is_change(request: Request) -> bool:
     """Whether an operator changes something with it. Slaves and controllers send the other requests with these actions."""
+    if request.code == Code.TRMQ_RESEND_RECORDS:  # it is committed like a send, but passes the limits of one
+        return True
     return request.action in ("Create", "Update", "Delete") and request.resource != "anyone" and request.code != Code.TRMQ_JOIN
 
 

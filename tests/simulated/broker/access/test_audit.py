@@ -37,12 +37,13 @@ def lines(caplog: pytest.LogCaptureFixture) -> Lines:
 
 
 async def test_each_request_that_changes_something_has_one_line(lines: Lines, autojump_clock: MockClock) -> None:
+    of_operators = {RequestCode.RESUME_CHECK_HALF_MESSAGE, RequestCode.TRMQ_RESEND_RECORDS}
     of_servers = {RequestCode.TRMQ_JOIN, RequestCode.NOTIFY_BROKER_ROLE_CHANGED}
     async with harness.running() as lab:
         client = await lab.client()
         for code, request in REQUESTS.items():
             await client.ask(code)
-            changes = request.action in ("Create", "Update", "Delete") or code == RequestCode.RESUME_CHECK_HALF_MESSAGE
+            changes = request.action in ("Create", "Update", "Delete") or code in of_operators
             assert [line.split()[0] for line in lines()] == [f"request={request.code.name}"] * (changes and code not in of_servers)
 
 
