@@ -47,6 +47,17 @@ def fingerprint(message: StoredMessage) -> bytes:
     return _digest(message, destination(message), message.flag, message.reconsume_times, lasting)
 
 
+def is_record_of(lost: StoredMessage, stored: StoredMessage) -> bool:
+    """Whether the master's record is of the lost message. One with a delay level has no slot, but is sent again as a timer."""
+    may_have_level = not _slot(lost) and names.REAL_TOPIC in lost.properties
+    return fingerprint(lost) == fingerprint(stored) and (may_have_level or _slot(lost) == _slot(stored))
+
+
+def _slot(message: StoredMessage) -> str:
+    """It tells apart the sends of one `Message` for several times. A transaction gets its slot only at the commit."""
+    return "" if names.TRAN_MSG in message.properties else message.properties.get(names.TIMER_OUT_MS, "")
+
+
 def _digest(message: StoredMessage, *more: object) -> bytes:
     # The messages of a batch may have no ids, and be equal in all but their place.
     key = message.properties.get(names.UNIQ_KEY) or (message.phy_offset, message.queue_offset, message.store_ms)
@@ -111,7 +122,7 @@ class LostMessages:
         self.taken += 1
 
     def _take_message(self, message: StoredMessage, topic: str) -> None:
-        mark, properties = fingerprint(message), message.properties
+        mark, properties = fingerprint(message) + _slot(message).encode(), message.properties
         if message.topic == names.TIMER_TOPIC:
             self._timers.setdefault((topic, properties.get(names.UNIQ_KEY, ""), properties.get(names.TIMER_OUT_MS, "")), []).append(mark)
         elif message.topic == topic:
@@ -132,7 +143,7 @@ class LostMessages:
             key = message.properties[names.TIMER_DEL_UNIQKEY].removeprefix(f"{topic}+")
             for mark in self._timers.pop((topic, key, message.properties.get(names.TIMER_OUT_MS, "")), ()):
                 self._advance(mark, 0, Stage.RECALLED)
-            self._advance(fingerprint(message), 0, Stage.RECALL)
+            self._advance(fingerprint(message) + _slot(message).encode(), 0, Stage.RECALL)
 
     def _take_retry(self, message: StoredMessage, topic: str) -> None:
         origin, group = message.properties[names.RETRY_TOPIC], topic.split("%", 2)[2]

@@ -8,7 +8,7 @@ from trmq.common.inner_batch import FLAGS
 from trmq.common.record import MAGIC_BLANK, decode_record, encode_record
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, encode_host, encode_properties
 from trmq.wire.batch import encode_batch
-from trmq.wire.lost_messages import LostMessages
+from trmq.wire.lost_messages import LostMessages, is_record_of
 from trmq.wire.tails import TailReader
 
 HOST = encode_host(("127.0.0.1", 10911))
@@ -23,6 +23,7 @@ def record(topic: str, offset: int = 0, body: bytes = b"m", retries: int = 0, fl
 PLAIN, OTHER = record("T"), record("T", 1, step="2")
 HALF, ENDED = record(HALF_TOPIC, **REAL), record(OP_HALF_TOPIC, body=b"0,")
 TIMER = record(TIMER_TOPIC, TIMER_OUT_MS="5000", **REAL)
+LATER, FIRED = record(TIMER_TOPIC, 1, TIMER_OUT_MS="9000", **REAL), record("T", TIMER_OUT_MS="5000", **REAL)
 RECALL = record(TIMER_TOPIC, 1, b"0", TIMER_OUT_MS="5000", TIMER_DEL_UNIQKEY="T+K", **REAL)
 RETRY, DEAD = record("%RETRY%g", retries=1, RETRY_TOPIC="T"), record("%DLQ%g", retries=2, RETRY_TOPIC="T")
 CASES = {
@@ -31,6 +32,7 @@ CASES = {
     "the broker's own": ([[record("rmq_sys_SYNC_BROKER_MEMBER_a"), record("rmq_sys_REVIVE_LOG_C"), record(TIMER_TOPIC)]], set(), 0),
     "delivered": ([[record(SCHEDULE_TOPIC, DELAY="1", **REAL), record("T", DELAY="1", **REAL)]], {1}, 1),
     "recalled in the longer tail": ([[TIMER, RECALL], [TIMER]], {1}, 0),
+    "one message for two times": ([[TIMER, LATER, FIRED]], {1, 2}, 2),
     "committed": ([[HALF, PLAIN, ENDED], [HALF]], {1}, 1),
     "rolled back": ([[HALF, ENDED], [HALF]], set(), 0),
     "only checked": ([[HALF, record(HALF_TOPIC, 1, TRANSACTION_CHECK_TIMES="1", **REAL), ENDED]], {0}, 1),
@@ -49,6 +51,11 @@ def test_one_record_stands_for_each_message(tails: list[list[bytes]], chosen: se
         for one in tail:
             lost.take(decode_record(one))
     assert (lost.chosen(), lost.count) == (chosen, count)
+
+
+def test_a_timer_at_the_master_does_not_stand_for_another_time() -> None:
+    lost = FIRED, record(SCHEDULE_TOPIC, DELAY="1", **REAL), LATER, PLAIN
+    assert [is_record_of(decode_record(one), decode_record(TIMER)) for one in lost] == [True, True, False, False]
 
 
 @pytest.mark.parametrize("size", [1, 7, 130, 10_000])

@@ -88,8 +88,8 @@ class Pops(Feature):
         self.dry_at = 0
         self.retries = GroupRetries(self.topics, self.groups, self.offsets)
         self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
-        self._resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
-        self.stranded = StrandedRetries(broker, self, self._resends)
+        self.resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
+        self.stranded = StrandedRetries(broker, self, self.resends)
         self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
@@ -245,7 +245,7 @@ class Pops(Feature):
         if FOR_POPS not in request.properties or request.again or not request.topic.startswith(RETRY_PREFIX):
             return None
         self.check()
-        return self._resends.moved(request)
+        return self.resends.moved(request)
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         if queue_id == QUEUE_ID:
@@ -285,7 +285,7 @@ class Pops(Feature):
         try:
             await self.load()
             async with trio.open_nursery() as nursery:
-                for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run, self._resends.run):
+                for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run, self.resends.run):
                     nursery.start_soon(task)
                 nursery.start_soon(self.stranded.run)
         finally:

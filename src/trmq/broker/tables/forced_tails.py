@@ -64,8 +64,8 @@ class ForcedTails:
     @property
     def lost_messages(self) -> int:
         """A crash inside a truncation can leave the first part of a tail in the log. It is saved again, and counts once."""
-        longest = {tail.start: tail.messages for tail in sorted(self.tails.values(), key=lambda tail: tail.end)}
-        return sum(longest.values())
+        most = {tail.start: tail.messages for tail in sorted(self.tails.values(), key=lambda tail: tail.messages)}
+        return sum(most.values())
 
     async def read(self, name: str, position: int) -> bytes:
         """Raises `RemoteProtocolError`."""

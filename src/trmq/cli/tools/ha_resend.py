@@ -19,11 +19,12 @@ def resend_ha(
     *,
     broker: Annotated[str | None, Parameter(name=["--broker", "-b"])] = None,
     all_groups: Annotated[bool, Parameter(name="--all", negative="")] = False,
+    without: str | None = None,
     dry_run: Switch = False,
     give_up: Switch = False,
     namesrv: NameServer = None,
 ) -> int:
-    """Send the messages again that only the former voters had at a forced switch. Start these brokers first. It can be repeated.
+    """Send the messages again that only the former voters had at a forced switch. Start these brokers first. Some may arrive twice.
 
     Example: trmq ha resend --all --dry-run
     Example: trmq ha resend -b a
@@ -34,6 +35,8 @@ def resend_ha(
         The broker group (brokerName).
     all_groups
         All broker groups.
+    without
+        The brokers whose stores are gone for good, such as n1,n2. The status counts the messages until all others have rejoined.
     dry_run
         Make the checks, and change nothing.
     give_up
@@ -41,14 +44,15 @@ def resend_ha(
     """
     if (broker is not None) == all_groups:
         raise ConfigError("name the broker groups: give either -b GROUP or --all")
+    gone = (without or "").replace(",", " ").split()
 
     async def of_group(mq: Client, group: str) -> int:
         try:
             with progress_line() as progress:
                 if give_up:
-                    report = await resend.give_up(mq.admin, group, dry_run=dry_run)
+                    report = await resend.give_up(mq.admin, group, without=gone, dry_run=dry_run)
                 else:
-                    report = await resend.resend(mq.admin, group, dry_run=dry_run, progress=progress)
+                    report = await resend.resend(mq.admin, group, without=gone, dry_run=dry_run, progress=progress)
         except TrmqError as error:
             print(f"{group}: not finished; the command can be repeated", flush=True)
             return explain(error)

@@ -1,22 +1,25 @@
 """Sends the messages that a forced switch has lost from the tail files of the former voters to the master.
 
 The tails are read twice: to choose the records (`wire.lost_messages`), and to send them. They count until the master has acknowledged all.
+They also count while a broker is missing: its shorter tail may have a timer whose recall is only in these.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 import attrs
 
 from trmq.client.core.instance import Instance
 from trmq.client.core.proxied import FROM_INSIDE
+from trmq.common.generations import generation_of
 from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, RemoteRefused, RequestTimeout
 from trmq.message import StoredMessage
 from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_body
+from trmq.wire.bodies.sites import SiteState
 from trmq.wire.codes import RequestCode, is_unknown_request
 from trmq.wire.frame import FRAME_BYTES_MAX
 from trmq.wire.lost_messages import LostMessages, destination, is_recall
@@ -41,7 +44,7 @@ class Report:
     refused: Counter[str] = attrs.Factory(Counter)
     """Messages by reason."""
     problems: list[str] = attrs.Factory(list)
-    """Brokers that did not answer, and damaged files."""
+    """Missing brokers, and damaged files."""
 
     @property
     def is_complete(self) -> bool:
@@ -57,12 +60,17 @@ class Source(NamedTuple):
         return range(0, self.tail.end - self.tail.start, PIECE_BYTES)
 
 
-async def resend(admin: Admin, group: str, *, dry_run: bool = False, progress: Callable[[str], None] = lambda text: None) -> Report:
-    """Raises a `TrmqError` if a broker fails meanwhile. Nothing is lost then, and the call can be repeated."""
+async def resend(
+    admin: Admin, group: str, *, without: Collection[str] = (), dry_run: bool = False, progress: Callable[[str], None] = lambda text: None
+) -> Report:
+    """`without` has the ids of the brokers that are gone for good.
+
+    Raises a `TrmqError` if a broker fails meanwhile. Nothing is lost then, and the call can be repeated."""
     report, instance = Report(), admin._instance
     master = next((one.address for one in await admin.cluster(own_addresses=True) if (one.broker_name, one.broker_id) == (group, 0)), None)
-    if not (sources := await _sources(admin, group, report)):
+    if not (sources := await _sources(admin, group, without, report)):
         return report
+    has_all_tails = not report.problems
     if master is None:
         raise ConfigError(f"no master of {group} is registered: repeat this when `trmq ha status` shows one")
     frame_bytes_max = int((await admin.broker_config(master)).get("frameBytesMax", FRAME_BYTES_MAX))
@@ -71,15 +79,15 @@ async def resend(admin: Admin, group: str, *, dry_run: bool = False, progress: C
     chosen = run.lost.chosen()
     for source, own in zip(sources, numbers, strict=True):
         await run.send(source, own.start, chosen.intersection(own))
-    if not dry_run and not report.refused:
+    if has_all_tails and not dry_run and not report.refused:
         await _settle(instance, [source for source in sources if source not in run.damaged], given_up=False)
     return report
 
 
-async def give_up(admin: Admin, group: str, *, dry_run: bool = False) -> Report:
+async def give_up(admin: Admin, group: str, *, without: Collection[str] = (), dry_run: bool = False) -> Report:
     """Let the tails count no longer, and send nothing. The files stay."""
     report, counts = Report(), Counter[str]()
-    sources = await _sources(admin, group, report)
+    sources = await _sources(admin, group, without, report)
     for address, tail in sources:
         counts[address] += tail.messages
     report.given_up = max(counts.values(), default=0)
@@ -88,24 +96,40 @@ async def give_up(admin: Admin, group: str, *, dry_run: bool = False) -> Report:
     return report
 
 
-async def _sources(admin: Admin, group: str, report: Report) -> list[Source]:
+async def _sources(admin: Admin, group: str, without: Collection[str], report: Report) -> list[Source]:
     """In log order. Of the tails with one start, the longest is first."""
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
     if admin._instance.proxied.has_proxy:
         raise ConfigError(f"the former voters are standbys, and the proxy leads to none: {FROM_INSIDE}")
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
-    sources: list[Source] = []
-    for address in sorted(addresses):
+    states = (await admin.sites.states(group))[group]  # first, because a broker saves its tail before it rejoins
+    sources, silent = list[Source](), list[str]()
+    for address in sorted(addresses.union(states)):
         try:
             answer = await admin._instance.ask(address, RequestCode.TRMQ_LIST_TAILS)
             sources += [Source(address, tail) for tail in decode_body(answer.body, ForcedTailList).tails]
         except (ConnectionLost, RequestTimeout) as error:
-            report.problems.append(f"the broker at {address} may have more, but does not answer ({error}): repeat this when it runs")
+            states.pop(address, None)
+            silent.append(f"the broker at {address} may have more, but does not answer ({error}): repeat this when it runs")
         except RemoteRefused as error:
             if not is_unknown_request(error.code, error.remark):
                 raise
+    if not any(state.generation for state in states.values()):
+        report.problems += silent
+    elif (missing := _missing(states.values())).difference(without):
+        awaited, ids = ", ".join(sorted(missing.difference(without))), ",".join(sorted(missing))
+        remedy = f"repeat this when they follow the master, or with `--without {ids}` if their stores are gone for good"
+        report.problems.append(f"brokers that have not rejoined may have more ({awaited}): {remedy}")
     return sorted(sources, key=lambda source: (source.tail.start, -source.tail.end))
+
+
+def _missing(states: Collection[SiteState]) -> set[str]:
+    """The group's brokers that did not answer, or whose lost messages may still be in their logs."""
+    best = max(states, key=lambda state: (state.generation, state.last_epoch, state.member == state.master))
+    following = {*best.voters, *best.connected_standbys}
+    rejoined = {one.member for one in states if one.member in following or generation_of(one.last_epoch) == best.generation}
+    return {*best.voters, *best.standbys} - rejoined
 
 
 async def _settle(instance: Instance, sources: list[Source], *, given_up: bool) -> None:

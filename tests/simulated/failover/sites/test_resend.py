@@ -10,14 +10,19 @@ import pytest
 import trio
 
 from simulated.broker.harness import Client
+from simulated.broker.popping import pop
 from simulated.failover.group import OK, Group, group, until
 from simulated.failover.steps import FILLER, SMALL, expire
+from trmq.broker.server.gate import is_admin
+from trmq.broker.server.requests import REQUESTS
+from trmq.broker.tables.forced_tails import ForcedTails
 from trmq.client.admin.resend import Report, give_up, resend
 from trmq.common.record import decode_records
 from trmq.errors import TrmqError
 from trmq.message import COMPRESSED, StoredMessage
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.fate import FOR_POPS
 from trmq.wire.headers.send import EndTransaction
 from trmq.wire.tails import PAGE_RECORDS
 
@@ -57,6 +62,7 @@ async def bring_back(made: Group, *names: str) -> None:
 
 
 async def run(made: Group, command: Any = resend, **options: Any) -> Report:
+    options.setdefault("without", [f"n{name}" for name in made.names if name not in made.lab.brokers])
     async with made.lab.connect() as mq:
         return await command(mq.admin, "a", **options)
 
@@ -206,3 +212,67 @@ async def test_the_tail_of_an_ordinary_failover_neither_counts_nor_can_be_read(a
         for name in file, "vote.json":
             answer = await (await made.client(old)).ask(RequestCode.TRMQ_READ_TAIL, {"name": name, "position": "0"})
             assert answer.code == ResponseCode.INVALID_PARAMETER
+
+
+def test_only_the_admin_listener_takes_records():
+    assert is_admin(REQUESTS[RequestCode.TRMQ_RESEND_RECORDS])
+
+
+def test_a_longer_tail_without_messages_does_not_hide_that_of_another_switch():
+    tails = ForcedTails(None)
+    for name in "tail-100-200-lost-1.log", "tail-100-900-lost-0.log":
+        tails.note(name)
+    assert tails.lost_messages == 1
+
+
+async def test_tails_count_until_each_broker_has_rejoined_or_is_gone_for_good(autojump_clock, seed):
+    async with group("vote", seed=seed, standbys=3) as made:
+        client = await begin(made)
+        await crash(made, made.standbys)
+        await trio.sleep(2)
+        assert await run(made) == Report(), "no switch was forced"
+        await client.send("T", b"lost")
+        await force(made)
+        assert "--without n0,n1,n2" in (await run(made, without=[])).problems[0]
+        await bring_back(made, "0")
+        report = await run(made, without=["n1"])
+        assert (report.sent, report.is_complete, counts(made)) == (1, False, [1])
+        assert (await run(made, without=["n1", "n2"]), counts(made)) == (Report(present=1), [0])
+
+
+async def test_a_resend_obeys_compaction_purges_deletions_and_the_ban_on_new_topics(autojump_clock, seed):
+    async with group("vote", seed=seed, standbys=3) as made:
+        client = await begin(made)
+        async with made.lab.connect() as mq:
+            await mq.admin.create_topic("state", queues=1, attributes={"cleanup.policy": "COMPACTION"})
+            for topic in "reused", "earlier":
+                await mq.admin.create_topic(topic, queues=1)
+            await mq.admin.purge_topic("earlier")
+        await crash(made, made.standbys)
+        for topic in "state", "T", "reused", "unknown", "earlier":
+            assert (await client.send(topic, b"lost", {"KEYS": "k"})).code == OK
+        await client.send("T", b"a purge spares it", {"TIMER_DELAY_SEC": "600"})
+        client = await made.client(await force(made, auto_create_topic_enable=False))
+        await client.send("state", b"newer", {"KEYS": "k"})
+        assert (await client.ask(RequestCode.TRMQ_PURGE_TOPIC, {"topic": "T"})).code == OK
+        assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "reused"})).code == OK
+        async with made.lab.connect() as mq:
+            await mq.admin.create_topic("reused", queues=1)
+        await bring_back(made, "0")
+        report = await run(made)
+        assert (report.sent, counts(made)) == (2, [6])
+        causes = "compaction topic state", "T was deleted or purged", "reused was deleted or purged", "cannot create topic unknown"
+        for cause, reason in zip(causes, report.refused, strict=True):
+            assert cause in reason
+
+
+async def test_a_group_pops_a_dead_letter_that_was_resent_to_it_in_the_tail(autojump_clock, seed):
+    async with group("vote", seed=seed, standbys=3) as made:
+        client = await begin(made)
+        await pop(client)
+        await crash(made, made.standbys)
+        assert (await client.send("%RETRY%g", b"letter", {FOR_POPS: "true", "RETRY_TOPIC": "T"})).code == OK
+        master = await force(made)
+        await bring_back(made, "0")
+        assert await run(made) == Report(sent=1)
+        assert b"letter" in [one.message.body for one in await pop(await made.client(master))]

@@ -11,6 +11,7 @@ from __future__ import annotations
 from trmq import message as names
 from trmq.broker.handlers.produce.send import check_replicas, wait_for_index
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.timers.admission import QUEUE, slot_ms
 from trmq.broker.timers.worker import PRIVATE
 from trmq.broker.transactions import half
@@ -30,7 +31,8 @@ from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.lost_messages import HALF_TOPICS, OF_GROUPS, WAITING_TOPICS, destination, fingerprint, is_recall
+from trmq.wire.fate import origin_of
+from trmq.wire.lost_messages import HALF_TOPICS, OF_GROUPS, WAITING_TOPICS, destination, is_recall, is_record_of
 from trmq.wire.names import check_topic
 from trmq.wire.tails import PAGE_RECORDS, PRESENT, STORED, ResendRecords, Verdicts
 
@@ -38,6 +40,7 @@ STEPS_AT_ONCE = 8
 """A request may take as long as this many usual steps, because the rest costs a round trip between the sites."""
 QUEUES_MAX = 1_024
 """Of a topic that is created for its lost messages."""
+EXPORT = "export its messages with `trmq store tail`"
 
 
 class ResendAnswer(Stored, gc=False, eq=False):
@@ -85,7 +88,10 @@ def _take(broker: BrokerState, message: StoredMessage, queue_count: int, *, dry_
     own_half = _find(broker, message, HALF_TOPIC) if names.TRAN_MSG in message.properties else None
     if (is_half and own_half) or (is_recall(message) and not waits) or any(_find(broker, message, place) for place in places):
         return PRESENT
+    _check_removals(broker, message, topic)
     _check_queue(broker, topic, queue_id)
+    if is_compacted(broker.topics.get(topic)) and not waits:
+        raise MessageIllegal(f"they could replace newer values of the compaction topic {topic}: {EXPORT}")
     if is_half and broker.config.reject_transaction_message:
         raise MessageIllegal("the master takes no half messages: set rejectTransactionMessage=false")
     if waits and message.topic == TIMER_TOPIC and not broker.config.timer_wheel_enable:
@@ -96,6 +102,10 @@ def _take(broker: BrokerState, message: StoredMessage, queue_count: int, *, dry_
     queue_id = RealTopics(broker.topics, broker.deleted, broker.put).read_queue(topic, queue_id)
     dropped = half.OF_A_COPY if is_half else PRIVATE
     request = PutRequest.copy_of(message, topic, queue_id, {key: value for key, value in message.properties.items() if key not in dropped})
+    if topic.startswith(names.RETRY_PREFIX) and "+" in topic:  # the group's offset there may have been lost too
+        group, _, origin = topic.removeprefix(names.RETRY_PREFIX).partition("+")
+        broker.pops.check()
+        request = broker.pops.resends.for_pops(request, group, origin)
     if is_half:
         if (refusal := broker.transactions.refusal()) is not None:
             raise refusal
@@ -118,7 +128,18 @@ def _find(broker: BrokerState, message: StoredMessage, topic: str) -> StoredMess
     search = broker.store.search(topic, key, QUERY_MAX, 0, FOR_EVER)
     read_nowait(broker.store.disk, search.step)
     found = (decode_record(view, check_crc=False) for view in search.found)
-    return next((one for one in found if one.topic == topic and fingerprint(one) == fingerprint(message)), None)
+    return next((one for one in found if one.topic == topic and is_record_of(message, one)), None)
+
+
+def _check_removals(broker: BrokerState, message: StoredMessage, topic: str) -> None:
+    """Its offset is that of another log, so the message counts as stored at the switch. A purge spares timers and open transactions."""
+    switches = [] if broker.failover is None else broker.failover.epochs.forced_switches()
+    stored_at = max((at for at in switches if at <= message.phy_offset), default=min(switches, default=0))
+    is_retry = topic.startswith(names.RETRY_PREFIX)
+    is_void = broker.deleted.drops_retry if is_retry or message.topic == topic else broker.deleted.covers
+    for name in (origin_of(topic, message.properties), topic) if is_retry else (topic,):
+        if is_void(name, stored_at):
+            raise MessageIllegal(f"topic {name} was deleted or purged after the switch: if you need them, {EXPORT}")
 
 
 def _check_queue(broker: BrokerState, topic: str, queue_id: int) -> None:
@@ -127,12 +148,13 @@ def _check_queue(broker: BrokerState, topic: str, queue_id: int) -> None:
         raise MessageIllegal("the master takes no sends: give its brokerPermission the right to write")
     if config is None and topic in broker.deleted.table:
         raise MessageIllegal(f"topic {topic} was deleted: create it again")
-    if config is None and (broker.topics.full or check_topic(topic) is not None):
-        raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or export its messages with `trmq store tail`")
+    may_create = broker.config.auto_create_topic_enable or topic.startswith(OF_GROUPS)
+    if config is None and (not may_create or broker.topics.full or check_topic(topic) is not None):
+        raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or {EXPORT}")
     if config is not None and not config.perm & names.WRITE:
         raise MessageIllegal(f"topic {topic} takes no sends: give it the permission to write")
     if mapping is not None and queue_id not in mapping.led().values():
-        raise MessageIllegal(f"a queue of the static topic {topic} has moved: export its messages with `trmq store tail`")
+        raise MessageIllegal(f"a queue of the static topic {topic} has moved: {EXPORT}")
 
 
 def _commit(broker: BrokerState, own_half: StoredMessage) -> bool:
