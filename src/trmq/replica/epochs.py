@@ -95,7 +95,8 @@ class EpochList:
 
     def forced_switches(self) -> list[int]:
         """The offsets at which a new generation begins."""
-        return [later.start for former, later in pairwise(self.entries) if generation_of(later.number) > generation_of(former.number)]
+        entries = [NO_EPOCH, *self.entries] if self._begun(0) else self.entries  # the winner's log may have been empty
+        return [later.start for former, later in pairwise(entries) if generation_of(later.number) > generation_of(former.number)]
 
     def encode(self) -> bytes:
         lines = b"".join(b"%d-%d\n" % epoch for epoch in self.entries)

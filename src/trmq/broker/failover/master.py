@@ -99,7 +99,7 @@ class ElectedMaster(MasterRole):
     async def prepare(self) -> None:
         """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
         lack records that consumers have read, the offset at which the logs part must be durable first."""
-        await renew_doubt_of_forced_switch(self._broker, self._failover.epochs)
+        await renew_doubt_of_forced_switch(self._broker)
         await prepare_master_tables(self._broker)
         if self._broker.offsets.guard.knows_of_loss:
             await self._broker.note_role()

@@ -23,11 +23,13 @@ from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation
 from trmq.broker.cluster.replica_state import Condition
 from trmq.broker.feature import FEW_RECORDS, HEAD_START_S
 from trmq.broker.operations import late_log
+from trmq.broker.operations.parting import doubt_connected_consumers
 from trmq.broker.roles.apache_master import ApacheMaster
 from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.joining import Joining
 from trmq.broker.roles.offset_fit import compare_ahead
 from trmq.broker.roles.slave_role import SlaveRole
+from trmq.broker.roles.table_source import TABLE_S
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import groups, offsets, topics
 from trmq.common.generations import generation_of
@@ -38,8 +40,9 @@ from trmq.replica.epoch_slave import EpochSlave
 from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave import Slave
 from trmq.replica.slave_session import CannotFollow, MasterAddress, NewCopyNeeded
-from trmq.wire.bodies import decode_body
+from trmq.wire.bodies import decode_body, decode_table
 from trmq.wire.bodies.controller import EpochEntryCache
+from trmq.wire.bodies.route import WITH_DELETED, TopicsAndDeleted
 from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
@@ -72,15 +75,19 @@ class ElectedJoining(Joining):
         self._asked: tuple[Connection, int] | None = None
         """The connection to the master, and the epoch in which it was elected."""
         self._common: int | None = None
-        """The offset up to which this log has the epochs of the master's. None if it has no epochs."""
+        """The offset up to which this log has the epochs of the master's. None if it has no epochs, or before the comparison."""
         self.follows_late = trio.Event()
         """Set when this slave has followed a master although it lacks older records."""
+
+    def shared_end(self) -> int:
+        may_have_tail = _follows_forced_switch(self._failover) and not self._broker.replication.link_is_up
+        return (self._common or 0) if may_have_tail else super().shared_end()
 
     async def find(self) -> MasterAddress:
         assignment = self._failover.assignment
         if not assignment.master or assignment.rule is not None:
             raise CannotFollow(f"the group has no master: {self._failover.problem or 'an election is under way'}")
-        self.master, self.parted_at = assignment.master, None
+        self.master, self.parted_at, self._common = assignment.master, None, None
         if self.rules.flushes_first:
             await self._broker.store_service.flush()
         try:
@@ -105,6 +112,9 @@ class ElectedJoining(Joining):
         """Equal bytes do not show equal epochs: each master ends a segment with the same blank."""
         master = await self._joined_master("" if answer.code else answer.header(JoinResponse).ha_address, answer)
         told = answer.header(JoinResponse)
+        if self._common is not None and _follows_forced_switch(self._failover) and await self._has_lost_removal(told.min_offset):
+            # No truncation brings those queues back. As the master, this broker would hide messages that its group still has.
+            await self._outlived("a forced switch has undone the deletion or the purge of a topic")
         if self._common not in (None, self._broker.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
         if told.lacks_from is not None and self._asked is not None:
@@ -112,6 +122,18 @@ class ElectedJoining(Joining):
         if told.may_copy:
             self._truncate(NewCopyNeeded(self._broker.store.max_phy, f"{self._broker.group_file.lack}, and another slave has all its own"))
         return master
+
+    async def _has_lost_removal(self, master_start: int) -> bool:
+        """Whether the master lacks a deletion or a purge of this broker. The logs cannot tell: a copied table may be ahead of its log."""
+        assert self._asked is not None
+        assert self._common is not None
+        if not (removed := self._broker.deleted.removed_beyond(master_start)):
+            return False
+        answer = await self._asked[0].request(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"}, timeout=TABLE_S)
+        if answer.code != ResponseCode.SUCCESS:
+            raise CannotFollow(f"the master at {self.master} does not list its topics: {answer.remark}")
+        theirs = (await finished(decode_table(answer.body, TopicsAndDeleted))).deleted_topics
+        return any(min(end, self._common) > theirs.get(name, 0) for name, end in removed.items())
 
     def _request(self, since: int) -> Join:
         return replace(super()._request(since), wants_copy=self._wants_copy() or None)
@@ -157,9 +179,6 @@ class ElectedJoining(Joining):
             )
         if common < log.min_phy:
             await self._outlived(f"this slave's log diverged from its master's at {common}, before its oldest record")
-        if _follows_forced_switch(self._failover) and self._broker.deleted.removes_from(common):
-            # No truncation brings those queues back. As the master, this broker would hide messages that its group still has.
-            await self._outlived("a forced switch has undone the deletion or the purge of a topic")
         self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
 
     async def _outlived(self, reason: str) -> None:
@@ -219,6 +238,7 @@ class ElectedSlave(SlaveRole):
         master = await super()._find()
         if _follows_forced_switch(self._failover):
             self._broker.replica.generation_joined()
+            await doubt_connected_consumers(self._broker)
             await self._drop_owed_commits()
         return master
 

@@ -43,6 +43,7 @@ from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Mark, read_trail
 
 from .offset_rule import ACCEPT, NOTHING_READ, AskMaster, Facts, Lookup, Rewind, Verdict, judge_offset
+from .parting import forced_switches
 
 NO_END = 1 << 63
 """Beyond all queue offsets."""
@@ -102,8 +103,9 @@ def changed_ms(broker: BrokerState, topic: str) -> int:
 
 
 def _consumers_may_return(broker: BrokerState, topic: str) -> bool:
-    """Whether the change is so recent that running consumers may still arrive with their former offsets."""
-    return broker.now_ms() < changed_ms(broker, topic) + RETURN_MS
+    """Whether the change is so recent that running consumers may still arrive with their former offsets. A lost site may take days."""
+    is_recent = broker.now_ms() < changed_ms(broker, topic) + RETURN_MS
+    return is_recent or (doubts_log(broker) and bool(forced_switches(broker)))
 
 
 def _queue_offset(broker: BrokerState, topic: str, queue_id: int, queue: Queue, phy: int) -> int:

@@ -9,28 +9,37 @@ until its role ends. It names the point in each answer to a JOIN, the request wi
 copies. So each broker that has a record of the new history has the point.
 
 The consumers of a lost site may return only after days. The log's epochs show each forced switch, so each new master renews that doubt.
+Its point is 0: the winner may have written on while it was cut off, and cannot know where the log of another site has left its own.
 """
 
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 
 import trio
 
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.identity import CLEAN, DOUBT_MS, NO_LOSS
-from trmq.replica.epochs import EpochList
+from trmq.runtime.signals import paced
 
 
-async def renew_doubt_of_forced_switch(broker: BrokerState, epochs: EpochList) -> None:
+def forced_switches(broker: BrokerState) -> list[int]:
+    """The log offsets of those that retention has not passed. This reads all epochs."""
+    return [] if broker.failover is None else [at for at in broker.failover.epochs.forced_switches() if at >= broker.store.min_phy]
+
+
+async def renew_doubt_of_forced_switch(broker: BrokerState) -> None:
     """Call this before `doubt_as_master`. A switch counts for fileReservedTime, after which a consumer may miss messages anyway."""
     store = broker.store
-    for start in epochs.forced_switches():
-        if store.min_phy <= start < store.max_phy:
-            stored_ms = await must_read(store.disk, partial(store.stored_from_ms, start))
-            if broker.now_ms() < broker.store_service.clock.ages_from(start, stored_ms) + store.config.reserve_ms:
-                broker.identity.record_divergence(broker.now_ms(), start, lacks=True, is_new=False, stored_ms=store.last_store_ms)
+    if not (switches := forced_switches(broker)):
+        return
+    if (start := switches[-1]) < store.max_phy:
+        stored_ms = await must_read(store.disk, partial(store.stored_from_ms, start))
+        if broker.now_ms() >= broker.store_service.clock.ages_from(start, stored_ms) + store.config.reserve_ms:
+            return
+    broker.identity.record_divergence(broker.now_ms(), 0, lacks=True, is_new=False, stored_ms=store.last_store_ms)
 
 
 def doubt_as_master(broker: BrokerState) -> None:
@@ -75,14 +84,29 @@ def doubt_as_slave(broker: BrokerState) -> None:
     """Let a slave's guard use the saved point for the rest of its period. Call this when the role begins, and after each JOIN.
 
     Otherwise a consumer of the lost log could read on at this slave, and skip messages without ever asking the master."""
-    identity = broker.identity
+    identity, guard = broker.identity, broker.offsets.guard
+    if switches := forced_switches(broker):
+        guard.follow(0, inf)
+        guard.takeover_phy = switches[-1]
+        return
+    if guard.doubtful_until == inf:  # retention has passed the switch
+        guard.follow(0, 0.0)
+        guard.takeover_phy = 0
     if identity.began_empty:
         # The point only says that this store began empty as a master's. That shows no loss in the log that it follows now.
         return
     # If the clock was set back, `parted_ms` lies in the future. The doubt still lasts only for one period.
     left_ms = min(DOUBT_MS, identity.parted_ms + DOUBT_MS - broker.now_ms())
     if left_ms > 0:
-        broker.offsets.guard.follow(identity.parted_at, trio.current_time() + left_ms / 1000)
+        guard.follow(identity.parted_at, trio.current_time() + left_ms / 1000)
+
+
+async def doubt_connected_consumers(broker: BrokerState) -> None:
+    """For a slave that is about to copy a new generation. A consumer that it has served may have read on at the lost master."""
+    broker.offsets.guard.follow(0, inf)
+    async for history in paced(list(broker.housekeeping.histories.values())):
+        history.served.clear()
+        history.renumber()
 
 
 def told_to_slaves(broker: BrokerState) -> int | None:

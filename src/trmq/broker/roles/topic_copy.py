@@ -10,10 +10,11 @@ from itertools import islice
 import trio
 
 from trmq.broker.base.turns import finished
+from trmq.broker.operations.parting import forced_switches
 from trmq.broker.operations.removed_queues import began_below, inferred_removals
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
-from trmq.broker.tables.deletion import HIDING, remove_deleted_queues
+from trmq.broker.tables.deletion import GROUP, HIDING, remove_deleted_queues
 from trmq.broker.tables.offset_keys import of_any
 from trmq.errors import DiskFull
 from trmq.log.base.cold_reads import loaded
@@ -132,14 +133,16 @@ class TopicCopy(DeletionCopy):
             await trio.lowlevel.checkpoint()
         self._apache.copied_in = link
         if broker.failover is None and not self._source.is_apache:
-            await self._undo_lost_hiding(found.deleted_topics)
+            await self._undo_lost_hiding(found.deleted_topics, HIDING)
+        elif not self._source.is_apache and forced_switches(broker):
+            await self._undo_lost_hiding(found.deleted_topics, (*HIDING, GROUP))
         return forgotten
 
-    async def _undo_lost_hiding(self, theirs: Mapping[str, int]) -> None:
+    async def _undo_lost_hiding(self, theirs: Mapping[str, int], prefixes: tuple[str, ...]) -> None:
         """A promotion has lost a purge or an expiry that this broker knows, so the group serves those messages again. They must not vanish
-        when this broker becomes the master."""
+        when this broker becomes the master. Nor must the offsets of a group whose deletion a forced switch has lost."""
         broker, deleted, indexes = self._broker, self._broker.deleted, self._broker.store.indexes
-        lost = {name: end for name, end in deleted.table.items() if name.startswith(HIDING) and end > theirs.get(name, 0)}
+        lost = {name: end for name, end in deleted.table.items() if name.startswith(prefixes) and end > theirs.get(name, 0)}
         if not lost or (start := await self._source.log_start()) is None:
             return
         names = [name for name, end in lost.items() if end > start]  # the master has forgotten the others with their messages

@@ -101,9 +101,9 @@ class DeletedTopics:
         self.table.update(dict.fromkeys(late, log_end))
         return bool(late)
 
-    def removes_from(self, phy: int) -> bool:
-        """Whether a topic was deleted or purged at this log offset or later."""
-        return any(end >= phy and not name.startswith((GROUP, QUEUES, AGED)) for name, end in self.table.items())
+    def removed_beyond(self, phy: int) -> dict[str, int]:
+        """The entries of the topics that were deleted or purged beyond this log offset."""
+        return {name: end for name, end in self.table.items() if end > phy and not name.startswith((GROUP, QUEUES, AGED))}
 
     def covers(self, topic: str, phy: int) -> bool:
         """Whether the record at `phy` was stored before the topic was deleted."""

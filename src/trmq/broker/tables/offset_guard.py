@@ -137,7 +137,8 @@ class OffsetGuard:
         self.diverges_at = 0
         """The divergence point: both logs are equal below this log offset."""
         self.takeover_phy = 0
-        """A master that may have lost messages wrote the records from this log offset on itself. 0 on other brokers."""
+        """A master that may have lost messages wrote the records from this log offset on itself. On a slave, it is the offset of
+        the last forced switch. Otherwise 0."""
         self.promoted_at: int | None = None
         """The log's end at this slave's promotion, if no earlier loss is in doubt. The former master may show that its log ended there."""
         self.started_ms = 0

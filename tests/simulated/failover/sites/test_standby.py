@@ -14,13 +14,14 @@ from simulated.failover.group import OK, group, until
 from trmq.broker.access.users import User
 from trmq.broker.cluster.committed_marks import SAVE_S
 from trmq.broker.operations.hand_over import COPY_S, transfer
+from trmq.broker.roles.topic_copy import DeletionCopy
 from trmq.broker.tables.identity import DOUBT_MS
 from trmq.metrics.broker.source import BrokerSource
 from trmq.replica.master import STANDBY_BATCH_S
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.sites import SiteState
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.headers.pull import QueryConsumerOffset
+from trmq.wire.headers.pull import QueryConsumerOffset, UpdateConsumerOffset
 from trmq.wire.names import TOOLS_GROUP
 
 pytestmark = pytest.mark.slow
@@ -219,7 +220,69 @@ async def test_a_consumer_of_lost_messages_skips_no_new_one(autojump_clock, late
         await client.heartbeat()
         await client.commit("g", "T", 0, 5)
         answer = await client.pull(offset=5, sys_flag=4 | 2)
-        assert (answer.code, numbers(answer)[1]) == (ResponseCode.PULL_OFFSET_MOVED, 2)
+        assert (answer.code, numbers(answer)[1]) == (ResponseCode.PULL_OFFSET_MOVED, 0)
+
+
+async def test_a_late_commit_of_lost_messages_passes_neither_through_a_slave_nor_as_a_tools(autojump_clock):
+    async with group("vote", standbys=3) as made:
+        await (await made.client(await with_two_messages(made))).pull()
+        await made.settled()
+        master = await lose_the_site(made)
+        await send(made, master, b"new", 6)
+        for broker in made.lab.brokers.values():
+            broker.host.clock.skew_ms = 2 * DOUBT_MS
+        await trio.sleep(35)  # the group's clock follows
+        slave = next(name for name in made.standbys if name != master)
+        made.crash(slave)
+        await made.start(slave)
+        await trio.sleep(3)
+        client = await made.client(slave)
+        await client.commit("g", "T", 0, 5)
+        assert (await client.pull(offset=5)).code != OK
+        assert not made[slave].offsets.query("g", "T", 0)
+
+        client = await made.client(master)
+        await client.heartbeat("other")
+        (conn,) = made[master].clients.consumers["other"].members
+        conn.language = "JAVA"
+        answer = await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 5))
+        assert answer.code == ResponseCode.SYSTEM_BUSY
+        assert not made[master].offsets.query("g", "T", 0)
+
+
+async def test_an_offset_below_the_winners_end_may_be_of_another_sites_log(autojump_clock):
+    """The winner cannot tell whether a site that it has never heard had other messages there."""
+    async with group("vote", standbys=3) as made:
+        old = await with_two_messages(made)
+        client = await made.client(old)
+        await client.pull()
+        await client.commit("g", "T", 0, 1)
+        await send(made, old, b"unread", 4)
+        await trio.sleep(6)
+        master = await lose_the_site(made)
+        for name, model, safe in ("g", "CLUSTERING", 1), ("all", "BROADCASTING", 0):
+            client = await made.client(master)
+            await client.heartbeat(name, model=model)
+            answer = await client.pull(offset=4, sys_flag=4 | 2, consumer_group=name)
+            assert (answer.code, numbers(answer)[1]) == (ResponseCode.PULL_OFFSET_MOVED, safe)
+
+
+async def test_a_lost_deletion_does_not_survive_on_a_broker_without_a_tail(autojump_clock):
+    async with group("vote", standbys=3) as made:
+        await with_two_messages(made)
+        part(made, made.names, made.standbys)
+        await DeletionCopy(made["5"]).forget({"T": made["5"].store.max_phy + 100})  # its table was ahead of its log
+        await made["5"].metadata.saved()
+        made.crash("5")
+        for name in made.names:
+            made.crash(name)
+        await trio.sleep(5)
+        await made["3"].failover.sites.force(ids("34"), 0)
+        await made.master(within=30)
+        await made.start("5")
+        await trio.sleep(10)
+        await made.settled()
+        assert bodies(await (await made.client("5")).pull(consumer_group=TOOLS_GROUP)) == [b"old"] * 2
 
 
 async def test_a_former_voter_without_a_tail_hands_back_no_offset_of_lost_messages(autojump_clock):

@@ -44,6 +44,7 @@ from trmq.broker.operations.offset_check import (
     was_served,
 )
 from trmq.broker.operations.offset_rule import AskMaster
+from trmq.broker.operations.parting import forced_switches
 from trmq.broker.operations.parts import is_physical
 from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.state import BrokerState
@@ -209,8 +210,9 @@ def _rewind(
     """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
     offset = _resume_at(broker, header, header.queue_offset, diverges_at, None if _started_later(broker, conn, header) else subscription)
     known, queue = broker.clients.consumers.get(header.consumer_group), broker.store.find_queue(header.topic, header.queue_id)
-    if header.last_read and known is not None and known.broadcasting and queue is not None:
-        # The member drops its trail with this move, and has no commit either. Its next pull would be moved back once more.
+    is_broadcasting = known is not None and known.broadcasting
+    if header.last_read and queue is not None and (is_broadcasting or (header.own_place and forced_switches(broker))):
+        # The consumer drops its trail with this move, and has no commit either. Its next pull would be moved back once more.
         conn.states[ConnectionHistory].note_given(queue, offset)
     if header.sys_flag & PULL_COMMIT_OFFSET:
         # The pull's own commit may be from the lost log too. If the consumer dies now, the next member must begin at the corrected offset.
