@@ -57,6 +57,14 @@ def test_force_is_refused(changes, cause):
         plan_force(survey(**changes), WEST)
 
 
+def test_the_question_names_a_log_that_begins_late_and_lost_revocations():
+    plan = plan_force(survey(n4={"log_start": 50, "log_start_ms": 1_800_000_000_000}), WEST)
+    text = " ".join(describe(plan))
+    assert "the log of n4 begins at 2027-01-1" in text
+    assert "repeat each revocation" in text
+    assert plan.forcing.loses_more_than(plan_force(survey(), WEST).forcing)
+
+
 def test_a_replaced_master_does_not_count_and_its_log_gives_no_moment():
     assert plan_force(survey(3, n0={"master": "n0"}), ["n0"]).forcing == Forcing("n0", "n0", 0)
 

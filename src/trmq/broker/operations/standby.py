@@ -24,6 +24,8 @@ def with_log_state(broker: BrokerState, state: SiteState) -> SiteState:
     failover = broker.failover
     assert failover is not None
     state = replace(state, complete_until_ms=_complete_until_ms(broker, failover), lost_messages=broker.forced_tails.lost_messages)
+    if broker.store.min_phy and (oldest_ms := broker.store.earliest_ms()) > 0:
+        state = replace(state, log_start_ms=broker.store_service.clock.corrected(broker.store.min_phy, oldest_ms))
     if (rule := failover.serving.rule) is None or rule.over:
         return state
     ids = {f"n{broker_id - 1}": broker_id for broker_id in sorted(failover.standby_ids)}

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from trmq.broker.base import reading_rule
-from trmq.broker.cluster import assignment
+from trmq.broker.cluster import assignment, committed_marks
 from trmq.broker.failover import vote
 from trmq.broker.fitness import reserve
 from trmq.broker.pop import apache_database
@@ -30,7 +30,7 @@ TOPS = (*TABLES, *INDEXES, *OF_APACHE, ABORT_PATH, APACHE_PATH, LINK, GROUPS)
 """All names at the top of a restored store."""
 FIRST = (change_reader.PATH, *(path + ending for path in (topics.CHANGES_PATH, offset_changes.CHANGES_PATH) for ending in ("", ".bak")))
 """These say how the tables continue. They are right for newer tables, but not for older ones."""
-OF_THE_GROUP = (vote.PATH, assignment.NEWCOMER_PATH, assignment.REBOOTED_PATH, group_file.PATH)
+OF_THE_GROUP = (vote.PATH, assignment.NEWCOMER_PATH, assignment.REBOOTED_PATH, group_file.PATH, committed_marks.PATH)
 """A restored store has forgotten records and votes, so it must not count as the old member. Id and epochs are not in `TOPS` either."""
 LEFT_OUT = {*OF_THE_GROUP, reading_rule.NOTE_PATH, reserve.PATH, REMOVED, OWN_PATH, checksums.FOLDER}
 """The last two are copied with the log."""

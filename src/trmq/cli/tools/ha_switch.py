@@ -104,7 +104,7 @@ async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
     async def plan_again(name: str) -> SwitchPlan:
         before = shown[name]
         plan = await steps.plan(await steps.survey_again(before.survey, before.voters), before.voters, force=True)
-        if plan.forcing and (before.forcing is None or plan.forcing.safe_until_ms < before.forcing.safe_until_ms):
+        if plan.forcing and (before.forcing is None or plan.forcing.loses_more_than(before.forcing)):
             raise ConfigError("the group has changed, and may lose more than was shown: repeat the command")
         return plan
 
@@ -134,10 +134,18 @@ def describe(plan: SwitchPlan) -> list[str]:
     lines = [f"force the voters {new} in place of {old}; {plan.forcing.best_member} has the best log"]
     if plan.survey.may_elect:
         lines.append("most of the present voters answer, but elect no master: `trmq ha status` may show a remedy that loses nothing")
+    lines.append("consumers may repeat messages; Apache's broadcasting consumers repeat all that are stored")
+    lines.append("changes of users, rights, topics and settings may be undone with the lost messages: repeat each revocation")
+    if (shortest := plan.forcing.shortest) is not None:
+        start = _moment(shortest.log_start_ms) if shortest.log_start_ms else f"offset {shortest.log_start}"
+        lines.append(f"the log of {shortest.member} begins at {start}: older messages may be lost too, even if they have not expired")
     if not plan.forcing.safe_until_ms:
         return [*lines, "acknowledged messages of any age may be lost"]
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=plan.forcing.safe_until_ms)
-    return [*lines, f"messages acknowledged after {moment.astimezone().isoformat(timespec='milliseconds')} may be lost"]
+    return [*lines, f"messages acknowledged after {_moment(plan.forcing.safe_until_ms)} may be lost"]
+
+
+def _moment(ms: int) -> str:
+    return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=ms)).astimezone().isoformat(timespec="milliseconds")
 
 
 def _refuse(failures: Mapping[str, TrmqError]) -> None:

@@ -109,6 +109,15 @@ class Forcing:
     address: str
     best_member: str
     safe_until_ms: int
+    shortest: SiteState | None = None
+    """The new voter whose log begins last, unless all begin at 0. A full disk may have deleted its older messages early."""
+
+    @property
+    def log_start(self) -> int:
+        return 0 if self.shortest is None else self.shortest.log_start
+
+    def loses_more_than(self, other: Forcing) -> bool:
+        return self.safe_until_ms < other.safe_until_ms or self.log_start > other.log_start
 
 
 @attrs.frozen
@@ -160,7 +169,9 @@ def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     # A site that was cut off may have written on. Its log cannot tell since when a later generation has acknowledged other messages.
     is_outdated = generation_of(best.last_epoch) < survey.generation
     safe_until_ms = 0 if is_outdated else max(0, best.complete_until_ms - 1)
-    return SwitchPlan(survey, voters, forcing=Forcing(survey.address_of(first), best.member, safe_until_ms))
+    # Not only the best log counts: any of several equal ones may win, and each voter may be the next master.
+    shortest = max((state for state in listed if state.log_start), key=lambda state: state.log_start, default=None)
+    return SwitchPlan(survey, voters, forcing=Forcing(survey.address_of(first), best.member, safe_until_ms, shortest))
 
 
 def _require_answers(survey: GroupSurvey, voters: list[str]) -> None:

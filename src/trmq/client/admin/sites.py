@@ -50,6 +50,7 @@ class Sites:
 
         Returns the time after which these were acknowledged, in ms since 1970: 0 if it is unknown, and None if the group had these voters
         already. Raises `ConfigError` while a master answers, a new voter does not, or another broker has a better log than they have.
+        Messages that the new voters have deleted early are lost too: see `log_start_ms` in `states`.
         """
         plan = await self._plan(group, voters, force=True)
         await self._steps.carry_out(plan)

@@ -29,6 +29,8 @@ class SiteState(Body):
     """These voters have returned empty, and the group waits for an operator's consent."""
     last_epoch: int = 0
     log_start: int = 0
+    log_start_ms: int = 0
+    """The time of the oldest record, by the group's clock. 0 if the log begins at 0, or if that is unknown."""
     log_end: int = 0
     problem: str = ""
     """Why this broker knows no master."""
