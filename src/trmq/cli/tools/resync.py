@@ -162,6 +162,8 @@ def explanation(found: ResyncPlan) -> str:
         + (f", {TAILS} (truncated earlier, perhaps the only copy)" if any(found.store.glob(TAILS)) else ""),
         "then      at its next start the slave copies everything that its master has",
     ]
+    if (found.store / "trmq" / "vote.json").exists():
+        lines.append("careful   after a forced switch, let this broker rejoin first: `trmq ha resend` does not read a moved log")
     if found.free < found.size:
         lines.append(f"room      only {amount(found.free)} are free: move {found.aside} to another disk before that start")
     return "\n".join(lines)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import zlib
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -13,6 +14,7 @@ from simulated.broker.harness import Client
 from simulated.broker.popping import pop
 from simulated.failover.group import OK, Group, group, until
 from simulated.failover.steps import FILLER, SMALL, expire
+from trmq.broker.cluster.join_protocol import SlaveJoin
 from trmq.broker.server.gate import is_admin
 from trmq.broker.server.requests import REQUESTS
 from trmq.broker.tables.forced_tails import ForcedTails
@@ -20,6 +22,7 @@ from trmq.client.admin.resend import Report, give_up, resend
 from trmq.common.record import decode_records
 from trmq.errors import TrmqError
 from trmq.message import COMPRESSED, StoredMessage
+from trmq.replica.slave_session import CannotFollow
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.fate import FOR_POPS
@@ -276,3 +279,22 @@ async def test_a_group_pops_a_dead_letter_that_was_resent_to_it_in_the_tail(auto
         await bring_back(made, "0")
         assert await run(made) == Report(sent=1)
         assert b"letter" in [one.message.body for one in await pop(await made.client(master))]
+
+
+async def test_retention_takes_only_the_shared_log_while_the_tail_has_no_room(autojump_clock, seed):
+    async with group("vote", seed=seed, standbys=3, **SMALL) as made:
+        await begin(made)
+        await made.send(await made.master(), *FILLER)
+        await crash(made, made.standbys)
+        await made.send(await made.master(), *FILLER)
+        master = await force(made)
+        await made.send(master, *FILLER, *FILLER)
+        await expire(made[master])
+        with patch.object(SlaveJoin, "with_room", side_effect=CannotFollow("no room")):
+            await made.start("0")
+            for _ in range(10):
+                await trio.sleep(1)
+                await made["0"].store_service.cleaner.clean(made["0"].now_ms(), at_once=True)
+            assert made["0"].store.min_phy > 0
+        await until(lambda: counts(made) != [0], 60)
+        assert counts(made) == [len(FILLER)]
