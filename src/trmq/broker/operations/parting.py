@@ -54,7 +54,7 @@ def doubt_as_master(broker: BrokerState) -> None:
         # that the log is `intact`: the winner or a voter had not caught up after a crash, or the winner was alone in the SyncStateSet.
         # Or this is the first epoch, before which nothing was committed.
         may_lack_messages = not failover.serving.intact or not failover.position()[0]
-        is_new_store = not end and broker.last_stop in CLEAN
+        is_new_store = not end and broker.last_stop in CLEAN and not forced_switches(broker)
     else:
         # Nothing guarantees a complete log. This broker may be a promoted slave, have a new disk, or have lost its tail with the power.
         may_lack_messages = identity.may_lack_records(broker.host, broker.last_stop)
@@ -104,6 +104,7 @@ def doubt_as_slave(broker: BrokerState) -> None:
 async def doubt_connected_consumers(broker: BrokerState) -> None:
     """For a slave that is about to copy a new generation. A consumer that it has served may have read on at the lost master."""
     broker.offsets.guard.follow(0, inf)
+    broker.offsets.guard.takeover_phy = broker.store.max_phy  # until the link brings the epochs
     async for history in paced(list(broker.housekeeping.histories.values())):
         history.served.clear()
         history.renumber()
