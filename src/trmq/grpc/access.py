@@ -65,6 +65,7 @@ class Access:
         self._known_until = -math.inf
         self._checks: dict[str, set[tuple[str, str]]] = {}  # by ip
         self._brokers: list[str] = []
+        self._generations: dict[str, int] = {}  # of the groups of these brokers
         self._listing = trio.Lock()
         self._listed_until = -math.inf
         self._moves_seen = 0
@@ -123,7 +124,7 @@ class Access:
         # Standbys may have been added since the last list. Then a master that has moved is the only sign of a switch.
         if self._instance.name_servers.knows_sites or self._moves_seen != self._instance.table.moves:
             await self._follow_switch()
-        brokers = self._brokers = self._brokers or await self._listed()
+        brokers = self._brokers or await self._listed()
         try:
             address, answer = await ask_first(brokers, partial(self._ask_one, code, fields), head_start=SOON / 2)
         except NO_ANSWER:
@@ -136,25 +137,35 @@ class Access:
         """The brokers of the former site still answer, but their users may be outdated. Without a name server, the known brokers serve."""
         names = self._instance.name_servers
         async with self._listing:
-            if trio.current_time() < self._listed_until:
+            if trio.current_time() < self._listed_until and not self._has_fenced():
                 return
             self._listed_until, self._moves_seen = trio.current_time() + KEPT_S, self._instance.table.moves
             with trio.move_on_after(SOON), suppress(TrmqError):
-                groups = (await names.roster(with_entries=False)).groups
-                if (listed := self._members(groups.values())) or any(map(names.generations.highest, groups)):
-                    self._brokers = sorted(listed, key=lambda one: one not in self._brokers[:1])
+                self._take((await names.roster(with_entries=False)).groups.values())
+            self._drop_fenced()
 
-    def _members(self, groups: Collection[BrokerData]) -> list[str]:
-        """The brokers of the proxy's cluster, the masters first."""
+    def _has_fenced(self) -> bool:
+        return any(self._instance.name_servers.generations.highest(name) > listed for name, listed in self._generations.items())
+
+    def _drop_fenced(self) -> None:
+        if self._has_fenced():
+            self._brokers, self._generations = [], {}
+
+    def _take(self, groups: Collection[BrokerData]) -> None:
+        """Keep the brokers of the proxy's cluster, the masters first. A stale or restarted name server may list none."""
         stale = self._instance.name_servers.generations.stale(groups)
         own = [group for group in groups if group.cluster == self._config.broker_cluster_name and group.broker_name not in stale]
-        return [address for _, address in sorted(member for group in own for member in group.broker_addrs.items())]
+        if listed := [address for _, address in sorted(member for group in own for member in group.broker_addrs.items())]:
+            self._brokers = sorted(listed, key=lambda one: one not in self._brokers[:1])
+            self._generations = {group.broker_name: group.generation for group in own if group.broker_addrs}
 
     async def _listed(self) -> list[str]:
         cluster, (groups, _) = self._config.broker_cluster_name, await self._instance.name_servers.groups()
-        if not (members := self._members(groups.values())):
+        self._take(groups.values())
+        self._drop_fenced()
+        if not self._brokers:
             raise ConnectionLost(f"no broker of {cluster} can tell the proxy its users: check the proxy's --cluster", definite=True)
-        return members
+        return self._brokers
 
     async def _ask_one(self, code: int, fields: dict[str, str], address: str) -> Command:
         answer = await self._instance.remoting.request(address, code, fields)

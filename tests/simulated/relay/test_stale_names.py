@@ -10,6 +10,7 @@ from simulated.relay.rig import BOTH, MASTER_PORT, SECOND_NAMES, ProxyRig, clust
 from trmq.broker.cluster.registration import Marks
 from trmq.client.core.name_servers import HEAD_START
 from trmq.client.core.route_table import POLL_NAME_SERVER
+from trmq.grpc.access import Access
 from trmq.survey.cluster import survey
 from trmq.wire.bodies.route import BrokerData
 from trmq.wire.codes import RequestCode
@@ -67,6 +68,26 @@ async def test_a_client_drops_the_fenced_master_although_the_new_one_lacks_the_t
         await trio.sleep(POLL_NAME_SERVER + 5)
         with pytest.raises(trmq.TrmqError):
             await producer.send("Lost", "after")
+
+
+async def test_a_fence_moves_no_sharding_key_and_other_messages_avoid_its_group(autojump_clock) -> None:
+    async with cluster("a", "b") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
+        table = mq.admin._instance.table
+        before = await table.route("TBW102")
+        table.fence("a")
+        assert table.routes["TBW102"].publish == before.publish
+        assert {queue.broker_name for queue in table.routes["TBW102"].targets} == {"b"}
+
+
+async def test_the_grpc_proxy_keeps_the_new_brokers_while_only_a_stale_name_server_answers(autojump_clock) -> None:
+    async with cluster("a") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
+        await lab.start_names("names2", SECOND_NAMES)
+        await start_new_master(lab)
+        access = Access(lab.brokers["new"].config, mq.admin._instance, None, None)
+        await access._ask(RequestCode.GET_BROKER_CONFIG, {})
+        lab.nodes.cut("names2", "client")
+        await access._ask(RequestCode.GET_BROKER_CONFIG, {})
+        assert access._brokers == [lab.address("new")]
 
 
 async def test_a_stale_group_does_not_take_the_others_out_of_a_route(autojump_clock) -> None:

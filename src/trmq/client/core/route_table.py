@@ -121,10 +121,11 @@ class RouteTable:
     async def _answer(self, question: _RouteQuery, topic: str, create: bool) -> None:
         try:
             while True:
-                fences = self._fences
+                fences, borrowed = self._fences, self.borrowed & {topic}
                 route = await self._look_up(topic, create or topic in self.borrowed)
                 if fences == self._fences:  # else the route may have brokers that were fenced meanwhile
                     break
+                self.borrowed |= borrowed  # the cached route is still the template's
             self._keep(topic, route)
             question.route = route
         except TrmqError as error:
@@ -199,8 +200,7 @@ class RouteTable:
         self._fences += 1
         for topic, old in list(self.routes.items()):
             if broker_name in old.brokers:
-                publish = tuple(queue for queue in old.publish if queue.broker_name != broker_name)
-                route = attrs.evolve(old, publish=publish, brokers={**old.brokers, broker_name: {}})
+                route = attrs.evolve(old, brokers={**old.brokers, broker_name: {}})  # the queues stay, or sharding keys would move
                 self._masterless[topic] = masterless(self._masterless.get(topic, {}), old, route, trio.current_time())
                 self._keep(topic, route)
                 self.masters_changed()

@@ -38,7 +38,7 @@ class TopicRoute:
 
     @targets.default
     def _targets(self) -> tuple[MessageQueue, ...]:
-        if not self.leaders:
+        if not self.leaders and all(self.brokers.values()):  # a fenced group has queues, but no brokers
             return self.publish
         located = tuple(map(self.located, self.publish))
         return tuple(queue for queue in located if self.address(queue.broker_name)) or located
