@@ -164,7 +164,13 @@ class Drill(Unnoticed):
                 counted[group] = max(broker.state().lost_messages for broker in sites.standby.brokers if broker.group == group)
             return all(counted.values())
 
+        def are_registered() -> bool:
+            with self.ledger.connect() as mq:
+                listed = {one.address for one in mq.admin.cluster(with_standbys=True) if one.standby}
+            return all(broker.address in listed for broker in sites.standby.brokers)
+
         sites.bring_back()
+        self._wait(are_registered, "the returned brokers are registered")
         self._wait(have_counted, "the returned brokers count their lost messages")
         for words in sites.steps("return.sh"):
             with self._reporting("refused"):

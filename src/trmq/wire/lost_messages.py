@@ -47,15 +47,16 @@ def fingerprint(message: StoredMessage) -> bytes:
     return _digest(message, destination(message), message.flag, message.reconsume_times, lasting)
 
 
-def is_record_of(lost: StoredMessage, stored: StoredMessage) -> bool:
-    """Whether the master's record is of the lost message. One with a delay level has no slot, but is sent again as a timer."""
-    may_have_level = not _slot(lost) and names.REAL_TOPIC in lost.properties
-    return fingerprint(lost) == fingerprint(stored) and (may_have_level or _slot(lost) == _slot(stored))
+def is_record_of(lost: StoredMessage, stored: StoredMessage, due_ms: int) -> bool:
+    """Whether the master's record is of the lost message. One with a delay level is sent again as a timer for its `due_ms`."""
+    is_its_timer = lost.topic == names.SCHEDULE_TOPIC and stored.properties.get(names.TIMER_DELIVER_MS) == str(due_ms)
+    return fingerprint(lost) == fingerprint(stored) and (is_its_timer or _delay(lost) == _delay(stored))
 
 
-def _slot(message: StoredMessage) -> str:
-    """It tells apart the sends of one `Message` for several times. A transaction gets its slot only at the commit."""
-    return "" if names.TRAN_MSG in message.properties else message.properties.get(names.TIMER_OUT_MS, "")
+def _delay(message: StoredMessage) -> str:
+    """It tells apart the sends of one `Message` for several times. A transaction gets its level or slot only at the commit."""
+    properties = message.properties
+    return "" if names.TRAN_MSG in properties else properties.get(names.DELAY, "") + properties.get(names.TIMER_OUT_MS, "")
 
 
 def _digest(message: StoredMessage, *more: object) -> bytes:
@@ -122,7 +123,7 @@ class LostMessages:
         self.taken += 1
 
     def _take_message(self, message: StoredMessage, topic: str) -> None:
-        mark, properties = fingerprint(message) + _slot(message).encode(), message.properties
+        mark, properties = fingerprint(message) + _delay(message).encode(), message.properties
         if message.topic == names.TIMER_TOPIC:
             self._timers.setdefault((topic, properties.get(names.UNIQ_KEY, ""), properties.get(names.TIMER_OUT_MS, "")), []).append(mark)
         elif message.topic == topic:
@@ -143,7 +144,7 @@ class LostMessages:
             key = message.properties[names.TIMER_DEL_UNIQKEY].removeprefix(f"{topic}+")
             for mark in self._timers.pop((topic, key, message.properties.get(names.TIMER_OUT_MS, "")), ()):
                 self._advance(mark, 0, Stage.RECALLED)
-            self._advance(fingerprint(message) + _slot(message).encode(), 0, Stage.RECALL)
+            self._advance(fingerprint(message) + _delay(message).encode(), 0, Stage.RECALL)
 
     def _take_retry(self, message: StoredMessage, topic: str) -> None:
         origin, group = message.properties[names.RETRY_TOPIC], topic.split("%", 2)[2]

@@ -52,6 +52,7 @@ class ResendRecords(Header):
 
     queue_counts: str
     dry_run: bool
+    tail_start: int
 
 
 class Verdicts(Body):

@@ -33,6 +33,7 @@ CASES = {
     "delivered": ([[record(SCHEDULE_TOPIC, DELAY="1", **REAL), record("T", DELAY="1", **REAL)]], {1}, 1),
     "recalled in the longer tail": ([[TIMER, RECALL], [TIMER]], {1}, 0),
     "one message for two times": ([[TIMER, LATER, FIRED]], {1, 2}, 2),
+    "one message for two levels": ([[record(SCHEDULE_TOPIC, DELAY=level, **REAL) for level in "12"]], {0, 1}, 2),
     "committed": ([[HALF, PLAIN, ENDED], [HALF]], {1}, 1),
     "rolled back": ([[HALF, ENDED], [HALF]], set(), 0),
     "only checked": ([[HALF, record(HALF_TOPIC, 1, TRANSACTION_CHECK_TIMES="1", **REAL), ENDED]], {0}, 1),
@@ -55,7 +56,14 @@ def test_one_record_stands_for_each_message(tails: list[list[bytes]], chosen: se
 
 def test_a_timer_at_the_master_does_not_stand_for_another_time() -> None:
     lost = FIRED, record(SCHEDULE_TOPIC, DELAY="1", **REAL), LATER, PLAIN
-    assert [is_record_of(decode_record(one), decode_record(TIMER)) for one in lost] == [True, True, False, False]
+    assert [is_record_of(decode_record(one), decode_record(TIMER), 9000) for one in lost] == [True, False, False, False]
+
+
+def test_a_delayed_message_is_found_only_with_its_own_level_or_time() -> None:
+    lost = decode_record(record(SCHEDULE_TOPIC, DELAY="1", **REAL))
+    stored = [record("T", DELAY=level, **REAL) for level in "12"]
+    stored += [record(TIMER_TOPIC, TIMER_DELIVER_MS=ms, TIMER_OUT_MS=ms, **REAL) for ms in ("5000", "9000")]
+    assert [is_record_of(lost, decode_record(one), 5000) for one in stored] == [True, False, True, False]
 
 
 @pytest.mark.parametrize("size", [1, 7, 130, 10_000])

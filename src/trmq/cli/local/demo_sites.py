@@ -107,12 +107,14 @@ class SitesDemo(FailoverDemo):
             raise DemoFailed(f"that command ended with exit code {done.returncode}; --keep keeps the logs")
 
     async def all_following(self) -> list[SiteState]:
-        """Wait until a master is registered, and the logs of both sites have its epoch."""
+        """Wait until a master and all others are registered, and the logs of both sites have its epoch."""
         with trio.move_on_after(START_MAX_S):
             while True:
                 states = list((await self.mq.admin.sites.states()).get("a", {}).values())
                 agree = len(states) == len(EAST + WEST) and len({(state.master, state.last_epoch) for state in states}) == 1
-                if agree and states[0].master and any(info.broker_id == 0 for info in await self.mq.admin.cluster()):
+                registered = {info.address for info in await self.mq.admin.cluster(with_standbys=True)}
+                is_whole = agree and len(registered) == len(states)
+                if is_whole and states[0].master and any(info.broker_id == 0 for info in await self.mq.admin.cluster()):
                     return states
                 await trio.sleep(10 * AGAIN_S)
         raise DemoFailed(f"the brokers of both sites did not follow one master within {START_MAX_S:g} s; --keep keeps the logs")

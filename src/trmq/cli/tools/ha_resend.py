@@ -36,7 +36,7 @@ def resend_ha(
     all_groups
         All broker groups.
     without
-        The brokers whose stores are gone for good, such as n1,n2. The status counts the messages until all others have rejoined.
+        The brokers whose stores are gone for good, such as n1,n2. Nothing is sent or given up until all others have rejoined.
     dry_run
         Make the checks, and change nothing.
     give_up

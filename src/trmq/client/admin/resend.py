@@ -1,7 +1,7 @@
 """Sends the messages that a forced switch has lost from the tail files of the former voters to the master.
 
 The tails are read twice: to choose the records (`wire.lost_messages`), and to send them. They count until the master has acknowledged all.
-They also count while a broker is missing: its shorter tail may have a timer whose recall is only in these.
+Nothing is sent or given up while a broker is missing: one tail may have a timer whose recall is only in another.
 """
 
 from __future__ import annotations
@@ -70,7 +70,6 @@ async def resend(
     master = next((one.address for one in await admin.cluster(own_addresses=True) if (one.broker_name, one.broker_id) == (group, 0)), None)
     if not (sources := await _sources(admin, group, without, report)):
         return report
-    has_all_tails = not report.problems
     if master is None:
         raise ConfigError(f"no master of {group} is registered: repeat this when `trmq ha status` shows one")
     frame_bytes_max = int((await admin.broker_config(master)).get("frameBytesMax", FRAME_BYTES_MAX))
@@ -79,7 +78,7 @@ async def resend(
     chosen = run.lost.chosen()
     for source, own in zip(sources, numbers, strict=True):
         await run.send(source, own.start, chosen.intersection(own))
-    if has_all_tails and not dry_run and not report.refused:
+    if not dry_run and not report.refused:
         await _settle(instance, [source for source in sources if source not in run.damaged], given_up=False)
     return report
 
@@ -97,7 +96,7 @@ async def give_up(admin: Admin, group: str, *, without: Collection[str] = (), dr
 
 
 async def _sources(admin: Admin, group: str, without: Collection[str], report: Report) -> list[Source]:
-    """In log order. Of the tails with one start, the longest is first."""
+    """In log order. Of the tails with one start, the longest is first. Empty while a broker is missing."""
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
     if admin._instance.proxied.has_proxy:
         raise ConfigError(f"the former voters are standbys, and the proxy leads to none: {FROM_INSIDE}")
@@ -121,7 +120,7 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
         awaited, ids = ", ".join(sorted(missing.difference(without))), ",".join(sorted(missing))
         remedy = f"repeat this when they follow the master, or with `--without {ids}` if their stores are gone for good"
         report.problems.append(f"brokers that have not rejoined may have more ({awaited}): {remedy}")
-    return sorted(sources, key=lambda source: (source.tail.start, -source.tail.end))
+    return [] if report.problems else sorted(sources, key=lambda source: (source.tail.start, -source.tail.end))
 
 
 def _missing(states: Collection[SiteState]) -> set[str]:
@@ -156,6 +155,7 @@ class _Run:
     damaged: list[Source] = attrs.Factory(list)
     page: list[_Entry] = attrs.Factory(list)
     page_bytes: int = 0
+    tail_start: int = 0
 
     async def _read(self, source: Source, reader: TailReader, position: int) -> Iterator[tuple[bytes, StoredMessage]]:
         fields = {"name": source.tail.name, "position": str(position)}
@@ -181,6 +181,7 @@ class _Run:
     async def send(self, source: Source, number: int, wanted: set[int]) -> None:
         """`number` is that of its first record. The reading ends at the last wanted one, and so before any damage."""
         reader, positions = TailReader(), iter(source.positions)
+        self.tail_start = source.tail.start
         while wanted:
             async for record, message in paced(await self._read(source, reader, next(positions))):
                 if number in wanted:
@@ -207,6 +208,7 @@ class _Run:
         """One request at a time keeps the order."""
         report, body = self.report, b"".join(one.record for one in self.page)
         fields = {"queueCounts": ",".join(str(one.queue_count) for one in self.page), "dryRun": str(self.dry_run).lower()}
+        fields["tailStart"] = str(self.tail_start)
         answer = await self.instance.ask(self.master, RequestCode.TRMQ_RESEND_RECORDS, fields, body, timeout=ANSWER_S)
         for verdict in decode_body(answer.body, Verdicts).verdicts:
             entry = self.page.pop(0)

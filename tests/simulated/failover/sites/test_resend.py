@@ -238,9 +238,10 @@ async def test_tails_count_until_each_broker_has_rejoined_or_is_gone_for_good(au
         await force(made)
         assert "--without n0,n1,n2" in (await run(made, without=[])).problems[0]
         await bring_back(made, "0")
-        report = await run(made, without=["n1"])
-        assert (report.sent, report.is_complete, counts(made)) == (1, False, [1])
-        assert (await run(made, without=["n1", "n2"]), counts(made)) == (Report(present=1), [0])
+        for command in resend, give_up:
+            report = await run(made, command, without=["n1"])
+            assert (report.sent, report.is_complete, counts(made)) == (0, False, [1])
+        assert (await run(made, without=["n1", "n2"]), counts(made)) == (Report(sent=1), [0])
 
 
 async def test_a_resend_obeys_compaction_purges_deletions_and_the_ban_on_new_topics(autojump_clock, seed):
@@ -256,8 +257,8 @@ async def test_a_resend_obeys_compaction_purges_deletions_and_the_ban_on_new_top
             assert (await client.send(topic, b"lost", {"KEYS": "k"})).code == OK
         await client.send("T", b"a purge spares it", {"TIMER_DELAY_SEC": "600"})
         client = await made.client(await force(made, auto_create_topic_enable=False))
-        await client.send("state", b"newer", {"KEYS": "k"})
         assert (await client.ask(RequestCode.TRMQ_PURGE_TOPIC, {"topic": "T"})).code == OK
+        await client.send("state", b"newer", {"KEYS": "k"})
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "reused"})).code == OK
         async with made.lab.connect() as mq:
             await mq.admin.create_topic("reused", queues=1)

@@ -12,6 +12,7 @@ from trmq import message as names
 from trmq.broker.handlers.produce.send import check_replicas, wait_for_index
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
+from trmq.broker.tables.deletion import GROUP
 from trmq.broker.timers.admission import QUEUE, slot_ms
 from trmq.broker.timers.worker import PRIVATE
 from trmq.broker.transactions import half
@@ -63,7 +64,7 @@ def resend_records(broker: BrokerState, conn: Connection, command: Command) -> H
         try:
             message = decode_record(command.body, at)
             at += message.size
-            verdicts.append(_take(broker, message, min(int(text), QUEUES_MAX), dry_run=header.dry_run))
+            verdicts.append(_take(broker, message, min(int(text), QUEUES_MAX), header.tail_start, dry_run=header.dry_run))
         except MessageIllegal as error:
             verdicts.append(str(error))
         except (WouldBlock, TrmqError):
@@ -77,7 +78,7 @@ def resend_records(broker: BrokerState, conn: Connection, command: Command) -> H
     return ResendAnswer(command, answer, end, waits=True)
 
 
-def _take(broker: BrokerState, message: StoredMessage, queue_count: int, *, dry_run: bool) -> str:
+def _take(broker: BrokerState, message: StoredMessage, queue_count: int, tail_start: int, *, dry_run: bool) -> str:
     """Raises `MessageIllegal` with the reason of a refusal."""
     if (queue := destination(message)) is None or queue[0] in broker.not_sendable or message.sys_flag & names.INNER_BATCH:
         raise MessageIllegal(f"a record of {message.topic[:255]} is no single message: use the brokers' version of trmq")
@@ -88,7 +89,7 @@ def _take(broker: BrokerState, message: StoredMessage, queue_count: int, *, dry_
     own_half = _find(broker, message, HALF_TOPIC) if names.TRAN_MSG in message.properties else None
     if (is_half and own_half) or (is_recall(message) and not waits) or any(_find(broker, message, place) for place in places):
         return PRESENT
-    _check_removals(broker, message, topic)
+    _check_removals(broker, message, topic, tail_start)
     _check_queue(broker, topic, queue_id)
     if is_compacted(broker.topics.get(topic)) and not waits:
         raise MessageIllegal(f"they could replace newer values of the compaction topic {topic}: {EXPORT}")
@@ -128,14 +129,17 @@ def _find(broker: BrokerState, message: StoredMessage, topic: str) -> StoredMess
     search = broker.store.search(topic, key, QUERY_MAX, 0, FOR_EVER)
     read_nowait(broker.store.disk, search.step)
     found = (decode_record(view, check_crc=False) for view in search.found)
-    return next((one for one in found if one.topic == topic and is_record_of(message, one)), None)
+    return next((one for one in found if one.topic == topic and is_record_of(message, one, _due_ms(broker, message))), None)
 
 
-def _check_removals(broker: BrokerState, message: StoredMessage, topic: str) -> None:
-    """Its offset is that of another log, so the message counts as stored at the switch. A purge spares timers and open transactions."""
+def _check_removals(broker: BrokerState, message: StoredMessage, topic: str, tail_start: int) -> None:
+    """Its offset is that of another log, so it counts as stored just before the switch. A purge spares timers and open transactions."""
     switches = [] if broker.failover is None else broker.failover.epochs.forced_switches()
-    stored_at = max((at for at in switches if at <= message.phy_offset), default=min(switches, default=0))
-    is_retry = topic.startswith(names.RETRY_PREFIX)
+    switch = max((at for at in switches if at <= tail_start), default=min(switches, default=0))
+    stored_at = max(0, switch - 1)
+    is_retry, group = topic.startswith(names.RETRY_PREFIX), topic.removeprefix(names.RETRY_PREFIX).partition("+")[0]
+    if is_retry and broker.deleted.covers(GROUP + group, stored_at):
+        raise MessageIllegal(f"group {group} was deleted after the switch: if you need them, {EXPORT}")
     is_void = broker.deleted.drops_retry if is_retry or message.topic == topic else broker.deleted.covers
     for name in (origin_of(topic, message.properties), topic) if is_retry else (topic,):
         if is_void(name, stored_at):
@@ -148,7 +152,8 @@ def _check_queue(broker: BrokerState, topic: str, queue_id: int) -> None:
         raise MessageIllegal("the master takes no sends: give its brokerPermission the right to write")
     if config is None and topic in broker.deleted.table:
         raise MessageIllegal(f"topic {topic} was deleted: create it again")
-    may_create = broker.config.auto_create_topic_enable or topic.startswith(OF_GROUPS)
+    template = broker.topics.get(names.AUTO_CREATE_TOPIC) if broker.config.auto_create_topic_enable else None
+    may_create = (template is not None and template.perm & names.INHERIT) or topic.startswith(OF_GROUPS)
     if config is None and (not may_create or broker.topics.full or check_topic(topic) is not None):
         raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or {EXPORT}")
     if config is not None and not config.perm & names.WRITE:
