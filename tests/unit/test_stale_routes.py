@@ -18,9 +18,9 @@ def test_only_the_name_server_that_told_a_generation_can_take_it_back() -> None:
     assert generations.note(STANDBY, [NEW]) == []
     generations.note(MAIN, [OLD])
     generations.note(STANDBY, [])
-    assert generations.stale([OLD]) == {"a"}
+    assert (generations.stale([OLD]), generations.renewed(OLD)) == ({"a"}, NEW)
     generations.note(STANDBY, [OLD])
-    assert not generations.stale([OLD])
+    assert (generations.stale([OLD]), generations.renewed(OLD)) == (set(), OLD)
 
 
 def test_a_roster_has_the_newest_generation_and_hides_the_former_master() -> None:

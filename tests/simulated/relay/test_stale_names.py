@@ -36,6 +36,7 @@ async def test_a_former_master_that_returns_does_not_get_the_port_back(autojump_
         await lab.start_broker("a")
         await trio.sleep(5)
         assert (await lab.reached())["brokerIP1"] == lab.ip("broker-new")
+        assert await lab.ports() == {("a", 0): MASTER_PORT}
 
 
 async def test_a_new_proxy_believes_the_newer_generation(autojump_clock) -> None:
@@ -55,19 +56,18 @@ async def test_a_client_that_has_missed_the_notice_leaves_the_stale_name_server_
         await trio.sleep(POLL_NAME_SERVER)
         assert (await mq.admin.route("TBW102")).masters() == {"a": lab.address("new")}
         lab.nodes.halt("names2")
-        with pytest.raises(trmq.ConnectionLost):
-            await mq.admin.route("TBW102")
+        assert (await mq.admin.route("TBW102")).masters() == {"a": lab.address("new")}
 
 
-async def test_a_client_drops_the_fenced_master_although_the_new_one_lacks_the_topic(autojump_clock) -> None:
+async def test_a_producer_leaves_the_fenced_master_and_creates_its_lost_topic_at_the_new_one(autojump_clock) -> None:
     async with cluster("a") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq, mq.producer() as producer:
         await mq.admin.create_topic("Lost", queues=1)
         await producer.send("Lost", "before")
         await lab.start_names("names2", SECOND_NAMES)
         await start_new_master(lab)
         await trio.sleep(POLL_NAME_SERVER + 5)
-        with pytest.raises(trmq.TrmqError):
-            await producer.send("Lost", "after")
+        await producer.send("Lost", "after")
+        assert "Lost" in lab.brokers["new"].topics
 
 
 async def test_a_fence_moves_no_sharding_key_and_other_messages_avoid_its_group(autojump_clock) -> None:
@@ -94,6 +94,9 @@ async def test_a_stale_group_does_not_take_the_others_out_of_a_route(autojump_cl
     async with cluster("a", "b") as lab, trmq.connect(BOTH["namesrv_addr"], host=lab.world.host("client")) as mq:
         mq.admin.name_servers.generations.note((SECOND_NAMES, 9876), [BrokerData("a", trmq_generation=3)])
         assert (await mq.admin.route("TBW102")).masters() == {"b": lab.address("b")}
+        mq.admin.name_servers.generations.note((SECOND_NAMES, 9876), [BrokerData("b", trmq_generation=3)])
+        with pytest.raises(trmq.ConnectionLost, match="forced switch"):
+            await mq.admin.route("TBW102")
 
 
 async def test_without_standbys_a_roster_waits_for_a_name_server_that_was_late(autojump_clock) -> None:

@@ -20,6 +20,8 @@ class Generations:
     """For each name server: the groups with a generation above 0."""
     _left: dict[str, int] = attrs.Factory(dict)
     """The generations that only name servers have told which a lookup has dropped since. One that restarts leaves DNS for a while."""
+    _newest: dict[str, BrokerData] = attrs.Factory(dict)
+    """For each group with a generation above 0: its last entry that was not stale."""
 
     def note(self, server: Address, groups: Iterable[BrokerData]) -> list[str]:
         """Returns the groups whose highest generation has risen."""
@@ -31,6 +33,8 @@ class Generations:
             if group.generation > self.highest(group.broker_name):
                 risen.append(group.broker_name)
             told[group.broker_name] = group.generation
+            if group.generation == self.highest(group.broker_name):
+                self._newest[group.broker_name] = group
             if group.generation >= self._left.get(group.broker_name, 0):
                 self._left.pop(group.broker_name, None)
         return risen
@@ -42,6 +46,11 @@ class Generations:
         if not self._left and not any(self._told.values()):
             return set()
         return {group.broker_name for group in groups if group.generation < self.highest(group.broker_name)}
+
+    def renewed(self, group: BrokerData) -> BrokerData:
+        """In place of a stale entry, the brokers of the highest generation, if some are known."""
+        newest = self._newest.get(group.broker_name, group)
+        return newest if newest.broker_addrs and group.generation < newest.generation == self.highest(group.broker_name) else group
 
     def knows_more(self, server: Address, other: Address) -> bool:
         theirs = self._told.get(other, {})

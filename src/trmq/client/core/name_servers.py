@@ -287,7 +287,8 @@ class NameServers:
     async def route_data(self, topic: str) -> TopicRouteData:
         """The route of a topic. A restarted name server knows few topics, so "no such topic" counts only if no other one knows it.
 
-        If all routes are stale, their stale groups are left out. If no group remains, this raises `ConnectionLost`."""
+        If all routes are stale, their stale groups get the newest known brokers, or else are left out. If no group remains, this
+        raises `ConnectionLost`."""
         code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true", TELL_NEW_MASTERS: "true"}
         try:
             answer = await self.ask(code, fields)
@@ -303,6 +304,7 @@ class NameServers:
             return route
         if (other := await self._best_route(fields)) is not None:
             return other
+        route.broker_datas = [self.generations.renewed(group) for group in route.broker_datas]
         if (rest := without_groups(route, self.generations.stale(route.broker_datas))).broker_datas:
             return rest
         problem = f"{NO_NAME_SERVER} with the brokers that {min(stale)} has since its forced switch"

@@ -79,6 +79,8 @@ class RouteTable:
         self.moves = 0
         """How often a master has been replaced."""
         self._fences = 0
+        self._switched: set[str] = set()
+        """The broker groups that have had a forced switch."""
         self._watchers: dict[str, list[Callable[[], None]]] = {}
         self._stale: set[str] = set()
         self._wanted = Signal()
@@ -147,7 +149,7 @@ class RouteTable:
                 raise
             if old is not None and topic not in self.borrowed:
                 self._masterless[topic] = masterless(self._masterless.get(topic, {}), old, None, now)
-                return old
+                return await self._at_new_brokers(old) if self._switched & old.brokers.keys() else old
         if create:
             try:
                 route = borrow_route(topic, await self._ask(AUTO_CREATE_TOPIC), self._default_topic_queues)
@@ -157,6 +159,16 @@ class RouteTable:
                 if error.code != ResponseCode.TOPIC_NOT_EXIST:
                     raise
         raise _not_found(topic)
+
+    async def _at_new_brokers(self, old: TopicRoute) -> TopicRoute:
+        """A forced switch may have lost the topic. Its route gets the template's addresses, so that a send creates it again. It keeps
+        its own queues, because the topic may only be unlisted for a moment."""
+        try:
+            template = read_route(AUTO_CREATE_TOPIC, await self._ask(AUTO_CREATE_TOPIC))
+        except TrmqError:
+            return old
+        found = {name: template.brokers[name] for name in old.brokers if name in self._switched and template.address(name)}
+        return attrs.evolve(old, brokers={**old.brokers, **found})
 
     async def _unlisted(self, old: TopicRoute, new: TopicRoute, now: float) -> list[str]:
         """The broker groups that have recently left the topic's route, but are up and still have the topic."""
@@ -198,6 +210,7 @@ class RouteTable:
     def fence(self, broker_name: str) -> None:
         """A forced switch has replaced this group's brokers. They may still acknowledge sends, so no route is better than the old one."""
         self._fences += 1
+        self._switched.add(broker_name)
         for topic, old in list(self.routes.items()):
             if broker_name in old.brokers:
                 route = attrs.evolve(old, brokers={**old.brokers, broker_name: {}})  # the queues stay, or sharding keys would move
