@@ -87,7 +87,7 @@ class GroupVote:
         self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.now_ms, declared), saved
         self.changing = trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
-        self._voter = Voter(self._election, failover, lambda: broker.public_address)
+        self._voter = Voter(self._election, failover, lambda: broker.public_address, lambda: self._voters.roster.retired)
         self.on_loss()
         self._sent = Broadcast()
         self.next_turn: Callable[[], Awaitable[object]] = self._sent.wait

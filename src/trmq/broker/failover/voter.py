@@ -17,7 +17,7 @@ term has changed meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -55,13 +55,16 @@ def broker_id_of(member: str) -> int:
 
 
 class Voter:
-    """`address` gives this broker's client address."""
+    """`address` gives this broker's client address, and `retired` the voters that a switch has replaced."""
 
-    def __init__(self, election: Election, failover: Failover, address: Callable[[], str]) -> None:
+    def __init__(
+        self, election: Election, failover: Failover, address: Callable[[], str], retired: Callable[[], Collection[str]] = tuple
+    ) -> None:
         self._election = election
         self._failover = failover
         self._replica = failover.replica
         self._address = address
+        self._retired = retired
         self._leader_term = 0
         """The highest term of a heartbeat so far."""
         self._leader_address = ""
@@ -202,6 +205,8 @@ class Voter:
             )
         if election.awaited:
             why = "(dLegerPeers)" if election.awaited[0] in election.members else "(standbyPeers): start these, or remove that key for now"
+            if any(member in self._retired() for member in election.awaited):
+                why = "(a former voter may have the log): start these, with empty stores only if theirs are gone"
             return f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} {why}"
         if election.leader:
             return ""

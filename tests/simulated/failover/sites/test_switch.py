@@ -174,7 +174,11 @@ async def test_the_only_voter_that_returns_empty_asks_the_retired_ones(autojump_
         await sites(made, await led_by(made, "012")).begin(ids("0"))
         await led_by(made, "0")
         await lose(made, "0", "disk")
+        await lose(made, "2", "disk")
         await made.start("0")
+        await trio.sleep(5)
+        assert "n2 (a former voter may have the log): start" in sites(made, "0").state().problem
+        await made.start("2")
         await trio.sleep(10)
         assert (masters(made), sites(made, "0").state().empty_majority) == ([], ["n0"])
 
