@@ -14,6 +14,9 @@ Apart from forced switches, the clauses require faults that the group survives; 
 - A master after the loss of a site in the middle of a planned switch. That may need a forced one.
 - A message that only destroyed stores had.
 - The order and the offset of a message that is sent again, or that it comes only once.
+- That consumers repeat only a few messages after a forced switch. Apache's broadcasting consumers repeat all that are stored.
+- That a resend brings back changes of users, rights, topics or settings.
+- That a proxy or a client avoids the former master before a name server has told it of the forced switch.
 """
 
 from __future__ import annotations
@@ -191,8 +194,10 @@ def a_planned_switch_finishes(history: History) -> Witnesses:
 @clause(
     "P-SITE-3",
     "After a forced switch, each acknowledged message keeps its offsets, or it is not older than the moment that the operator was told,"
-    " and a resend brings it back when the old site has returned. Of several forced switches before the group is settled, the earliest"
-    " moment counts. A consumer group gets each message that the new master has.",
+    " and a resend brings it back when all old brokers have rejoined. Of several forced switches before the group is settled, the earliest"
+    " moment counts. A consumer group gets each message that the new master has, if it returns within fileReservedTime and before"
+    " retention has passed the switch. Exceptions: messages that retention or a full disk has deleted, and those that the resend refuses"
+    " with a reason.",
     source="ref:articles#consuming",
     upstream=NO_SITES,
     kind="eventually",
