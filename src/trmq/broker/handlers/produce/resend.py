@@ -103,7 +103,7 @@ def _take(broker: BrokerState, message: StoredMessage, queue_count: int, tail_st
     queue_id = RealTopics(broker.topics, broker.deleted, broker.put).read_queue(topic, queue_id)
     dropped = half.OF_A_COPY if is_half else PRIVATE
     request = PutRequest.copy_of(message, topic, queue_id, {key: value for key, value in message.properties.items() if key not in dropped})
-    if topic.startswith(names.RETRY_PREFIX) and "+" in topic:  # the group's offset there may have been lost too
+    if _is_pop_retry(topic):  # the group's offset there may have been lost too
         group, _, origin = topic.removeprefix(names.RETRY_PREFIX).partition("+")
         broker.pops.check()
         request = broker.pops.resends.for_pops(request, group, origin)
@@ -120,6 +120,11 @@ def _take(broker: BrokerState, message: StoredMessage, queue_count: int, tail_st
     else:
         broker.put_as_it_is(request)
     return STORED
+
+
+def _is_pop_retry(topic: str) -> bool:
+    """Only the broker makes these topics: a client may not use their separator."""
+    return topic.startswith(names.RETRY_PREFIX) and "+" in topic
 
 
 def _find(broker: BrokerState, message: StoredMessage, topic: str) -> StoredMessage | None:
@@ -154,7 +159,8 @@ def _check_queue(broker: BrokerState, topic: str, queue_id: int) -> None:
         raise MessageIllegal(f"topic {topic} was deleted: create it again")
     template = broker.topics.get(names.AUTO_CREATE_TOPIC) if broker.config.auto_create_topic_enable else None
     may_create = (template is not None and template.perm & names.INHERIT) or topic.startswith(OF_GROUPS)
-    if config is None and (not may_create or broker.topics.full or check_topic(topic) is not None):
+    is_valid = check_topic(topic.replace("+", "_", 1) if _is_pop_retry(topic) else topic) is None
+    if config is None and (not may_create or broker.topics.full or not is_valid):
         raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or {EXPORT}")
     if config is not None and not config.perm & names.WRITE:
         raise MessageIllegal(f"topic {topic} takes no sends: give it the permission to write")
