@@ -293,9 +293,9 @@ async def test_retention_takes_only_the_shared_log_while_the_tail_has_no_room(au
         await expire(made[master])
         with patch.object(SlaveJoin, "with_room", side_effect=CannotFollow("no room")):
             await made.start("0")
-            for _ in range(10):
-                await trio.sleep(1)
-                await made["0"].store_service.cleaner.clean(made["0"].now_ms(), at_once=True)
-            assert made["0"].store.min_phy > 0
+            await trio.sleep(5.5)
+            shared_end, policy = made[master].failover.epochs.entries[-1].start, made["0"].store_service.cleaner.policy
+            assert made[master].store.min_phy > shared_end + 1
+            assert [await policy.may_remove(end) for end in (shared_end, shared_end + 1)] == [True, False]
         await until(lambda: counts(made) != [0], 60)
         assert counts(made) == [len(FILLER)]
