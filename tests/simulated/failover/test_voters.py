@@ -432,3 +432,14 @@ async def test_random_faults_during_changes_lose_no_message(autojump_clock, seed
         assert (len(lists) > 1, len(acknowledged) > 50) == (True, True)
         assert {body for body in acknowledged if body not in made.log("0")} == set()
         assert len({broker.failover.voters for broker in made.lab.brokers.values()}) == 1
+
+
+async def test_the_last_voter_logs_that_the_majority_is_missing(autojump_clock, seed, caplog):
+    async with group("vote", 3, seed) as made:
+        master = await made.master()
+        await made.settled()
+        caplog.clear()
+        for name in (master, made.others(master)[0]):
+            made.crash(name)
+        await trio.sleep(10)
+        assert "no majority of dLegerPeers" in caplog.text

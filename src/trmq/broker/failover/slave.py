@@ -102,7 +102,8 @@ class ElectedJoining(Joining):
                 master = await self._elected_master(answer)
         except (ConnectionLost, RequestTimeout, ConfigError) as error:
             self._failover.wake.set()
-            raise CannotFollow(f"the master at {self.master} cannot be reached: {error}") from None
+            causes = "; ".join(filter(None, (str(error), self._failover.problem)))
+            raise CannotFollow(f"the master at {self.master} cannot be reached: {causes}") from None
         self._compared = conn
         if self._broker.group_file.lacks_from is not None:
             self.follows_late.set()
