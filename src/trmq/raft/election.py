@@ -475,7 +475,7 @@ class Election:
         # acknowledged, or the candidate that got its forgotten vote.
         if self._unanswered():
             return
-        answers = [self._survey[member] for member in self._others]
+        answers = [answer for member, answer in self._survey.items() if member in self.members]
         with_own = self._survey | {self.me: self._survey_answer(self.me, 0)}
         self._reset_survey()
         if self.asks_consent:
