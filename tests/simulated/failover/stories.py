@@ -297,6 +297,7 @@ async def the_tables_change_before_a_failover(run: Run) -> None:
         servers.crash(name)
     servers.start(*slaves)
     new = await new_master(run, old)
+    await trio.sleep(0.01)  # a read that begins inside the promotion is not judged
     for entry in ENTRIES:
         await operator.read(new, entry)
 
