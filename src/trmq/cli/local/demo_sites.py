@@ -8,6 +8,7 @@ from typing import Any
 import attrs
 import trio
 
+from trmq.broker.cluster.committed_marks import SAVE_S
 from trmq.cli.servers.supervisor import own_command
 from trmq.client import Client, Consumer, Producer
 from trmq.wire.bodies.sites import SiteState
@@ -62,6 +63,7 @@ class SitesDemo(FailoverDemo):
         await self.all_following()
 
     async def lose_west(self, producer: Producer) -> None:
+        await trio.sleep(SAVE_S)  # until east has saved a committed mark; after its restart it could else tell no moment of the loss
         self.consumer_paused = True
         await self.kill_site(EAST)
         self.say("east is down, and the consumer pauses; west goes on, so only west has the next messages")
