@@ -18,10 +18,6 @@ from trmq.errors import ConfigError, RemoteRefused, StoreMismatch, TrmqError
 from trmq.runtime.durable_file import replace_file
 
 
-def listed(made: Group, names: str) -> str:
-    return ";".join(f"n{name}-{made.world.host(f'broker-{name}').ip}:40911" for name in sorted(names))
-
-
 def masters(made: Group) -> list[str]:
     return [name for name, broker in made.lab.brokers.items() if not broker.is_slave]
 
@@ -35,8 +31,8 @@ async def change(made: Group, peers: str) -> None:
 
 async def add(made: Group, names: str) -> None:
     """The last name is the new voter."""
-    await made.start(names[-1], dleger_peers=listed(made, names))
-    await change(made, listed(made, names))
+    await made.start(names[-1], dleger_peers=made.listed(names))
+    await change(made, made.listed(names))
 
 
 async def refused(made: Group, name: str, peers: str, why: str = "belongs to a group of") -> None:
@@ -69,7 +65,7 @@ async def test_one_voter_becomes_three_without_an_election_and_old_settings_do_n
         await made.start("0")
         await trio.sleep(5)
         assert masters(made) == []
-        await made.start("2", dleger_peers=listed(made, "012"))
+        await made.start("2", dleger_peers=made.listed("012"))
         assert await made.read(await made.master()) == [b"1"]
 
 
@@ -77,7 +73,7 @@ async def test_one_voter_becomes_three_without_an_election_and_old_settings_do_n
 async def test_a_broker_that_is_not_added_yet_copies_but_does_not_count(autojump_clock, seed):
     async with group("vote", 3, seed) as made:
         master = await made.master()
-        await made.start("3", dleger_peers=listed(made, "0123"))
+        await made.start("3", dleger_peers=made.listed("0123"))
         assert await made.send(master, b"1") == [OK]
         await made.settled()
         for name in made.others(master):
@@ -94,10 +90,10 @@ async def test_removed_voters_that_are_a_majority_of_their_old_list_elect_nobody
         names = master = await made.master()
         first, second = made.others(master)
         made.crash(first)
-        await change(made, listed(made, names + second))
+        await change(made, made.listed(names + second))
         await add(made, names + second + "3")
         made.crash(second)
-        await change(made, listed(made, names + "3"))
+        await change(made, made.listed(names + "3"))
         assert await made.send(master, b"1") == [OK]
         assignment = made[master].failover.assignment
         for name in first, second:
@@ -116,7 +112,7 @@ async def test_a_wiped_voter_with_old_settings_learns_the_present_voters(autojum
         master = await made.master()
         gone, wiped = made.others(master)
         await add(made, "0123")
-        await change(made, listed(made, master + wiped + "3"))
+        await change(made, made.listed(master + wiped + "3"))
         made.crash(gone)
         made.crash(wiped, "disk")
         await made.start(wiped)
@@ -138,16 +134,16 @@ async def test_a_change_that_is_unsafe_or_mistyped_is_refused_and_changes_nothin
 
         await refuses("n3", "write id-host:port")
         await refuses(made.peers + ";x-h:1", "such as n0")
-        await refuses(listed(made, "01234"), "exactly one")
-        await refuses(listed(made, dead + alive), "is the master")
-        await refuses(listed(made, "0123"), "n3 has not called yet")
+        await refuses(made.listed("01234"), "exactly one")
+        await refuses(made.listed(dead + alive), "is the master")
+        await refuses(made.listed("0123"), "n3 has not called yet")
         made.world.host("broker-3")
-        await made.start("3", dleger_peers=listed(made, "0123"), mapped_file_size_commit_log=1 << 15)
-        await refuses(listed(made, "0123"), "n3 has not copied the log")
+        await made.start("3", dleger_peers=made.listed("0123"), mapped_file_size_commit_log=1 << 15)
+        await refuses(made.listed("0123"), "n3 has not copied the log")
         made.crash(dead)
         await trio.sleep(2)
-        await refuses(listed(made, master + dead), "no majority would run")
-        await refuses(listed(made, "0123"), f"start or remove n{dead}")
+        await refuses(made.listed(master + dead), "no majority would run")
+        await refuses(made.listed("0123"), f"start or remove n{dead}")
 
 
 @pytest.mark.slow
@@ -229,19 +225,19 @@ async def test_edited_settings_do_not_let_two_lagging_voters_elect(autojump_cloc
         assert await made.send(master, b"1") == [OK]
         for name in list(made.lab.brokers):
             made.crash(name)
-        await refused(made, lagging[0], listed(made, lagging[0]))
+        await refused(made, lagging[0], made.listed(lagging[0]))
         for name in lagging + master:
-            await made.start(name, dleger_peers=listed(made, lagging + master))
+            await made.start(name, dleger_peers=made.listed(lagging + master))
             await trio.sleep(3)
         assert await made.read(await made.master()) == [b"1"]
-        await until(lambda: made[master].failover.voters == listed(made, lagging + master), 5)
+        await until(lambda: made[master].failover.voters == made.listed(lagging + master), 5)
 
 
 async def restart_with(made: Group, names: str, **config: str) -> None:
     for name in list(made.lab.brokers):
         made.crash(name)
     for name in names:
-        await made.start(name, dleger_peers=listed(made, names), **config)
+        await made.start(name, dleger_peers=made.listed(names), **config)
     await trio.sleep(6)
 
 
@@ -251,7 +247,7 @@ async def test_an_edit_of_all_lists_changes_the_voters(autojump_clock, seed):
         assert await made.send(await made.master(), b"1") == [OK]
         for names in "01234", "012", "013", "034":
             await restart_with(made, names)
-            assert {made[name].failover.voters for name in names} == {listed(made, names)}
+            assert {made[name].failover.voters for name in names} == {made.listed(names)}
         made.crash("0")
         assert await made.read(await made.master()) == [b"1"]
 
@@ -262,7 +258,7 @@ async def test_a_voter_refuses_the_next_list_until_the_last_one_counts(autojump_
         await made.settled()
         await restart_with(made, "013", broker_ip2="10.9.9.9")  # no slave reaches a master
         made.crash("0")
-        await refused(made, "0", listed(made, "034"))
+        await refused(made, "0", made.listed("034"))
 
 
 @pytest.mark.slow
@@ -272,7 +268,7 @@ async def test_settings_that_have_followed_only_the_first_of_two_changes_do_not_
         await add(made, "01234")
         await trio.sleep(1)
         await restart_with(made, "0123")
-        assert made[await made.master()].failover.voters == listed(made, "01234")
+        assert made[await made.master()].failover.voters == made.listed("01234")
 
 
 @pytest.mark.slow
@@ -319,7 +315,7 @@ async def test_a_store_that_was_forced_to_serve_alone_returns_only_empty(autojum
         for name in made.names:
             made.crash(name)
         made.world.host("broker-0").disk.remove(PATH)
-        await made.start("0", dleger_peers=listed(made, "0"))
+        await made.start("0", dleger_peers=made.listed("0"))
         await until(lambda: not made["0"].is_slave, 5)
         assert await made.send("0", b"alone") == [OK]
         made.crash("0")
@@ -343,7 +339,7 @@ async def test_a_wrong_address_does_not_mix_two_groups_with_one_name(autojump_cl
             await made.start(f"x{name}", dleger_self_id=f"n{name}", dleger_peers=theirs, **keys)
         for name in "012":
             made.crash(f"x{name}")
-        await made.start("x0", dleger_self_id="n0", dleger_peers=f"{theirs.split(';')[0]};{listed(made, '12')}", **keys)
+        await made.start("x0", dleger_self_id="n0", dleger_peers=f"{theirs.split(';')[0]};{made.listed('12')}", **keys)
         await trio.sleep(5)
         assert (made[master].failover.assignment, made[master].failover.voters) == (assignment, made.peers)
         assert "belongs to another group" in caplog.text
@@ -360,7 +356,7 @@ async def test_a_majority_with_the_files_of_an_older_version_elects_and_changes_
             await replace_file(disk, PATH, json.dumps(older).encode())
             await made.start(name)
         master = await made.master()
-        await change(made, listed(made, "01"))
+        await change(made, made.listed("01"))
         assert await made.send(master, b"1") == [OK]
 
 
@@ -395,7 +391,7 @@ async def test_random_faults_during_changes_lose_no_message(autojump_clock, seed
     dice, acknowledged, lists = random.Random(seed + run), set(), set()
 
     async def start(name: str) -> None:
-        await made.start(name, dleger_peers=listed(made, "012" if name in "012" else "012" + name))
+        await made.start(name, dleger_peers=made.listed("012" if name in "012" else "012" + name))
 
     async def send_for_ever() -> None:
         while True:
@@ -409,7 +405,7 @@ async def test_random_faults_during_changes_lose_no_message(autojump_clock, seed
         voters = {entry[1] for entry in made[master].failover.voters.split(";")}
         lists.add(frozenset(voters))
         with suppress(TrmqError), trio.move_on_after(3):
-            await change(made, listed(made, "".join(voters ^ {dice.choice(made.others(master))})))
+            await change(made, made.listed("".join(voters ^ {dice.choice(made.others(master))})))
 
     async with group("vote", 5, seed + run, start=False, flush_disk_type="SYNC_FLUSH") as made:
         for name in made.names:

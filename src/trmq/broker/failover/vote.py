@@ -74,13 +74,13 @@ class GroupVote:
         config, host = broker.config, broker.host
         self._broker, self._failover = broker, failover
         self._group = group = configured_group(config)
-        self._ids = broker_ids(group)
+        voter_ids = broker_ids(group)
         self._file = VoteFile(host.disk, PATH, group)
         saved, now, timeouts = self._file.load(), trio.current_time(), Timeouts.of_ms(config.voter_election_timeout_ms)
         if self._file.moved:
             failover.note_move()
         members, preferred = self._file.view.roster.members, config.preferred_leader_id or None
-        if preferred and preferred not in (*members, *self._ids, *group.standbys):
+        if preferred and preferred not in (*members, *voter_ids, *group.standbys):
             raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")
         self._election = Election(group.me, members, saved, failover.position, host.random, now, timeouts, preferred)
         declared = group.with_standbys if group.standbys else ()
