@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from itertools import product
 from pathlib import Path
@@ -56,6 +57,14 @@ def ip(*commands: str, prefix: Iterable[str] = ()) -> None:
     assert os.environ.get(INSIDE) == str(os.getpid()), "call enter() first: this would change the machine's own network"
     done = subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(commands) + "\n", env=ENV, text=True, capture_output=True)
     assert done.returncode == 0, (commands, done.stderr)
+
+
+def cover_hosts(file: Path, hosts: Mapping[str, str]) -> None:
+    """Write these names and addresses to `file`, and mount it over /etc/hosts. `enter("--mount")` must have returned."""
+    assert os.environ.get(INSIDE) == str(os.getpid()), "call enter() first: this would change the machine's own hosts"
+    known = {"localhost": LOOPBACK, socket.gethostname(): LOOPBACK, **hosts}
+    file.write_text("".join(f"{address} {host}\n" for host, address in known.items()))
+    subprocess.run(["mount", "--bind", file, "/etc/hosts"], check=True)
 
 
 class Network:

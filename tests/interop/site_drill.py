@@ -44,8 +44,6 @@ PAUSE_MS = 400
 SERVES_MS = 10_000
 MOMENT_AGE_MS = 10_000
 """A moment long before the cut would be true, but of no use."""
-IN_TIME_MS = 2000
-"""On a busy machine a hand-over may take longer than a send may."""
 DELIVERY_S = 70
 """A consumer whose offset was moved back may need two of its client's periods."""
 TOPICS = {"sync": "plain", "async": "plain", "batch": "plain", "selector": "ordered"}
@@ -192,10 +190,6 @@ class Drill(Unnoticed):
             acked = sum(len(one.acked(way, self._warm_ms)) for way in one.ways)
             slowest = "{1} to {2} after {0:,} ms".format(*one.slowest(self._warm_ms))
             print(f"{one.name}: {acked:,} acknowledged, {one.redelivered:,} delivered again; the slowest was {slowest}")
-
-    def depends_on_speed(self, finding: Finding) -> bool:
-        is_timeout = finding.kind in ("failed", "stored twice") or (finding.kind == "missed" and finding.who.endswith("oneway"))
-        return finding.kind == "late" or (is_timeout and self.outages.get(finding.round, 0) >= IN_TIME_MS)
 
     def _sends(self, since: int) -> Iterator[Send]:
         for one in map(EveryWay.read, self.applications):

@@ -19,6 +19,8 @@ from .applications import Application, EveryWay, Send
 from .stores import Log, Record
 
 GO_ON_MS = 3000
+IN_TIME_MS = 2000
+"""On a busy machine an election or a hand-over may take longer than a send may."""
 PATIENCE_S = 120
 ROUND_PATIENCE_S = 40
 """Longer than the clients' periods of 30 s, so that a consumer that stands does not spoil the next round."""
@@ -168,6 +170,12 @@ class Unnoticed(Failovers):
                 for way in ways:
                     self._report("missed", f"{who} {way}", [_told(send) for send in missed if send.key.startswith(way)])
                 self._report("not subscribed", who, [key for key in received if key.partition("-")[0] not in ways])
+
+    def depends_on_speed(self, finding: Finding) -> bool:
+        slow_rounds = {number for number, ms in self.outages.items() if ms >= IN_TIME_MS}
+        timed_out = finding.kind in ("failed", "stored twice") and finding.round in slow_rounds
+        given_up = finding.kind == "missed" and finding.who.endswith("oneway") and bool(slow_rounds)  # `check` finds these at the end
+        return finding.kind == "late" or timed_out or given_up
 
     def histories(self) -> Iterator[tuple[History, list[str]]]:
         """The clauses are about acknowledged messages, so only `check` judges the one-way sends."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import subprocess
 
 import trmq.sync
@@ -27,7 +26,7 @@ class Security:
 
     def __init__(self, group: Cluster) -> None:
         self._ca = Authority(group.folder / "ca")
-        hosts = {"localhost": LOOPBACK, socket.gethostname(): LOOPBACK, PROXY_HOST: LOOPBACK}
+        hosts = {PROXY_HOST: LOOPBACK}
         users = {
             "authenticationEnabled": "true",
             "authorizationEnabled": "true",
@@ -46,9 +45,7 @@ class Security:
         self.java_options = [f"-Dtls.{option}" for option in ("enable=true", *verified)]
         os.environ["TRMQ_ACCESS_KEY"], os.environ["TRMQ_SECRET_KEY"] = ROOT
 
-        assert os.environ.get(network.INSIDE) == str(os.getpid()), "call enter() first: this would change the machine's own hosts"
-        (file := group.folder / "hosts").write_text("".join(f"{ip} {host}\n" for host, ip in hosts.items()))
-        subprocess.run(["mount", "--bind", file, "/etc/hosts"], check=True)
+        network.cover_hosts(group.folder / "hosts", hosts)
 
     def _tls(self, *names: str) -> dict[str, str]:
         certificate, key = self._ca.issue(*names)

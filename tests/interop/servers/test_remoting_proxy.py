@@ -19,8 +19,6 @@ from process.rig.ports import LOOPBACK
 from support.waiting import wait_until
 
 OUTER_PORT, PORTS_OF_A_PAIR = 19000, 12
-IN_TIME_MS = 2000
-"""On a busy machine an election may take longer than a send may."""
 
 
 @pytest.mark.parametrize(
@@ -29,10 +27,7 @@ IN_TIME_MS = 2000
 def test_default_applications_notice_no_failover(mode: str, clients: list[str], tmp_path: Path, java_home: Path) -> None:
     """A pause leaves a send of each way unanswered. How soon deliveries go on depends on the machine, so only the long run judges that."""
     played = play(Cluster("trmq", tmp_path, mode, **SQL92), ["kill", "transfer", "pause"], clients)
-    slow_rounds = {number for number, ms in played.outages.items() if ms >= IN_TIME_MS}
-    timed_out = [one for one in played.findings if one.round in slow_rounds and one.kind in ("failed", "stored twice")]
-    given_up = [one for one in played.findings if slow_rounds and one.kind == "missed" and one.who.endswith("oneway")]
-    assert [one for one in played.findings if one.kind != "late" and one not in timed_out + given_up] == []
+    assert [one for one in played.findings if not played.depends_on_speed(one)] == []
 
 
 @pytest.mark.parametrize("kind", ["trmq", pytest.param("apache", marks=pytest.mark.long)])
