@@ -28,7 +28,8 @@ def draw(seed: int) -> Plan:
         window=rng.random() < 0.3,
     )
     also = (NEARLY_FULL,) if rng.random() < 0.3 and "full" not in plan.kinds else ()
-    return attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=rng.random() < 0.6)
+    push_consumers, spread = rng.random() < 0.6, rng.random() < 0.2 and not plan.preferred
+    return attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=push_consumers, spread=spread)
 
 
 def draw_with_proxy(seed: int) -> Plan:

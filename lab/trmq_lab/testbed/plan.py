@@ -63,6 +63,8 @@ class Plan:
     """Brokers and controllers are known by their host names."""
     tapped: bool = False
     """An `Observer` records the traffic and the logs. Only for manual groups."""
+    spread: bool = False
+    """The brokers have a masterSpreadNumber."""
 
     @property
     def mode(self) -> str:
@@ -76,7 +78,7 @@ class Plan:
         size = f"{self.groups} groups of {self.brokers} brokers" if self.groups > 1 else f"{self.brokers} brokers"
         mode = f"{self.controllers} controllers" if self.controllers else self.mode
         flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy", "host_names", "tapped"
-        also = [name for name in flags if getattr(self, name)]
+        also = [name for name in (*flags, "spread") if getattr(self, name)]
         return ", ".join([f"seed {self.seed}: {size}", mode, *also, "/".join(dict.fromkeys(self.kinds))])
 
 

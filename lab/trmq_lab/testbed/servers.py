@@ -137,6 +137,8 @@ class Servers:
             keys |= {"clean_file_forcibly_enable": True, "clean_resource_interval": 500}
         if plan.window:
             keys |= {"duplicate_window_keys": WINDOW_KEYS, "duplicate_window_ms": WINDOW_S * 1000}
+        if plan.spread:
+            keys["master_spread_number"] = 1 + plan.seed % plan.brokers
         if plan.host_names:
             keys["broker_ip1"] = node
         return keys | self._keys_of_mode(node) | self._config
@@ -150,7 +152,7 @@ class Servers:
         if plan.controllers:
             return {
                 "enable_controller_mode": True,
-                "broker_election_priority": number if plan.preferred else 1,
+                **({} if plan.spread else {"broker_election_priority": number if plan.preferred else 1}),
                 "controller_addr": ";".join(f"{self.bed.known_as(one)}:{CONTROLLER_PORT}" for one in self.controllers),
             }
         return {

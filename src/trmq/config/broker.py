@@ -126,6 +126,9 @@ class BrokerConfig(ServerConfig):
     preferred_leader_id: str = f.text("", "the voter that becomes the master whenever it has the whole log; empty: none")
     voter_election_timeout_ms: int = f.whole(1000, "ms of silence after which the voters replace their master", 100, 60_000)
     hand_over_drain_ms: int = f.whole(35_000, "ms for which an elected master forwards sends after a hand-over, also before a stop", 0)
+    master_spread_number: int = f.whole(
+        0, "groups with the numbers 1, 2, 3 and so on spread their elected masters over their machines; 0: --groups sets it; -1: off", -1
+    )
     # --- duplicates (trmq's own)
     duplicate_window_keys: int = f.whole(0, "a retry of one of this many latest messages is not stored again; 0: off", 0, KEYS_MAX)
     duplicate_window_ms: int = f.whole(120_000, "ms for which a message stays in that window", 1_000, 3_600_000)
@@ -228,6 +231,12 @@ class BrokerConfig(ServerConfig):
     def elects(self) -> bool:
         """Whether an election chooses the group's master."""
         return self.enable_controller_mode or self.enable_dleger_commit_log
+
+    @property
+    def spread_number(self) -> int:
+        """masterSpreadNumber, or 0 if it is off or the operator has a preference of their own."""
+        has_preference = bool(self.preferred_leader_id) if self.enable_dleger_commit_log else self.broker_election_priority != f.INT_MAX
+        return 0 if has_preference else max(0, self.master_spread_number)
 
     @property
     def keeps_committed(self) -> bool:

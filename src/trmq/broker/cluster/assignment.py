@@ -72,6 +72,9 @@ class Elector(Protocol):
     async def transfer(self, broker_id: int) -> None:
         """Begin to hand the master's role to the slave with this id. Raises `TrmqError`."""
 
+    def lineup(self) -> list[int]:
+        """The ids of the group's brokers, dead ones too, in an order that all groups on these machines share. Empty if there is none."""
+
     async def change_voters(self, peers: str) -> None:
         """Returns when this list, in the form of dLegerPeers, counts for good. Raises `ConfigError`."""
 

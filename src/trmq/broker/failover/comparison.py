@@ -34,13 +34,20 @@ class Report(msgspec.Struct, frozen=True):
     """Its log allows it to take over."""
     successor: int = 0
     """From a master: the slave to which it hands over now."""
+    spread_number: int = 0
+    """Its masterSpreadNumber, while it offers to take the role from a sound master."""
+    log_start: int = 0
 
 
 def own_report(broker: BrokerState, successor: int = 0) -> Report:
     assert broker.failover is not None
     replica, check = broker.replica, broker.fitness
     has_log = replica.may(Permission.LEAD) and replica.may(Permission.SERVE_AS_MASTER) and not replica.holds(Condition.STOPPING)
-    return Report(broker.failover.own_id, broker.public_address, check.measure(), check.backoff, has_log, successor)
+    is_starting = broker.duplicates is not None and broker.duplicates.is_filling
+    number = 0 if is_starting or check.invitations.left_s > 0 else broker.config.spread_number
+    return Report(
+        broker.failover.own_id, broker.public_address, check.measure(), check.backoff, has_log, successor, number, broker.store.min_phy
+    )
 
 
 async def ask_slaves(broker: BrokerState, ids: Container[int], successor: int = 0) -> dict[int, Report]:
@@ -64,6 +71,7 @@ def answer_master(broker: BrokerState, command: Command) -> tuple[Report, bytes]
     theirs, mine = _take(broker, command), own_report(broker)
     if theirs.successor == mine.broker_id:
         broker.fitness.invited_until = trio.current_time() + INVITED_S
+        broker.fitness.count_invitation()
     broker.fitness.probe()
     return theirs, encode_response(command, ResponseCode.SUCCESS, body=msgspec.json.encode(mine))
 

@@ -98,6 +98,7 @@ class ControllerSession(ABC):
         """How many stores the first election waits for, and whether this is one of them."""
         self._awaits_until = -math.inf
         """From then on this broker waits for no store, whatever the others know: a store may never come."""
+        self._told = GetReplicaInfoResponse()
 
     @abstractmethod
     def _store_id(self) -> str: ...
@@ -174,6 +175,7 @@ class ControllerSession(ABC):
             self._beats = False
             await self._controller.hang_up()
         told, members = await self._replica_info()
+        self._told = told
         epoch, is_mine = told.master_epoch or 0, told.master_broker_id == failover.own_id
         if self._registered and (holder := told.address_of(failover.own_id)) not in (None, self._broker.public_address):
             raise ConfigError(
@@ -332,6 +334,10 @@ class ControllerLink(ControllerSession):
 
     async def transfer(self, broker_id: int) -> None:
         await self._controller.designate(*self._group, broker_id)
+
+    def lineup(self) -> list[int]:
+        """By address, because each group gives its ids in the order in which its brokers came. Apache's controller names no addresses."""
+        return [id for _, id in sorted(self._told.ids_by_address.items())]
 
     async def change_voters(self, peers: str) -> None:
         raise no_voters(self._config.broker_name)

@@ -29,6 +29,7 @@ from trmq.runtime.signals import Signal
 
 from .comparison import Report, ask_slaves
 from .sick_slaves import SickSlaves
+from .spread import Spread
 
 logger = logging.getLogger("trmq.replica")
 
@@ -48,6 +49,7 @@ class Succession:
     def __init__(self, broker: BrokerState, failover: Failover, rule: CommitRule, sick: SickSlaves) -> None:
         self._broker, self._failover, self._rule, self._sick = broker, failover, rule, sick
         self._check = broker.fitness
+        self._spread = Spread(broker, failover, rule, self._electable)
         self._doubt = Signal()
         self._looked_at, self._end_at_look = -inf, 0
         self._tables_saved_at = trio.current_time()
@@ -65,6 +67,7 @@ class Succession:
     def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._run)
         nursery.start_soon(self._keep_flushing)
+        self._spread.start(nursery)
 
     async def _keep_flushing(self) -> None:
         """With a long flushIntervalCommitLog, a disk that hangs would stay unnoticed for as long."""
@@ -92,6 +95,7 @@ class Succession:
         if isinstance(rule, SyncStateSet):
             self._sick.note_acks({id: ack for id, ack in rule.replicas.identified.items() if id in rule.members}, self._end_at_look, now)
         self._looked_at, self._end_at_look = now, self._failover.own_end()
+        self._spread.look(now)
         if not self._broker.metadata.full:
             self._tables_saved_at = now
         is_in_doubt = self._check.is_in_doubt() or self._saves_fail()
@@ -199,7 +203,7 @@ class Succession:
             if self._rule.over:
                 return
             try:
-                await hand_over.transfer(self._broker, successor, is_urgent=True)
+                await hand_over.transfer(self._broker, successor, is_urgent=True, needs_whole_log=True)
                 await trio.sleep(hand_over.ELECTION_S)
             except TrmqError as error:
                 logger.warning("slave %d does not take over: %s", successor, error)

@@ -248,6 +248,11 @@ class GroupVote:
             raise ConfigError(f"{election.me} cannot hand over to {member}: ask the master, and name another voter of dLegerPeers")
         self._failover.wake.set()
 
+    def lineup(self) -> list[int]:
+        """Empty during a switch, which moves the role itself."""
+        roster = self._voters.roster
+        return [] if roster.goal else sorted(map(broker_id_of, roster.members))
+
     # --- changes of the voters
 
     async def change_voters(self, peers: str) -> None:

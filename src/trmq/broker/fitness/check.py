@@ -75,7 +75,7 @@ class FitnessCheck:
         self.invited_until = -inf
         """The master has found this slave better than itself, whatever its ailments."""
         self._unreadable = unreadable_file(broker.store.disk)
-        self._backoff = Backoff(), 0.0
+        self._backoff = self._invitations = Backoff(), 0.0
         self._pings: dict[Link, Pings] = {}
         self._probed_at = self._probes_until = -inf
         self._loop_delays = deque[tuple[float, float]](maxlen=round(WINDOW_S / TICK_S))
@@ -141,6 +141,16 @@ class FitnessCheck:
     @backoff.setter
     def backoff(self, backoff: Backoff) -> None:
         self._backoff = backoff, trio.current_time()
+
+    @property
+    def invitations(self) -> Backoff:
+        """The pause since a master last chose this broker as its successor. It grows if the broker fails to take the role, or to keep it.
+        A restart forgets it, so a machine that returns twice gets its masters back as quickly as the first time."""
+        backoff, noted_at = self._invitations
+        return backoff.aged(trio.current_time() - noted_at)
+
+    def count_invitation(self) -> None:
+        self._invitations = self.invitations.after_move(frozenset()), trio.current_time()
 
     def avoids_role(self, *, is_master: bool, is_preferred: bool) -> bool:
         """`Condition.UNFIT`. With any but a `CERTAIN` ailment, a master compares first. And a slave takes a transfer: all may have that

@@ -138,6 +138,12 @@ def successors(own: Measures, others: Mapping[int, Measures]) -> list[int]:
     return sorted(ranks, key=ranks.__getitem__)
 
 
+def is_proven_fit(own: Measures, other: Measures) -> bool:
+    """Whether the other broker may get the role of a sound master. A name server that is down for both does not count."""
+    is_listed_as_well = other.name_servers_proven >= own.name_servers_proven and other.name_servers_missing <= own.name_servers_missing
+    return other.is_probed and is_listed_as_well and ailments(other) <= {Ailment.FEWER_NAME_SERVERS}
+
+
 def delaying_acks(*, sync_flush: bool) -> frozenset[Ailment]:
     """The ailments with which a slave slows each send that waits for it."""
     return frozenset({Ailment.SLOW_WRITE, Ailment.HANGING_DISK, *([Ailment.SLOW_FLUSH] if sync_flush else [])})

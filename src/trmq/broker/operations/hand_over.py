@@ -35,10 +35,11 @@ OWN_CLIENTS_S = 1.0
 LOOK_S = 0.25
 
 
-async def transfer(broker: BrokerState, broker_id: int, *, is_urgent: bool = False) -> None:
+async def transfer(broker: BrokerState, broker_id: int, *, is_urgent: bool = False, needs_whole_log: bool = False) -> None:
     """Returns when the elector has begun to move the role to this slave. It must run within the master's round. Raises `TrmqError`.
 
     An urgent transfer hardly waits for this broker's disk. So sends may fail, and consumers may repeat the last second, as after a crash.
+    With `needs_whole_log`, it fails unless the slave copies the rest of the log in time.
     """
     assert broker.failover is not None
     failover, rule, master = broker.failover, broker.failover.serving.rule, broker.replication.master
@@ -57,7 +58,7 @@ async def transfer(broker: BrokerState, broker_id: int, *, is_urgent: bool = Fal
         with trio.move_on_after(COPY_S if is_urgent else inf):
             await broker.acks.answered(broker.store.log.next_phy)
         # Without allAckInSyncStateSet, a controller would elect a member that lacks committed records.
-        if is_urgent and rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
+        if needs_whole_log and rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
             with trio.move_on_after(WAIT_S - 2 * COPY_S):
                 await master.log_copied_by(broker_id)
             if rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:

@@ -103,6 +103,12 @@ class GetReplicaInfoResponse(Header):
         return found[1] if found else None
 
     @property
+    def ids_by_address(self) -> dict[str, int]:
+        """A wiped broker may have had several ids. The latest one counts."""
+        found = re.findall(r"(?:^|;)([0-9]{1,10})-([^;]+)", self.trmq_addresses or "")
+        return {address: int(id) for id, address in sorted(found, key=lambda pair: int(pair[0]))}
+
+    @property
     def alive_ids(self) -> frozenset[int]:
         return frozenset(map(int, re.findall(r"[0-9]{1,10}", (self.trmq_alive or "")[:1024])))
 
