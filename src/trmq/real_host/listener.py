@@ -8,6 +8,7 @@ import socket
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 
 import trio
 
@@ -28,10 +29,9 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
     this listener accepts a few at a time.
     """
 
-    def __init__(self, listener: trio.SocketListener, descriptors: RealDescriptors) -> None:
+    def __init__(self, listening: trio.socket.SocketType, descriptors: RealDescriptors) -> None:
         self._descriptors = descriptors
-        self._listener = listener
-        self.socket = listener.socket
+        self.socket = listening
         self._descriptors_max = open_files_max() - files_max()
         self._full = False
         self._plain = socket.fromfd(self.socket.fileno(), self.socket.family, self.socket.type)
@@ -44,7 +44,7 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
         while True:
             if not self._taken:
                 try:
-                    self._taken.append(await self._listener.accept())
+                    self._taken.append(await self._next())
                 except OSError as error:
                     self._descriptors.note_accept(succeeded=False)
                     if error.errno not in (errno.EMFILE, errno.ENFILE):
@@ -79,13 +79,29 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
             self.on_accept(stream)
         return streams
 
+    def detach(self) -> socket.socket:
+        """End this listener, but not its port. The caller owns the returned socket, which does not block."""
+        self.socket.close()
+        return self._plain
+
+    @cached_property
+    def _listener(self) -> trio.SocketListener:
+        return trio.SocketListener(self.socket)
+
+    async def _next(self) -> trio.SocketStream:
+        return await self._listener.accept()
+
+    def _next_nowait(self) -> trio.SocketStream:
+        return trio.SocketStream(trio.socket.from_stdlib_socket(self._plain.accept()[0]))
+
     def _take_more(self, count_max: int = ACCEPTED_AT_ONCE) -> None:
         with suppress(OSError):  # usually no client is waiting; `accept` reports real errors
             while len(self._taken) < count_max:
-                self._taken.append(trio.SocketStream(trio.socket.from_stdlib_socket(self._plain.accept()[0])))
+                self._taken.append(self._next_nowait())
 
     async def aclose(self) -> None:
         self._plain.close()
         for stream in self._taken:
             stream.socket.close()
-        await self._listener.aclose()
+        self.socket.close()
+        await trio.lowlevel.checkpoint()

@@ -87,9 +87,8 @@ class RealHost:
         if not 0 <= port <= 65535:  # getaddrinfo would take it modulo 65536
             raise ConfigError(f"{key} {port} is not a port: give a number from 0 to 65535")
         try:
-            return [
-                RealListener(each, self.descriptors) for each in await trio.open_tcp_listeners(port, host=ip or "0.0.0.0", backlog=BACKLOG)
-            ]
+            listeners = await trio.open_tcp_listeners(port, host=ip or "0.0.0.0", backlog=BACKLOG)
+            return [RealListener(each.socket, self.descriptors) for each in listeners]
         except socket.gaierror as error:
             raise ConfigError(f"bindAddress {ip!r} cannot be resolved: give an address of this machine") from error
         except OSError as error:

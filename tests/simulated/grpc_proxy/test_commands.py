@@ -81,6 +81,11 @@ def test_the_port_of_one_group_reaches_the_other(tmp_path):
         assert sent(endpoint, 8) == [0] * 8
 
 
+def test_the_workers_of_a_proxy_share_a_free_port(trmq_broker):
+    with started("proxy", "--workers", 2, "--port", 0, "-n", trmq_broker.namesrv, "--set", "grpcAutoCreateTopic=true") as endpoint:
+        assert [len(sent(endpoint)) for _ in range(2)] == [1, 1]
+
+
 def test_dev_runs_a_proxy(tmp_path):
     ports = "--base-port", base_port(2), "--grpc-port", free_port()
     with started("dev", "--slaves", 0, "--role", "async_master", "--folder", tmp_path, *ports) as endpoint:

@@ -36,6 +36,8 @@ class NodePlan:
     """None: that of this process."""
     boot_lines: int = 1
     """It is up after this many lines "boot success", one for each server in the process."""
+    descriptors: tuple[int, ...] = ()
+    """Those that it inherits."""
 
     @property
     def address(self) -> str:

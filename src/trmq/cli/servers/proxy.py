@@ -16,14 +16,18 @@ from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.errors import ConfigError
 from trmq.grpc import check_installed
 from trmq.host import Host
+from trmq.metrics.proxy import ProxySource
 from trmq.real_host import RealHost, give_copying_priority, raise_file_limit
+from trmq.real_host.worker_host import WorkerHost
 from trmq.remoting import Budget, server_budget
 from trmq.tls import configured_host
 
 from .garbage import settle_memory
 from .monitoring import Monitoring
 from .own_relay import own_relay, relay_line
+from .proxy_workers import run_workers, worker_count
 from .running import grpc_line, report_keys, run_until_signal
+from .worker_reports import keep_reporting
 
 if TYPE_CHECKING:
     from trmq.grpc.proxy import Proxy
@@ -36,16 +40,22 @@ def proxy(options: Namespace) -> int:
     if text.lstrip().startswith("{"):
         raise ConfigError(f"{file} is JSON, but the proxy reads a broker.conf: write its keys as lines, such as grpcServerPort=8081")
     loaded = load_broker(text, file, environment=os.environ, flags=options.flags)
-    if proxy_settings(loaded).grpc_server_port >= 0:
+    config, count = proxy_settings(loaded), 1 if options.workers is None else worker_count(options.workers)
+    if config.grpc_server_port >= 0:
         check_installed()
-    return run_until_signal(partial(_serve, loaded), options)
+    if options.shared_ports is None:
+        report_keys(loaded)
+    if count > 1:
+        return run_workers(config, options, count)
+    return run_until_signal(partial(_serve, config, options.shared_ports), options)
 
 
-async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
-    report_keys(loaded)
+async def _serve(config: BrokerConfig, shared_ports: int | None, stop: trio.Event) -> None:
+    """With `shared_ports`, this is a worker. Its supervisor serves the metrics, tells systemd, and checks the masters."""
+    is_worker = shared_ports is not None
     raise_file_limit()
-    host = RealHost(".")
-    config = proxy_settings(loaded).resolved(host.name, host.local_ip())
+    host = RealHost(".") if shared_ports is None else WorkerHost(shared_ports)
+    config = config.resolved(host.name, host.local_ip())
     budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     grpc, relay = _grpc_server(host, config, budget), own_relay(host, config, budget)
     if grpc is None and not config.remoting_tls_ends_at_proxy:  # else other tasks carry messages too
@@ -57,19 +67,20 @@ async def _serve(loaded: Loaded[BrokerConfig], stop: trio.Event) -> None:
         return next((found for server in (grpc, relay) if server is not None and (found := server.problem())), "")
 
     async with trio.open_nursery() as nursery:
-        if (monitoring := Monitoring(config)).wanted:
-            from trmq.metrics.proxy import ProxySource
-
-            counts = ({}, {}) if grpc is None else (grpc.meter.requests, grpc.meter.refusals)
+        counts = ({}, {}) if grpc is None else (grpc.meter.requests, grpc.meter.refusals)
+        if (monitoring := Monitoring(config)).wanted and not is_worker:
             address = config.bind_address, config.remoting_listen_port if grpc is None else config.grpc_server_port
             source = ProxySource(config.broker_cluster_name, host.name, problem, *counts, unreached=lambda: check.unreached)
             await monitoring.start(nursery, address, source)
         lines = [] if grpc is None else [grpc_line(await nursery.start(grpc.run))]
         lines += [] if relay is None else [relay_line(await nursery.start(relay.run))]
         print("\n".join(lines), flush=True)
-        monitoring.started()
-        if config.namesrv_addresses:
-            nursery.start_soon(check.run)
+        if not is_worker:
+            monitoring.started()
+            if config.namesrv_addresses:
+                nursery.start_soon(check.run)
+        elif monitoring.wanted:
+            nursery.start_soon(keep_reporting, problem, *counts)
         settle_memory()
         await stop.wait()
         async with trio.open_nursery() as draining:

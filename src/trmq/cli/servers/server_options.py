@@ -131,6 +131,7 @@ SERVERS = {
             int,
         ),
         *RELAY,
+        Option("--workers N", "Serve the ports with N processes, to use N cores. auto: one for each core. Default: 1."),
         Option("--cluster NAME", "The cluster whose users and policies apply.", "brokerClusterName"),
         BIND,
         METRICS,
@@ -218,6 +219,8 @@ class _Parser(ArgumentParser):
             self.add_argument("--set", action="append", metavar="KEY=VALUE", help="Any other configuration key; may be repeated.")
         if command == "serve":
             self.add_argument("--supervised", choices=(WITH_NAMESRV, WITHOUT_NAMESRV), help=SUPPRESS)
+        if command == "proxy":  # `--workers` gives each worker the descriptor of its `SharedPorts`
+            self.add_argument("--shared-ports", type=int, help=SUPPRESS)
 
     def format_help(self) -> str:
         return super().format_help().replace("usage:", "Usage:", 1)  # as in the help of the other commands

@@ -1,0 +1,144 @@
+"""`trmq proxy --workers N`: runs N proxy processes on the same ports, so that one command uses N cores.
+
+This process owns the ports and hands out the connections. It supervises the workers, writes their log, and serves the metrics. No message
+passes through it. The workers share no state, like proxies behind a balancer.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+import sys
+from argparse import Namespace
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from trmq.cli.base.exit_codes import EXIT_FAILED, fail
+from trmq.client.core.master_check import MasterCheck
+from trmq.config import BrokerConfig
+from trmq.errors import ConfigError
+from trmq.real_host import RealHost, raise_file_limit, usable_cores
+from trmq.real_host.shared_ports import SharedPorts
+from trmq.tls import server_host
+
+from .garbage import settle_memory
+from .monitoring import Monitoring
+from .nodes import NodePlan
+from .running import run_until_signal
+from .supervisor import BOOTED, NodeProcess, Supervisor, first_of, relay_log
+from .worker_reports import REPORT, WorkersSource
+
+logger = logging.getLogger("trmq.cli")
+
+WORKERS_MAX = 64
+SENTENCE = "trmq: "
+
+
+def worker_count(word: str) -> int:
+    if word == "auto":
+        return min(usable_cores(), WORKERS_MAX)
+    if not (word.isdecimal() and len(word) < 10 and 1 <= int(word) <= WORKERS_MAX):
+        raise ConfigError(f"--workers {word}: give a number from 1 to {WORKERS_MAX}, or auto for one worker on each core")
+    return int(word)
+
+
+def run_workers(config: BrokerConfig, options: Namespace, count: int) -> int:
+    if sys.platform == "win32":
+        raise ConfigError("--workers needs Unix sockets, which Windows lacks: leave it out, and run several proxies behind a balancer")
+    if (file := options.config) is not None and (not file.is_file() or file.parent in (Path("/dev"), Path("/dev/fd"))):
+        raise ConfigError(f"each worker of --workers reads {file} at its start, so it must be a regular file: save it as one")
+    workers = Workers(config, options, count)
+    code = run_until_signal(workers.run, options)
+    return code if workers.failure is None else fail(*workers.failure)
+
+
+def plan_workers(config: BrokerConfig, options: Namespace, count: int, descriptor: int) -> list[NodePlan]:
+    """Each worker reads the user's file, environment and flags itself."""
+    words = ["proxy", "--shared-ports", str(descriptor), "--end-with", "stdin"]
+    words += ["--log-format", "json", "--log-level", options.log_level or "info"]
+    words += [] if options.config is None else [f"--config={options.config}"]
+    words += [f"--set={key}={value}" for key, value in options.flags.items()]
+    ports = [port for port in (config.grpc_server_port, config.remoting_listen_port) if port >= 0]
+    return [
+        NodePlan(f"worker-{number}", "proxy", ports[0], 0, tuple(words), boot_lines=len(ports), descriptors=(descriptor,))
+        for number in range(1, count + 1)
+    ]
+
+
+class Workers:
+    """One run of the command, and the `Listener` of its supervisor. `failure` is the sentence and the exit code, if a worker failed."""
+
+    def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
+        self.failure: tuple[str, int] | None = None
+        self._config, self._options, self._count = config, options, count
+        self._failed = trio.Event()
+        self._has_started = False
+        self._boot_lines: dict[str, None] = {}
+        """All workers print the same ones."""
+        self._sentences: dict[str, str] = {}
+        self._source: WorkersSource
+
+    async def run(self, stop: trio.Event) -> None:
+        raise_file_limit()
+        host = RealHost(".")
+        config = self._config.resolved(host.name, host.local_ip())
+        # `server_host` also loads the certificate, whose end the metrics and /readyz report.
+        check = MasterCheck(server_host(host, config), config.namesrv_addresses)
+        self._source = WorkersSource(config.broker_cluster_name, host.name, lambda: check.unreached)
+        ports, monitoring = SharedPorts(host, self._count), Monitoring(config)
+        nodes = plan_workers(config, self._options, self._count, ports.descriptor)
+        supervisor = Supervisor(nodes, Path(), True, self._changed, self)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ports.run)
+            if monitoring.wanted:
+                await monitoring.start(nursery, (config.bind_address, nodes[0].port), self._source)
+            async with supervisor.open():
+                await first_of(stop.wait, self._failed.wait, partial(self._serve, supervisor, monitoring, check))
+                self._source.is_stopping = True
+                ports.close()
+            nursery.cancel_scope.cancel()
+
+    async def _serve(self, supervisor: Supervisor, monitoring: Monitoring, check: MasterCheck) -> None:
+        members = supervisor.begin(0)
+        await supervisor.until(lambda: all(member.state == "up" for member in members))
+        self._has_started = True
+        print("\n".join(self._boot_lines), flush=True)
+        monitoring.started()
+        settle_memory()
+        if self._config.namesrv_addresses:
+            await check.run()
+        await trio.sleep_forever()
+
+    def _changed(self, member: NodeProcess) -> None:
+        name, code = member.node.name, member.process and member.process.returncode
+        if member.state == "up":
+            logger.info("the worker is up, process %s", member.pid, extra={"group": name})
+        if code is None or member.state not in ("down", "stopped"):
+            return
+        self._source.forget(name)
+        cause = self._sentences.pop(name, member.ended)
+        if member.state == "stopped":
+            if member.came_up and code not in (0, -signal.SIGTERM):
+                self._fail(f"{name} did not stop cleanly: {cause}", code)
+        elif code > 0 and not member.came_up and not self._has_started:  # later, the other workers go on serving
+            self._fail(f"the proxy cannot start: {cause}", code)
+        else:
+            logger.warning("the worker has ended (%s) and is started again", cause, extra={"group": name})
+
+    def _fail(self, sentence: str, code: int) -> None:
+        self.failure = self.failure or (sentence, code if code > 0 else EXIT_FAILED)
+        self._failed.set()
+
+    def output(self, member: NodeProcess, line: str) -> None:
+        if line.startswith(REPORT):
+            self._source.note(member.node.name, line)
+        elif BOOTED in line:
+            self._boot_lines[line] = None
+
+    def error(self, member: NodeProcess, line: str) -> None:
+        if line.startswith(SENTENCE):
+            self._sentences[member.node.name] = line.removeprefix(SENTENCE)
+        else:
+            relay_log(member.node.name, line)

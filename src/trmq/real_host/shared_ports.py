@@ -1,0 +1,141 @@
+"""`SharedPorts`: one process listens, and hands each new connection to one of its workers in turn. `worker_host` is the other end.
+
+All workers inherit one Unix datagram socket. To listen, a worker sends a request there, with one end of a new socket pair: its *channel*.
+
+    request         JSON [ip, port, key of the setting]
+    on the channel  one line of JSON: the bound [ip, port], or the sentence of an error
+                    then one byte for each connection, with its descriptor
+
+A port is open while a worker has a channel for it. So a client can use a port at once that only one worker knows yet.
+
+Rejected: SO_REUSEPORT. A second proxy would silently share the ports, perhaps for another broker group. Also, only some systems balance
+with it, and by a hash, which spreads a few connections badly.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections import deque
+from contextlib import suppress
+
+import trio
+
+from trmq.errors import ConfigError
+from trmq.host import Address
+
+from .machine import BACKLOG, RealHost
+
+REQUEST_BYTES_MAX = 2048
+GATHER_S = 1.0
+"""How long a new port waits for all workers. Else the first one would get all clients that return after a restart, and keep them."""
+RETRY_S = 0.02
+
+
+class SharedPorts:
+    """Each of the `worker_count` workers must inherit `descriptor`."""
+
+    def __init__(self, host: RealHost, worker_count: int) -> None:
+        self._host, self._worker_count = host, worker_count
+        self._requests, self._workers_end = socket.socketpair(type=socket.SOCK_DGRAM)
+        self.descriptor = self._workers_end.fileno()
+        self._ports: dict[tuple[Address, str], _Port] = {}
+        """By the requested address and the key. Closed ones stay, so that port 0 gets the same number after the death of all workers."""
+
+    async def run(self) -> None:
+        with self._requests, self._workers_end:
+            async with trio.open_nursery() as nursery:
+                while True:
+                    await trio.lowlevel.wait_readable(self._requests)
+                    request, descriptors, _, _ = socket.recv_fds(self._requests, REQUEST_BYTES_MAX, 1)
+                    ip, port, key = json.loads(request)
+                    if descriptors:  # else this process had none free, and the worker sees the end of its channel
+                        await nursery.start(self._serve, socket.socket(fileno=descriptors[0]), (ip, port), key, nursery)
+
+    def close(self) -> None:
+        """Call it before the workers stop. They get the connections that wait to be accepted."""
+        for port in self._ports.values():
+            port.close()
+
+    async def _serve(
+        self, channel: socket.socket, address: Address, key: str, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]
+    ) -> None:
+        """It counts as started when the port is open, so two workers never open the same one."""
+        with channel:
+            channel.setblocking(False)
+            try:
+                port = await self._open(address, key, nursery)
+            except ConfigError as error:
+                _answer(channel, str(error))
+                task_status.started()
+                return
+            _answer(channel, port.address)
+            task_status.started()
+            await port.serve(channel)
+
+    async def _open(self, address: Address, key: str, nursery: trio.Nursery) -> _Port:
+        port = self._ports.get((address, key))
+        if port is None or port.is_closed:
+            listeners = await self._host.listen(address if port is None else (address[0], port.address[1]), key=key)
+            bound = self._host.bound(listeners[0])
+            port = self._ports[address, key] = _Port(bound, [listener.detach() for listener in listeners], self._worker_count)
+            for listening in port.sockets:
+                nursery.start_soon(port.accept, listening)
+        return port
+
+
+class _Port:
+    def __init__(self, address: Address, sockets: list[socket.socket], worker_count: int) -> None:
+        self.address, self.sockets, self._worker_count = address, sockets, worker_count
+        self.is_closed = False
+        self._channels: deque[socket.socket] = deque()
+        self._has_all_workers = trio.Event()
+
+    async def serve(self, channel: socket.socket) -> None:
+        """Give this worker its share of the connections, until it closes the channel or dies."""
+        self._channels.append(channel)
+        if len(self._channels) >= self._worker_count:
+            self._has_all_workers.set()
+        try:
+            await trio.lowlevel.wait_readable(channel)
+        finally:
+            self._channels.remove(channel)
+            if not self._channels:
+                self.close()
+
+    async def accept(self, listening: socket.socket) -> None:
+        with trio.move_on_after(GATHER_S):
+            await self._has_all_workers.wait()
+        while not self.is_closed:
+            try:
+                await trio.lowlevel.wait_readable(listening)
+                connection, _ = listening.accept()
+            except (OSError, trio.ClosedResourceError):  # the client has left, no descriptor is free, or the port was closed
+                await trio.sleep(RETRY_S)
+                continue
+            with connection:
+                while self._channels and not self._hand_over(connection):  # a flood of connections has filled all channels
+                    await trio.sleep(RETRY_S)
+
+    def close(self) -> None:
+        self.is_closed = True
+        while self.sockets:
+            with self.sockets.pop() as listening, suppress(OSError):
+                trio.lowlevel.notify_closing(listening)
+                for _ in range(BACKLOG):
+                    with listening.accept()[0] as connection:
+                        self._hand_over(connection)
+
+    def _hand_over(self, connection: socket.socket) -> bool:
+        """Whether a worker has got it. One that stops, or whose channel is full, is passed over."""
+        for _ in range(len(self._channels)):
+            self._channels.rotate()
+            with suppress(OSError):
+                socket.send_fds(self._channels[0], [b"c"], [connection.fileno()])
+                return True
+        return False
+
+
+def _answer(channel: socket.socket, answer: Address | str) -> None:
+    with suppress(OSError):  # the worker has died since its request
+        channel.sendall(f"{json.dumps(answer)}\n".encode())

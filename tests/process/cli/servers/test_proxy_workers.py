@@ -1,0 +1,99 @@
+"""`trmq proxy --workers`, with real processes."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from process.metrics.scraping import Scrape, get
+from process.rig.ports import free_port
+from process.server import BROKER_RUNTIME, Command, Peer, Server, trmq
+from support.waiting import wait_until
+from trmq.cli.servers.worker_reports import REPORT, WorkersSource
+from trmq.metrics.proxy import REQUESTS
+from trmq.relay.ports import FIRST_MASTER
+from trmq.wire.codes import RequestCode
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(tmp_path_factory.mktemp("broker"), "--broker-name", "a").start() as server:
+        yield server
+
+
+def two_workers(broker: Server, port: int) -> tuple[object, ...]:
+    return "proxy", "--workers", 2, "-n", broker.name_server, "--remoting-port", port
+
+
+def pid_of(proxy: Command, worker: int, start: int = 1) -> int:
+    pattern = rf"\[worker-{worker}\] the worker is up, process (\d+)"
+    return int(proxy.wait_until(lambda: re.findall(pattern, proxy.errors())[start - 1 :], "the worker is up")[0])
+
+
+def has_ended(pid: int) -> bool:
+    try:
+        return "(zombie)" in Path(f"/proc/{pid}/status").read_text()
+    except FileNotFoundError:
+        return True
+
+
+def is_served(peer: Peer) -> bool:
+    try:
+        return peer.ask(int(RequestCode.GET_BROKER_CLUSTER_INFO)).code == 0
+    except (AssertionError, ConnectionError):
+        return False
+
+
+def test_a_dead_worker_takes_only_its_share_of_the_connections_and_comes_back(broker: Server, tmp_path: Path) -> None:
+    port = free_port(above=FIRST_MASTER)
+    with Command(tmp_path, *two_workers(broker, port), "--metrics-port", 0).start() as proxy, ExitStack() as stack:
+        metrics = int(re.findall(r":(\d+)/metrics", proxy.line("/metrics"))[0])
+        peers = [stack.enter_context(Peer(port)) for _ in range(4)]
+        assert all(map(is_served, peers))
+        os.kill(pid_of(proxy, 2), signal.SIGKILL)
+        wait_until(lambda: "[worker-2] the worker has ended (killed by SIGKILL)" in proxy.errors(), "the death is logged")
+        assert sum(map(is_served, peers)) == 2
+        for _ in range(2):
+            with wait_until(lambda: Peer(port + FIRST_MASTER), "the master's port is open") as peer:
+                assert peer.ask(BROKER_RUNTIME).code == 0
+        pid_of(proxy, 2, start=2)
+        wait_until(lambda: Scrape(get(metrics)[1])("trmq_proxy_workers_ready") == 2, "both workers are ready")
+        assert get(metrics, "/readyz")[0] == 200
+        assert proxy.end() == 0
+    assert proxy.output().count("boot success") == 1
+    assert "Traceback" not in proxy.errors()
+
+
+def test_the_port_belongs_to_one_command_and_the_workers_end_with_it(broker: Server, tmp_path: Path) -> None:
+    port = free_port(above=FIRST_MASTER)
+    with Command(tmp_path, *two_workers(broker, port)).start() as proxy:
+        workers = [pid_of(proxy, number) for number in (1, 2)]
+        second = trmq(*two_workers(broker, port), "--log-level", "error")
+        assert second.code == 2
+        assert f"port {port} is in use" in second.sentence
+        proxy.kill()
+    with pytest.raises(ConnectionRefusedError):
+        Peer(port)
+    wait_until(lambda: all(map(has_ended, workers)), "the orphans have stopped")
+
+
+def test_the_counts_and_the_readiness_outlast_a_worker() -> None:
+    source = WorkersSource("cluster", "host", tuple)
+    source.note("one", REPORT + '{"requests": {"Send": 1}}')
+    source.note("one", REPORT + '{"requests": {"Send": 2}}')
+    source.note("two", REPORT + '{"requests": {"Send": 30}}')
+    source.note("two", REPORT + '{"requ')
+    source.forget("two")
+    source.note("two", REPORT + '{"requests": {"Send": 10}, "problem": "no name server"}')
+    assert (REQUESTS, ("Send",), 42) in list(source.points())
+    assert source.problem() == ""
+    source.forget("one")
+    assert source.problem() == "no name server"
