@@ -148,6 +148,8 @@ class BrokerState:
         self.host = server_host(host, config, config.ha_trusted_ips)
         self._now_ms: Callable[[], int] = self.host.wall_ms
         self.zone = zone
+        self.group_count = 0
+        """In the first group of `trmq serve --groups N`: N. Otherwise 0."""
         self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 or config.definitions_file else None
         """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile."""
         self.budget: Budget[Connection] | None = None

@@ -67,7 +67,7 @@ def _dispatch(arguments: list[str]) -> object:
         print(version_text())
     elif command in SERVERS:
         options = parse_options(command, rest)
-        if command == "serve" and options.groups is not None:
+        if command == "serve" and options.groups is not None and not options.supervised:
             from .servers.serve_groups import serve_groups
 
             return serve_groups(options)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from trmq.common.group_counts import count_difference
 from trmq.config.fields import peer_entries
 from trmq.config.updates import GROUP_KEYS
 
@@ -26,7 +27,7 @@ KEYS = (
 def setup_warnings(reports: Sequence[BrokerReport]) -> list[str]:
     """One sentence for each risk of one group."""
     candidates = [report for report in reports if report.config and report.config.get("asyncLearner") != "true"]
-    found = [_difference(key, candidates) for key in KEYS] + [_shared_zone(reports)]
+    found = [_difference(key, candidates) for key in KEYS] + [_shared_zone(reports), _other_group_count(reports)]
     return [warning for warning in found if warning]
 
 
@@ -40,6 +41,11 @@ def _difference(key: str, reports: Sequence[BrokerReport]) -> str:
     values = "; ".join(f"{value} at {', '.join(addresses)}" for value, addresses in holders.items())
     command = f", or run `trmq config set {key}=VALUE -b {reports[0].info.broker_name}`" if key in GROUP_KEYS else ""
     return f"{key} differs ({values}), so a failover changes it: give it one value in all files{command}"
+
+
+def _other_group_count(reports: Sequence[BrokerReport]) -> str:
+    elects = any(report.config.get(key) == "true" for report in reports for key in ("enableDLegerCommitLog", "enableControllerMode"))
+    return count_difference({report.info.address: report.runtime for report in reports}, elects=elects)
 
 
 def _shared_zone(reports: Sequence[BrokerReport]) -> str:

@@ -6,6 +6,9 @@ import logging
 from collections.abc import Iterator
 from pathlib import Path
 
+import trio
+
+from trmq.broker.operations.forwarding import forwards
 from trmq.broker.state import BrokerState
 from trmq.client import connect
 from trmq.client.admin.results import BrokerInfo
@@ -21,6 +24,8 @@ from .user_file import User, read_passwords
 from .user_plan import ONLY_AS_CONFIGURED
 
 logger = logging.getLogger("trmq.cli")
+
+TRIES_MAX, AGAIN_S = 5, 1.0
 
 
 class StartFile:
@@ -60,12 +65,24 @@ class StartFile:
 
     async def apply(self, broker: BrokerState) -> None:
         """The broker serves already. So an error is logged, and does not stop it."""
+        for tries in range(1, TRIES_MAX + 1):
+            if (error := await self._apply_at_master(broker)) is None:
+                return
+            # The first master may hand over at once, to the preferred voter or to spread the masters. Its successor applies no file.
+            if tries == TRIES_MAX or not forwards(broker):
+                outcome = "not applied" if isinstance(error, ConfigError) else "not applied completely, so run `trmq cluster apply`"
+                logger.error("the definitions are %s: %s", outcome, error)
+                return
+            await trio.sleep(AGAIN_S)
+
+    async def _apply_at_master(self, broker: BrokerState) -> TrmqError | None:
         config, name = broker.config, self._file.document.name
         assert broker.local_port is not None
-        itself = BrokerInfo(config.broker_cluster_name, config.broker_name, MASTER, broker.public_address)
+        successor = broker.failover.assignment.master if broker.failover is not None and broker.is_slave else ""
+        master = BrokerInfo(config.broker_cluster_name, config.broker_name, MASTER, successor or broker.public_address)
         async with connect(config.namesrv_addr, host=broker.local_port.host(broker.host), credentials=config.inner_credentials) as mq:
             try:
-                plan = Plan(mq, self._file, [await read_master(mq, [itself])])
+                plan = Plan(mq, self._file, [await read_master(mq, [master])])
                 await plan.add_changes(self._passwords)
                 if plan.hiding is not None:
                     raise plan.hiding
@@ -76,7 +93,6 @@ class StartFile:
                     if step.replaces_limit:
                         logger.warning("%s has replaced a rate limit; to keep a limit, put it into that file: %s", name, step.text)
             except TrmqError as error:
-                outcome = "not applied" if isinstance(error, ConfigError) else "not applied completely, so run `trmq cluster apply`"
-                logger.error("the definitions are %s: %s", outcome, error)
-            else:
-                logger.info("the definitions of %s are applied, with %d changes", name, len(plan.steps))
+                return error
+            logger.info("the definitions of %s are applied, with %d changes", name, len(plan.steps))
+        return None

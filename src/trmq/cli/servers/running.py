@@ -32,7 +32,7 @@ Input = Callable[[bytes], None] | None
 def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Namespace, on_input: Input = None) -> int:
     """Run `main(stop)` and return the exit code. SIGINT, SIGTERM or SIGHUP sets `stop`. A further SIGINT ends the process at once.
 
-    With `--end-with stdin`, `on_input` gets what arrives there.
+    With `--end-with stdin`, `on_input` gets what arrives there, and b"" at its end.
     """
     received: list[int] = []
 
@@ -87,10 +87,10 @@ async def end_of_input(on_input: Input = None) -> None:
             data = os.read(0, 4096)
         except OSError as error:
             raise ConfigError(f"--end-with stdin: standard input is not a pipe ({error.strerror}): leave --end-with out") from None
-        if not data:
-            return
         if on_input is not None:
             on_input(data)
+        if not data:
+            return
 
 
 def say_namesrv(address: tuple[str, int]) -> None:

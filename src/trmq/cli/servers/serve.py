@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +17,7 @@ import attrs
 import trio
 
 from trmq import kernel
+from trmq.broker.operations.group_count import compare_group_counts
 from trmq.broker.operations.hand_over import drain
 from trmq.broker.service import Broker
 from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
@@ -24,6 +25,7 @@ from trmq.config import BrokerConfig, Loaded
 from trmq.host import address_text
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.remoting import parse_address, server_budget
+from trmq.runtime.nursery import unless
 from trmq.tls import expect_name
 
 from .broker_settings import broker_settings, with_linked_log
@@ -41,6 +43,8 @@ if TYPE_CHECKING:
     from trmq.grpc.proxy import Proxy
     from trmq.relay import Relay
 
+    from .siblings import Siblings
+
 REGISTERED_S = 2.0
 """How long "boot success" waits for the first answer of a name server."""
 
@@ -53,7 +57,8 @@ def serve(options: Namespace) -> int:
         from .siblings import Siblings
 
         siblings = Siblings()
-        return run_until_signal(partial(run, options.supervised, siblings.serve), options, siblings.received)
+        supervised = partial(run, options.supervised, siblings, drains=True, group_count=int(options.groups or 0))
+        return run_until_signal(supervised, options, siblings.received)
     refuse_to_hide_groups(loaded.config, 1)
     console = own_console(options, loaded.config, namesrv_port)
     report_keys(loaded)
@@ -62,15 +67,20 @@ def serve(options: Namespace) -> int:
 
 
 async def _end_with(
-    stop: trio.Event, scope: trio.CancelScope, broker: Broker, proxies: Sequence[Proxy | Relay | None], drains: bool
+    stop: trio.Event, scope: trio.CancelScope, broker: Broker, proxies: Sequence[Proxy | Relay | None], drains: bool, orphaned: trio.Event
 ) -> None:
+    """A broker whose supervisor was killed does not drain: the next supervisor needs its store and its ports."""
     await stop.wait()
-    if drains:
-        async with trio.open_nursery() as nursery:  # their requests need the broker
-            for proxy in filter(None, proxies):
-                nursery.start_soon(proxy.drain)
-        await drain(broker)
+    if drains and not orphaned.is_set():
+        await unless(orphaned, _drain_all, broker, proxies)
     scope.cancel()
+
+
+async def _drain_all(broker: Broker, proxies: Sequence[Proxy | Relay | None]) -> None:
+    async with trio.open_nursery() as nursery:  # their requests need the broker
+        for proxy in filter(None, proxies):
+            nursery.start_soon(proxy.drain)
+    await drain(broker)
 
 
 async def _serve(
@@ -78,13 +88,14 @@ async def _serve(
     namesrv_port: int | None,
     definitions: StartFile | None,
     supervised: str | None,
-    beside: Callable[[Broker], Awaitable[None]] | None,
+    siblings: Siblings | None,
     stop: trio.Event,
     *,
     drains: bool = False,
+    group_count: int = 0,
     console: OwnConsole | None = None,
 ) -> None:
-    """Run the servers, and the task `beside`. The name server stops last, so that the broker can unregister."""
+    """Run the servers. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
     expect_objects()
     folder, config = store_of(loaded.config), with_linked_log(loaded.config)
@@ -94,7 +105,7 @@ async def _serve(
         if namesrv_port is not None:
             config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
         broker = Broker(RealHost(folder), config, loaded.origins, zone=os.environ.get("ROCKETMQ_ZONE", ""))
-        broker.budget = budget
+        broker.budget, broker.group_count = budget, group_count
         broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
         if broker.registration.with_own_name_server:  # the certificate need not name loopback
             expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1.strip("[]"))
@@ -105,10 +116,13 @@ async def _serve(
         async with trio.open_nursery() as inner:
             proxy = _proxy_of(broker)
             relay = own_relay(RealHost(folder), broker.config, budget, with_own_name_server=broker.registration.with_own_name_server)
-            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, (proxy, relay), drains)
-            if beside is not None:
-                inner.start_soon(beside, broker)
+            orphaned = trio.Event() if siblings is None else siblings.orphaned
+            inner.start_soon(_end_with, stop, inner.cancel_scope, broker, (proxy, relay), drains, orphaned)
+            if siblings is not None:
+                inner.start_soon(siblings.serve, broker)
             _, port = await inner.start(broker.run)
+            if group_count or (config.elects and not supervised):
+                inner.start_soon(compare_group_counts, broker)
             with trio.move_on_after(REGISTERED_S):  # a first send needs the route
                 await broker.registration.answered.wait()
             if definitions is not None and config.elects:

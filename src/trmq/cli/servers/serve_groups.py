@@ -2,6 +2,7 @@
 
 This process supervises them, writes their log, and runs the name server unless the user names one, and the proxy for remoting
 clients. It imports broker code only to check definitions. Group 1 is the broker of a plain `trmq serve`, with its name, ports and store.
+In a replicated mode, each machine runs the command, and has one broker of each group. The supervisors do not talk to each other.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from trmq.remoting import server_budget
 
 from .broker_settings import broker_settings
 from .garbage import settle_memory
-from .nodes import PORT_STEP, NodePlan
+from .group_keys import group_keys, name_of, ports_of, refuse_port_conflicts
+from .nodes import NodePlan
 from .own_console import OwnConsole, own_console, run_console
 from .own_definitions import own_definitions
 from .own_namesrv import own_name_server, start_name_server
@@ -33,11 +35,14 @@ from .own_relay import own_relay, relay_line
 from .running import report_keys, run_until_signal
 from .server_options import WITH_NAMESRV, WITHOUT_NAMESRV
 from .siblings import CREATED
-from .supervisor import BOOTED, NodeProcess, Supervisor, first_of, relay_log
+from .spread import spread_settings
+from .supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of, relay_log
 
 logger = logging.getLogger("trmq.cli")
 
 GROUPS_MAX = 64
+GRPC_DRAIN_S = 10.0
+"""A broker that is to stop first lets its gRPC endpoint finish, within this time."""
 SENTENCE = "trmq: "
 GRPC, RELAY = "gRPC proxy", "remoting proxy"
 """Keys of their boot lines. No broker's name has a space."""
@@ -48,6 +53,7 @@ def serve_groups(options: Namespace) -> int:
     count = group_count(options.groups, loaded.config)
     refuse_conflicts(loaded, options, count)
     namesrv_port = own_name_server(loaded, options.namesrv_port)
+    refuse_port_conflicts(loaded.config, count, namesrv_port)
     refuse_to_hide_groups(loaded.config, count)
     own_definitions(loaded.config)  # each broker applies them itself
     console = own_console(options, loaded.config, namesrv_port)
@@ -67,26 +73,11 @@ def group_count(word: str, config: BrokerConfig) -> int:
 
 def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: int) -> None:
     config = loaded.config
-    if config.elects or config.is_slave:
-        what = "an election needs the brokers of one group on several machines" if config.elects else "a slave follows one group"
-        raise ConfigError(f"--groups runs masters, but {what}: leave --groups out, and run one `trmq serve` for each broker")
     if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
         raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
     log, others = log_of(config), store_of(config) / GROUPS
     if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
         raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
-    for key, port in ports_of(config, count).items():
-        if port > 65535:
-            raise ConfigError(f"group {count} would have {key}={port}, and ports end at 65535: give a lower {key} or fewer --groups")
-
-
-def ports_of(config: BrokerConfig, number: int) -> dict[str, int]:
-    """A port of 0 stays 0, which takes a free one or means none."""
-    first = {"listenPort": config.listen_port, "haListenPort": config.ha_listen_port, "adminListenPort": config.admin_listen_port}
-    announced = {"announcedPort": config.announced_port, "announcedHaPort": config.announced_ha_port}
-    first |= {key: port for key, port in announced.items() if port}
-    first |= dict(filter(None, [config.metrics_listener]))
-    return {key: port and port + PORT_STEP * (number - 1) for key, port in first.items()}
 
 
 def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesrv: str | None) -> list[NodePlan]:
@@ -95,20 +86,23 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
     shared = ["serve", "--supervised", WITH_NAMESRV if own_namesrv else WITHOUT_NAMESRV, "--end-with", "stdin"]
     shared += ["--log-format", "json", "--log-level", options.log_level or "info"]
     shared += [] if options.config is None else [f"--config={options.config}"]
+    # Masters open the gRPC endpoint last: with a part of the groups, a message group would get another queue. If the masters may be on
+    # other machines, the order here does not matter, and the last group may be a new one that still waits for those machines.
+    grpc_number = 1 if config.elects or config.is_slave else count
     nodes = []
     for number in range(1, count + 1):
-        name, ports = first_name if number == 1 else f"{first_name}-g{number}", ports_of(config, number)
+        name, ports = name_of(first_name, number), ports_of(config, number)
         own: dict[str, object] = {"namesrvAddr": own_namesrv} if own_namesrv else {}
         if config.remoting_listen_port >= 0:  # this process serves it
             own |= {"remotingListenPort": -1, "remotingAccessAddr": ""}
-        if number > 1:
-            own |= {"brokerName": name, **ports, "storePathRootDir": store_of(config, number), "storePathCommitLog": log_of(config, number)}
+        own |= group_keys(config, first_name, number) | spread_settings(config, number, count)
         rank, boot_lines = min(number, 2), 1
-        if config.grpc_server_port >= 0 and number < count:
+        if config.grpc_server_port >= 0 and number != grpc_number:
             own["grpcServerPort"] = -1
-        elif config.grpc_server_port >= 0:  # it opens last: with a part of the groups, a message group would get another queue
-            rank, boot_lines = rank + 1, 2
+        elif config.grpc_server_port >= 0:
+            rank, boot_lines = min(number, 3), 2
         keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
+        keys += [f"--groups={count}"] if number == 1 else []  # it compares the number with the other machines'
         nodes.append(NodePlan(name, config.broker_role, ports["listenPort"], rank, (*shared, *keys), name, boot_lines=boot_lines))
     return nodes
 
@@ -137,12 +131,15 @@ class Groups:
             if (relay := own_relay(RealHost(folder), named, budget, with_own_name_server=own_namesrv is not None)) is not None:
                 self._boot_lines = {RELAY: relay_line(await nursery.start(relay.run))}
             self._supervisor = Supervisor(plan_groups(config, self._options, self._count, own_namesrv), folder, True, self._changed, self)
-            async with self._supervisor.open():
+            hand_over_s = config.hand_over_drain_ms / 1000 if config.elects else 0
+            async with self._supervisor.open(grace_s=GRPC_DRAIN_S + hand_over_s + STOP_GRACE_S, stop_together=config.elects):
                 await first_of(stop.wait, self._failed.wait, partial(self._start, own_namesrv or config.namesrv_addr, console))
+                if relay is not None:  # its requests need the brokers
+                    await relay.drain()
             nursery.cancel_scope.cancel()
 
     async def _start(self, namesrv: str, console: OwnConsole | None) -> None:
-        """Print the boot lines only when all groups are up. A script may create its topics after the first one."""
+        """Print the boot lines only when all groups are up here. They wait for no other machine, and so for no election."""
         supervisor = self._supervisor
         for rank in sorted({member.node.rank for member in supervisor.members.values()}):
             await supervisor.until(partial(_all_up, supervisor.begin(rank)))

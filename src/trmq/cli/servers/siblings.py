@@ -2,41 +2,72 @@
 
 Otherwise it would stay on the brokers that got a send before the producer's next query for the route. The broker writes a line to its
 standard output, and the supervisor copies it to the standard input of the others. These pipes need no certificate, user or admin port.
+A broker that is a slave passes the topic on to its master.
 
     created TOPIC QUEUES PERM SYSFLAG
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX
+from trmq.errors import TrmqError
+from trmq.message import AUTO_CREATE_TOPIC, DLQ_PREFIX, RETRY_PREFIX
+from trmq.remoting import RemotingClient, parse_address
 from trmq.runtime.signals import Signal
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
+from trmq.wire.signature import referral
 
 if TYPE_CHECKING:
     from trmq.broker.state import BrokerState
     from trmq.wire.bodies.route import TopicConfig
 
+logger = logging.getLogger("trmq.cli")
+
 CREATED = "created "
+AGAIN_S = 0.5
+REFUSALS_MAX = 10
+"""A master that is handing over refuses for a moment. One that refuses a topic this often has another reason."""
+
+
+class NewTopic(NamedTuple):
+    name: str
+    queue_count: int
+    perm: int
+    sys_flag: int
 
 
 class Siblings:
     """A supervised broker's end of the pipes. The supervisor writes only after the boot line."""
 
     def __init__(self) -> None:
-        self._broker: BrokerState | None = None
+        self.orphaned = trio.Event()
+        """The supervisor is gone."""
         self._rest = b""
         self._unsent: deque[bytes] = deque()
         self._due = Signal()
+        self._wanted: deque[NewTopic] = deque()
+        self._arrived = Signal()
 
     async def serve(self, broker: BrokerState) -> None:
-        self._broker, broker.topics.on_first_send = broker, self._created
+        broker.topics.on_first_send = self._created
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write_lines)
+            client = RemotingClient(broker.host, nursery, credentials=broker.config.inner_credentials)
+            while True:
+                await self._arrived.wait()
+                while self._wanted:
+                    await create_in_group(broker, client, self._wanted.popleft())
+
+    async def _write_lines(self) -> None:
         with suppress(BrokenPipeError):  # the supervisor is gone, so this broker is about to stop
             while True:
                 await self._due.wait()
@@ -50,10 +81,63 @@ class Siblings:
             self._due.set()
 
     def received(self, data: bytes) -> None:
-        """Create the topics that this broker lacks. One that it has stays as it is."""
+        if not data:
+            self.orphaned.set()
         *lines, self._rest = (self._rest + data).split(b"\n")
-        broker = self._broker
         for line in lines:
-            _, topic, *numbers = line.decode().split()
-            if broker is not None and not broker.is_slave and broker.config.auto_create_topic_enable and not broker.topics.full:
-                broker.topics.create(topic, *map(int, numbers))
+            _, name, queue_count, perm, sys_flag = line.decode().split()
+            self._wanted.append(NewTopic(name, int(queue_count), int(perm), int(sys_flag)))
+            self._arrived.set()
+
+
+async def create_in_group(broker: BrokerState, client: RemotingClient, topic: NewTopic) -> None:
+    """A topic that the group has stays as it is. This waits while the group has no master."""
+    await trio.lowlevel.checkpoint()
+    refusals = 0
+    while broker.config.auto_create_topic_enable and not broker.topics.full and topic.name not in broker.topics:
+        if _takes_changes(broker):
+            broker.topics.create(*topic)
+            return
+        if master := _master_of(broker):
+            with suppress(TrmqError, OSError):  # the next master gets it
+                answer = await _create_at(client, master, topic)
+                if answer.code == ResponseCode.SUCCESS:
+                    return
+                if (refusals := refusals + 1) == REFUSALS_MAX:
+                    logger.warning("the master refuses the new topic %s (%s): run `trmq topic create` for it", topic.name, answer.remark)
+                    return
+        await trio.sleep(AGAIN_S)
+
+
+def _takes_changes(broker: BrokerState) -> bool:
+    """A master that is handing over has paused its log, so its successor would not learn of the topic."""
+    rule = None if broker.failover is None else broker.failover.serving.rule
+    is_leaving = rule is not None and (rule.draining or rule.over)
+    return bool(broker.rounds.serving) and not broker.is_slave and not is_leaving
+
+
+def _master_of(broker: BrokerState) -> str:
+    """The address of a slave's master, or ""."""
+    if not broker.is_slave:
+        return ""
+    if broker.failover is not None:
+        return broker.failover.assignment.master
+    return "" if broker.registration.master is None else broker.registration.master[0]
+
+
+async def _create_at(client: RemotingClient, master: str, topic: NewTopic) -> Command:
+    """The slave's table may be behind, and the request to create a topic would also change one. So this asks first."""
+    known = await _ask(client, master, RequestCode.GET_TOPIC_CONFIG, {"topic": topic.name})
+    if known.code != ResponseCode.TOPIC_NOT_EXIST:
+        return known
+    fields = {"topic": topic.name, "defaultTopic": AUTO_CREATE_TOPIC, "topicFilterType": "SINGLE_TAG", "order": "false"}
+    fields |= {"readQueueNums": str(topic.queue_count), "writeQueueNums": str(topic.queue_count)}
+    fields |= {"perm": str(topic.perm), "topicSysFlag": str(topic.sys_flag)}
+    return await _ask(client, master, RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
+
+
+async def _ask(client: RemotingClient, master: str, code: int, fields: dict[str, str]) -> Command:
+    answer = await client.request(master, code, fields)
+    if (referred := referral(answer, parse_address(master))) is not None:  # it has an adminListenPort
+        answer = await client.request(referred[0], code, fields | referred[1])
+    return answer

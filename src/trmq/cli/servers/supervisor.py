@@ -113,13 +113,14 @@ class Supervisor:
         return [member for member in self.members.values() if member.node.is_broker]
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator[None]:
+    async def open(self, *, grace_s: float = STOP_GRACE_S, stop_together: bool = False) -> AsyncIterator[None]:
+        """A node is killed if its stop takes longer than `grace_s`. With `stop_together`, no rank waits for the stop of another."""
         async with trio.open_nursery() as self._nursery:
             try:
                 yield
             finally:
                 with trio.CancelScope(shield=True):
-                    await self.stop()
+                    await self.stop(grace_s, together=stop_together)
 
     async def start(self) -> None:
         """Start the nodes, rank by rank. Returns when each one is up or has died."""
@@ -156,7 +157,7 @@ class Supervisor:
         """Make `stop` kill the nodes instead of waiting for them."""
         self._kill_now.set()
 
-    async def stop(self) -> None:
+    async def stop(self, grace_s: float = STOP_GRACE_S, *, together: bool = False) -> None:
         """End all processes, the last rank first, and wait for them."""
         self._stopping = True
         for member in self.members.values():
@@ -164,8 +165,8 @@ class Supervisor:
         for rank in sorted({member.node.rank for member in self.members.values()}, reverse=True):
             async with trio.open_nursery() as nursery:
                 for member in self.members.values():
-                    if member.node.rank == rank:
-                        nursery.start_soon(self._end, member)
+                    if together or member.node.rank == rank:
+                        nursery.start_soon(self._end, member, grace_s)
 
     async def _supervise(self, member: NodeProcess) -> None:
         """Run a node, and restart it until the cluster stops."""
@@ -227,13 +228,13 @@ class Supervisor:
                     del member.unsent[: len(lines)]
                 await member.told.wait()
 
-    async def _end(self, member: NodeProcess) -> None:
+    async def _end(self, member: NodeProcess, grace_s: float) -> None:
         process = member.process
         if process is None or process.returncode is not None:
             return
         send(process, signal.SIGTERM)
         send(process, signal.SIGCONT)  # a paused process cannot handle SIGTERM
-        with trio.move_on_after(STOP_GRACE_S):
+        with trio.move_on_after(grace_s):
             await first_of(process.wait, self._kill_now.wait)
         if process.returncode is None:
             process.kill()

@@ -8,13 +8,14 @@ import signal
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from process.groups import serving
 from process.rig.ports import free_port
-from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Peer, send_fields, trmq
+from process.server import CLEAN_ENV, SEND, SMALL_STORE_ENV, Command, Peer, send_fields, trmq
 from simulated.tls.certificates import Authority
 from support.waiting import PROMPTLY_S, wait_until
 from trmq.cli.servers.running import grpc_line
@@ -111,6 +112,44 @@ def test_a_change_of_the_number_hides_no_message(tmp_path: Path) -> None:
         assert bodies(groups.name_server, "T") == ["first", "second"]
 
 
+@pytest.mark.parametrize("mode", ["voters", "controller"])
+def test_one_command_on_each_machine_gives_groups_that_elect_and_outlive_a_machine(tmp_path: Path, mode: str) -> None:
+    ports, controller_port = [free_port(above=12) for _ in range(3 if mode == "voters" else 2)], free_port()
+    voters = ";".join(f"n{at}-127.0.0.1:{port + 2}" for at, port in enumerate(ports))
+    with ExitStack() as stack:
+        names = stack.enter_context(serving(tmp_path / "names", 1, "--set", "brokerName=other"))
+        if mode == "controller":
+            words = "controller", "--peers", f"n0-127.0.0.1:{controller_port}", "--store", tmp_path / "controller" / "store"
+            stack.enter_context(Command(tmp_path / "controller", *words).start())
+        machines = []
+        for at, port in enumerate(ports):  # each prints its boot lines before the next one starts
+            role = ("--voters", voters, "--voter", f"n{at}") if mode == "voters" else ("--controller", f"127.0.0.1:{controller_port}")
+            options = "--groups", 2, "-n", names.name_server, "--listen-port", port, *role
+            machines.append(stack.enter_context(serving(tmp_path / f"n{at}", 2, *options)))
+        wait_until(lambda: trmq("ha", "status", "--check", "-n", names.name_server).code == 0, "both groups are healthy")
+        assert machines[0].end() == 0
+
+        def both_take_a_topic() -> bool:
+            return trmq("topic", "create", "T", "-n", names.name_server).code == 0 and {"b", "b-g2"} <= set(names.queues("T"))
+
+        wait_until(both_take_a_topic, "both groups have a master")
+        assert not any("--groups differs" in machine.errors() for machine in machines)
+
+
+def test_a_new_topic_reaches_a_master_on_another_machine_although_that_has_a_group_too_many(tmp_path: Path) -> None:
+    with serving(tmp_path / "one", 2, "--groups", 2, "--listen-port", ports_for_two()) as one:
+        names = "-n", one.name_server
+        options = "--groups", 3, "--role", "slave", "--broker-id", 1, "--listen-port", free_port(above=21), *names
+        with serving(tmp_path / "two", 3, *options) as two:
+            wait_until(lambda: "[b] --groups differs" in two.errors(), "the later machine logs the difference")
+            status = trmq("ha", "status", "-b", "b", *names)
+            assert "--groups differs" in status.out + status.err
+            assert trmq("ha", "demote", f"127.0.0.1:{one.ports['b-g2']}", "--broker-id", 2, *names).code == 0
+            send(one.ports["b"], "sent", d=3)  # while the second group has no master
+            assert trmq("ha", "promote", f"127.0.0.1:{two.ports['b-g2']}", *names).code == 0
+            wait_until(lambda: one.queues("sent") == {"b": 3, "b-g2": 3}, "both groups have the topic")
+
+
 def test_auto_follows_the_cores_but_keeps_every_group_of_the_store(tmp_path: Path) -> None:
     config = BrokerConfig(store_path_root_dir=str(tmp_path))
     assert group_count("auto", config) == min(usable_cores(), 64)
@@ -196,9 +235,8 @@ def test_the_groups_reach_their_name_server_with_a_certificate_that_does_not_nam
         ("--groups -1", "give a number"),
         ("--groups many", "give a number"),
         ("--groups 65", "give a number"),
-        ("--groups 2 --role slave --broker-id 1 -n 127.0.0.1:1", "a slave follows one group"),
-        ("--groups 2 --controller 127.0.0.1:1", "an election needs"),
-        ("--groups 2 --voters n0-127.0.0.1:1 --voter n0", "an election needs"),
+        ("--groups 2 --controller 127.0.0.1:1", "give --namesrv"),
+        ("--groups 2 --namesrv-port 10921", "both --namesrv-port and listenPort of group 2"),
         ("--groups 3 --listen-port 65520", "listenPort=65540"),
         ("--groups 2 -c /dev/stdin", "must be a regular file"),
         ("--groups 2 -n 127.0.0.1:1 --namesrv-port 0", "leave one of the two out"),

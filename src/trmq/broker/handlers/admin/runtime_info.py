@@ -15,6 +15,7 @@ from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.common import installation
+from trmq.common.group_counts import GROUP_COUNT_FIELD
 from trmq.message import TIMER_TOPIC
 from trmq.remoting import Answer, Connection, loop_delay
 from trmq.wire.bodies import encode_body
@@ -46,6 +47,8 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
         table |= broker.duplicates.report()
     if broker.registration.missed_master:
         table["haMissedMaster"] = broker.registration.missed_master
+    if broker.group_count:
+        table[GROUP_COUNT_FIELD] = str(broker.group_count)
     if broker.zone:
         table["trmqZone"] = broker.zone
     if not broker.is_slave:
