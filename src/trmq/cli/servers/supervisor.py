@@ -186,7 +186,13 @@ class Supervisor:
         command = [*self._command, *member.node.arguments]
         with open_log(member.log) if self._listener is None else nullcontext(subprocess.PIPE) as log:
             process = await trio.lowlevel.open_process(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True, env=member.node.environment
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                start_new_session=True,
+                env=member.node.environment,
+                pass_fds=member.node.descriptors,
             )
         member.process = process
         if self._stopping:  # `stop` ran before the process existed
