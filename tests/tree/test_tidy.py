@@ -14,7 +14,7 @@ import pytest
 from support.source_tree import ROOT, Source, circle, import_edges, import_graph, read
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
-VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "progress_log", "disk_meter", "usage", "generations"}
+VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "progress_log", "disk_meter", "usage", "generations", "group_counts"}
 """Modules that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules that only the shell may use."""
@@ -35,6 +35,7 @@ ARROWS: dict[str, set[str]] = {
     "progress_log": set(),
     "usage": set(),
     "generations": set(),
+    "group_counts": set(),
     "structuring": set(),
     "message_filter": set(),
     "sql92": set(),
