@@ -25,7 +25,7 @@ from support.waiting import now_ms, wait_until
 
 from . import jvm, network
 from .applications import EveryWay, program
-from .machines import GROUPS, PROXY_PORT, Machines, Member, shares
+from .machines import GROUPS, PROXY_PORT, SPREAD, Machines, shares
 from .unnoticed_judge import POLL_S, ROUND_PATIENCE_S, Finding, Unnoticed
 
 CLIENTS = ("java-5", "go")
@@ -85,11 +85,11 @@ def _groups_reached(one: EveryWay, since: int) -> int:
     return len({send.port for way in ("sync", "async") for send in one.read().acked(way, since) if send.port})
 
 
-def prepare(machines: Machines, struck: Sequence[Member]) -> None:
-    """An ordered topic is only at one of the `struck` masters, so its sends cannot avoid the failover."""
+def prepare(machines: Machines) -> None:
+    """An ordered topic is only in one group of the first victim, so its sends cannot avoid the failover."""
     with trmq.sync.connect(machines.name_server) as mq:
-        for client, master in zip(CLIENTS, struck, strict=True):
-            mq.admin.create_topic(f"{client}-ordered", queues=1, broker=master.address)
+        for client, group in zip(CLIENTS, SPREAD["n0"], strict=True):
+            mq.admin.create_topic(f"{client}-ordered", queues=1, broker=machines.wait_for_master(group).address)
             mq.admin.create_topic(f"{client}-requests", queues=1)
             mq.admin.create_topic(f"{client}-plain", queues=1)
 
@@ -97,10 +97,8 @@ def prepare(machines: Machines, struck: Sequence[Member]) -> None:
 def play(machines: Machines, folder: Path, options: argparse.Namespace) -> list[Finding]:
     began = now_ms()
     machines.start()
-    placed = machines.wait_until_spread(SPREAD_S)
     print(f"the machines serve after {(now_ms() - began) / 1000:.1f} s", flush=True)
-    victims = sorted(placed, key=lambda id: len(placed[id]), reverse=True)
-    prepare(machines, placed[victims[0]])
+    prepare(machines)
     with ExitStack() as stack:
         applications = []
         for client in CLIENTS:
@@ -109,7 +107,7 @@ def play(machines: Machines, folder: Path, options: argparse.Namespace) -> list[
             applications.append(one)
         drill = Drill(machines, applications)
         drill.begin()
-        for victim in islice(cycle(victims), options.kills):
+        for victim in islice(cycle(SPREAD), options.kills):
             drill.kill(victim)
             drill.bring_back(victim)
         drill.check()

@@ -26,7 +26,8 @@ from .unnoticed import SQL92
 
 GROUPS = ("a", "a-g2", "a-g3", "a-g4")
 IPS = {"n0": "127.0.0.11", "n1": "127.0.0.12", "n2": "127.0.0.13"}
-EVEN = [1, 1, 2]
+SPREAD = {"n0": ["a", "a-g4"], "n1": ["a-g2"], "n2": ["a-g3"]}
+"""Where the masters come to rest. Elections may give another 2/1/1 by chance, and hand-overs would follow it."""
 BROKER_PORT, VOTE_PORT, PROXY_PORT, PORT_STEP = 10911, 40911, 9900, 10
 CONTROLLER = f"{LOOPBACK}:9878"
 
@@ -121,8 +122,8 @@ class Machines:
 
         def spread() -> dict[str, list[Member]]:
             placed = self.masters_by_machine()
-            if sorted(map(len, placed.values())) != EVEN:
-                raise NotInTime(f"the masters are {shares(placed)}")
+            if (groups := {id: [one.group for one in masters] for id, masters in placed.items()}) != SPREAD:
+                raise NotInTime(f"the masters are {groups}")
             for id, masters in placed.items():
                 if lacking := [one.group for one in masters if runtime_info(one.port, IPS[id]).get("haInSync") != str(len(IPS))]:
                     raise NotInTime(f"{lacking} lack a slave")
