@@ -17,13 +17,15 @@ from contextlib import ExitStack
 from compare import SYNC_FLUSH
 from grpc_sides import CREATE_GROUP, ROUTE, GrpcSide
 from pairs import OK, Connection, create_topic
-from sides import Kind, Side, broker_pids
+from sides import Kind, Side, broker_pids, pids_of
 from turns import Line, Turns, add_options, kinds_of, report
 
 import trmq.sync
 from interop.access import ROOT, SETTINGS
+from interop.unnoticed import proxy_of
 from process.rig.ports import LOOPBACK
 from process.rig.probes import call
+from process.rig.processes import ServerProcess
 from simulated.tls.certificates import Authority
 from support.waiting import wait_until
 
@@ -33,7 +35,12 @@ TOPICS, GROUPS = 20, 2
 MIXED = "shop --timers 5 --transactions 2"
 MESSAGES = "80 to 3,900 bytes, one of six tags, two keys, two user properties"
 GRPC = [Line("grpc", "gRPC, full load", "shop"), Line("grpc-paced", "gRPC at 200 msg/s", "shop --rate 200")]
+CLUSTER = [
+    Line("cluster", "three voters and the proxy, full load", MIXED, "vote"),
+    Line("cluster-paced", "three voters and the proxy at 500 msg/s", f"{MIXED} --rate 500", "vote"),
+]
 MAIN = [
+    *CLUSTER,
     Line("full", "full load, 5 % timers, 2 % transactions", MIXED),
     Line("paced", "the same at 1,000 msg/s", f"{MIXED} --rate 1000"),
     Line("topics200", "200 topics, full load", f"{MIXED} --topics 200"),
@@ -103,6 +110,25 @@ class SecureShopSide(ShopSide):
                 mq.admin.access.allow(USER, resource, "Pub", "Sub")
 
 
+class ClusterShopSide(ShopSide):
+    """trmq has three voters behind its proxy. Apache has three brokers under its controller and no proxy: its DLedger is far slower."""
+
+    def __init__(self, stack: ExitStack, kind: Kind, load: list[str]) -> None:
+        super().__init__(stack, kind, "vote" if kind.system == "trmq" else "controller", {}, load)
+
+    def entrance(self, stack: ExitStack) -> list[str]:
+        cluster = self.cluster
+        address, master = cluster.name_server, cluster.wait_for_master()
+        parts: dict[str, list[ServerProcess]] = {"master": [master], "slaves": [one for one in cluster.brokers if one is not master]}
+        if self.kind.system == "trmq":
+            proxy, address = stack.enter_context(proxy_of(cluster, before_start=self.kind.apply))
+            parts["proxy"] = [proxy]
+        pids = [f"broker={pids_of(*cluster.nodes, *parts.get('proxy', []))}"]
+        pids += [f"broker.{name}={pids_of(*servers)}" for name, servers in parts.items()]
+        print(f"the servers of {self.kind.title} have the pids", *pids, file=sys.stderr)
+        return ["--ns", address, "--pids", ",".join(pids)]
+
+
 class GrpcShopSide(ShopSide, GrpcSide):
     pass
 
@@ -115,6 +141,8 @@ class ShopTurns(Turns):
         line = self.line
         if line in GRPC:
             return GrpcShopSide(stack, kind, line.load.split())
+        if line in CLUSTER:
+            return ClusterShopSide(stack, kind, line.load.split())
         side = (SecureShopSide if line is SECURE else ShopSide)(stack, kind, line.layout, dict(line.settings), line.load.split())
         print(f"the brokers of {kind.title} have the pids {broker_pids(side.cluster)}", file=sys.stderr)
         return side

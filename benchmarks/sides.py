@@ -90,8 +90,12 @@ def classes() -> Path:
     return target
 
 
+def pids_of(*servers: ServerProcess) -> str:
+    return "+".join(str(server.process.pid) for server in servers if server.process is not None)
+
+
 def broker_pids(cluster: Cluster) -> str:
-    return "+".join(str(broker.process.pid) for broker in cluster.brokers if broker.process is not None)
+    return pids_of(*cluster.brokers)
 
 
 def generator(cluster: Cluster, *options: str) -> list[str]:
@@ -123,7 +127,7 @@ class Side:
         cluster.start()
         self.port = cluster.wait_for_master().port if cluster.elects else cluster.port
         self.prepare(load)
-        java, *rest = generator(cluster, *load, "--turns", "1")
+        java, *rest = generator(cluster, *load, *self.entrance(stack), "--turns", "1")
         command = [java, *java_options, *rest]
         self.client = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         stack.callback(self.client.kill)
@@ -134,6 +138,10 @@ class Side:
 
     def prepare(self, load: list[str]) -> None:
         """Called when the servers run, before the client starts."""
+
+    def entrance(self, stack: ExitStack) -> list[str]:
+        """Starts what stands between the client and the brokers. Returns the arguments of `Bench.java` that this changes."""
+        return []
 
     def window(self, request: str) -> Window:
         assert self.client.stdout is not None
@@ -146,8 +154,7 @@ class Side:
     def _compile_seconds(self) -> float:
         """The CPU time of the just-in-time compilers in the client and in Apache's servers."""
         total = 0
-        for process in self.client, *(node.process for node in self.cluster.nodes):
-            assert process is not None
+        for process in self.client, *(node.process for node in self.cluster.nodes if node.process is not None):
             for thread in Path(f"/proc/{process.pid}/task").iterdir():
                 with suppress(OSError):  # it has ended
                     if "CompilerThre" in (thread / "comm").read_text():

@@ -25,7 +25,8 @@ from ordinary import ORDINARY, add_shape_options, shape_of
 from sides import Kind, Side, Window, touch_memory
 
 RATE, CPU, CLIENT_CPU = "rate", "cpu_us_per_msg_broker", "cpu_us_per_msg_client"
-FIGURES = {RATE: "msg/s", CPU: "broker CPU µs/msg", CLIENT_CPU: "client CPU µs/msg", "p50_us": "p50 µs", "p99_us": "p99 µs"}
+PARTS = {f"{CPU}.{part}": f"of it, {part}" for part in ("master", "slaves", "proxy")}
+FIGURES = {RATE: "msg/s", CPU: "broker CPU µs/msg", **PARTS, CLIENT_CPU: "client CPU µs/msg", "p50_us": "p50 µs", "p99_us": "p99 µs"}
 RISE = 1.03
 """A window rises if it is better than all before it by this factor."""
 COMPILING = 0.15

@@ -19,7 +19,7 @@ import shutil
 import sys
 import tempfile
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from itertools import cycle, islice
 from pathlib import Path
@@ -48,11 +48,14 @@ PROXY_PORTS = 48
 
 
 @contextmanager
-def proxy_of(group: Cluster, *options: str, name: str = "proxy") -> Iterator[tuple[ServerProcess, str]]:
+def proxy_of(
+    group: Cluster, *options: str, name: str = "proxy", before_start: Callable[[ServerProcess], None] = lambda _: None
+) -> Iterator[tuple[ServerProcess, str]]:
     """Run `trmq proxy` in front of a running group. Yields the process and its name server address."""
     port, home = free_port(above=PROXY_PORTS), group.folder / name
     command = [sys.executable, "-m", "trmq", "proxy", "--namesrv", group.name_server, "--remoting-port", str(port), *options]
     server = ServerProcess(command, home, {"HOME": str(home)})
+    before_start(server)
     server.start()
     try:
         server.wait_until(lambda: call(port, 106)[0] == 0, "the proxy")
