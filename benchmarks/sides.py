@@ -164,7 +164,7 @@ class Side:
     def _stoppable(self) -> list[ServerProcess]:
         """Servers in which a stop would cause an election only idle. A window counts no CPU time from outside of it."""
         idle = self.layout == "vote" or (self.layout == "controller" and self.kind.system == "trmq")
-        return [] if idle else [*self.cluster.brokers, *self.cluster.name_servers, *self.cluster.controllers]
+        return [] if idle else [node for node in reversed(self.cluster.nodes) if node.process is not None]
 
     def pause(self) -> None:
         self.client.send_signal(signal.SIGSTOP)
