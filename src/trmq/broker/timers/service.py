@@ -45,7 +45,7 @@ from .admission import QUEUE, checked_ms, slot_ms, timer_request
 from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue, decoded
 from .wheel import Checkpoint
-from .worker import PRIVATE, TimerSink, Worker
+from .worker import BATCH_MAX, PRIVATE, TimerSink, Worker
 
 if TYPE_CHECKING:
     from trmq._kernel import TimerRules
@@ -54,6 +54,8 @@ logger = logging.getLogger("trmq.broker")
 
 TICK_S = 0.02
 """The worker sleeps at least this long, so that timers with close times share one commit."""
+TICKS_MAX = 5
+"""The longest rest, in ticks. It must stay well below the half second of P-TMR-2."""
 SLEEP_MAX_S = 60.0
 """The group's clock may drift against Trio's."""
 COPY_S = 2.0
@@ -66,6 +68,15 @@ ROLL_BYTES = 32
 
 BORN_AGO_MS_MAX = 60_000
 """A producer whose clock agrees sends a message within this time of its birth."""
+
+
+def _rest_s(delivered: int) -> float:
+    """How long the worker sleeps at least, after it has delivered so many timers since its last rest.
+
+    A step costs much more than a timer: it has a progress record, a commit and a frame to each slave. So each timer earns one tick, and a
+    steady stream is delivered in fewer steps. If the batches are full anyway, a longer rest would save nothing.
+    """
+    return TICK_S * min(delivered, TICKS_MAX) if 0 < delivered < BATCH_MAX else TICK_S
 
 
 class TimerService(Feature):
@@ -229,6 +240,7 @@ class TimerService(Feature):
         if from_apache:
             await worker.write([])  # slaves have only the log
         self.pending = pending
+        delivered_before = self.outlet.delivered
         while True:
             known_at = trio.current_time()
             await self._dispatched(QUEUE)  # a recall that was accepted by now may still wait for the flush or the slaves
@@ -238,19 +250,17 @@ class TimerService(Feature):
             worker.roll_below = self._roll_below
             may_write = self._store.writable or self._holds_up is not None
             wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
-            await self._sleep_until(min(wake_at, known_at + SLEEP_MAX_S) if wake_at < inf else inf, known_at)
+            if wake_at <= known_at:
+                await trio.lowlevel.checkpoint()
+                continue
+            await trio.sleep(_rest_s(self.outlet.delivered - delivered_before))
+            delivered_before = self.outlet.delivered
+            with trio.move_on_at(min(wake_at, known_at + SLEEP_MAX_S) if wake_at < inf else inf):
+                await self._wake.wait()
 
     def _to_scan(self, end: int) -> int:
         """At most so many records below this queue offset are pending."""
         return end if end <= FEW_RECORDS else end - self._queue.last_progress()[0].floor
-
-    async def _sleep_until(self, wake_at: float, known_at: float) -> None:
-        if wake_at <= known_at:
-            await trio.lowlevel.checkpoint()
-            return
-        await trio.sleep(TICK_S)
-        with trio.move_on_at(wake_at):
-            await self._wake.wait()
 
     async def _dispatched(self, queue_id: int) -> None:
         """Wait until the queue shows all records that were appended so far."""

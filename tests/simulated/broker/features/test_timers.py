@@ -31,6 +31,19 @@ async def test_each_property_is_delivered_at_its_time_and_in_the_order_of_times(
         assert (message.flag, message.born_ms, message.properties["TAGS"]) == (7, 1_600_000_000_000, "t")
 
 
+async def test_a_stream_of_timers_shares_few_commits_and_single_ones_behind_it_are_punctual(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client, began_ms = await lab.client(), lab.broker.now_ms()
+        stream, single = range(5000, 6000, 10), range(6500, 6700, 40)
+        for delay_ms in [*stream, *single]:
+            await client.send("T", b"%d" % delay_ms, {"TIMER_DELIVER_MS": str(began_ms + delay_ms)})
+        await trio.sleep(8)
+        stored_ms = {int(message.body): message.store_ms - began_ms for message in messages(lab.broker)}
+        assert len({stored_ms[due_ms] for due_ms in stream}) <= 15
+        assert all(0 <= stored_ms[due_ms] - due_ms <= 110 for due_ms in stream)
+        assert all(0 <= stored_ms[due_ms] - due_ms <= 20 for due_ms in single)
+
+
 @pytest.mark.parametrize("properties", [{"TIMER_DELAY_SEC": "0"}, {"TIMER_DELAY_MS": "-5"}, {"TIMER_DELIVER_MS": "17"}])
 async def test_a_time_in_the_past_makes_an_ordinary_message(autojump_clock: MockClock, properties: dict[str, str]) -> None:
     async with running() as lab:
