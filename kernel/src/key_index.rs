@@ -16,6 +16,10 @@ pub fn unpack(keys: &[u8]) -> impl Iterator<Item = Key> {
     keys.chunks_exact(KEY_SIZE).map(Reader).filter_map(read)
 }
 
+pub fn earliest_ms(keys: &[u8]) -> i64 {
+    unpack(keys).map(|key| key.store_ms).fold(i64::MAX, i64::min)
+}
+
 /// The file's entries for `keys`. `previous` gives, for each key, the entry that its slot named before.
 pub fn entries(keys: &[u8], begin_ms: i64, previous: &[i32]) -> Vec<u8> {
     let mut out = Vec::with_capacity(keys.len());

@@ -149,3 +149,15 @@ impl Shared<'_> {
         checksum(out.get(start..body_at).unwrap_or_default(), out.get(body_at + body.len()..).unwrap_or_default())
     }
 }
+
+/// One group of a checksum file, for the records from log offset `start` on. The meaning: `checksums.encode_group`.
+pub fn checksum_group(start: u64, checks: &[u32]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(16 + size_of_val(checks));
+    out.extend(start.to_be_bytes());
+    out.extend((checks.len() as u32).to_be_bytes());
+    let check_at = out.len();
+    out.extend(checks.iter().flat_map(|check| check.to_be_bytes()));
+    let check = crc32fast::hash(&out);
+    out.splice(check_at..check_at, check.to_be_bytes());
+    out
+}

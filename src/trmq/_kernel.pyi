@@ -200,6 +200,15 @@ def sound_end(data: bytes, base: int, room: int, checked_from: int, phy: int) ->
     """The end of the whole, undamaged records from `phy` on. `data` begins at log offset `base`, and no record ends after `room`. Bodies
     below `checked_from` are compared with their CRC. It may stop before any record."""
 
+def checksum_group(start: int, checks: Sequence[int]) -> bytes:
+    """As `checksums.encode_group`."""
+
+def earliest_ms(keys: bytes) -> int:
+    """The lowest store time of these packed keys."""
+
+def pages_for_disk(values: memoryview, numbers: Sequence[int]) -> list[bytes]:
+    """These pages of a `Slots`, as the file has them."""
+
 def link_slots(
     keys: bytes, first: int, begin_ms: int, values: memoryview, states: bytearray, load: Callable[[int], None]
 ) -> tuple[bytes, int]:

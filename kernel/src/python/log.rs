@@ -1,12 +1,16 @@
 //! Stored records and the key index, for Python.
 
+use std::cell::Cell;
 use std::num::NonZeroU32;
 
+use pyo3::buffer::{Element, PyBuffer};
+use pyo3::exceptions::{PyIndexError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyByteArray, PyBytes, PyDict, PyInt, PyMemoryView, PySet};
+use pyo3::types::{PyBytes, PyDict, PySet};
 
 use crate::key_index;
 use crate::properties::Names;
+use crate::record;
 use crate::walk::{Unusual, Window};
 
 type Bytes<'py> = Bound<'py, PyBytes>;
@@ -52,39 +56,56 @@ impl Walker {
 }
 
 #[pyfunction]
+pub fn checksum_group(py: Python<'_>, start: u64, checks: Vec<u32>) -> Bytes<'_> {
+    PyBytes::new(py, &record::checksum_group(start, &checks))
+}
+
+#[pyfunction]
+pub fn earliest_ms(keys: &[u8]) -> i64 {
+    key_index::earliest_ms(keys)
+}
+
+fn cells<'a, T: Element>(py: Python<'a>, buffer: &'a PyBuffer<T>) -> PyResult<&'a [Cell<T>]> {
+    buffer.as_mut_slice(py).ok_or_else(|| PyValueError::new_err("the buffer must be writable and contiguous"))
+}
+
+#[pyfunction]
 pub fn link_slots<'py>(
     keys: &[u8],
     first: i32,
     begin_ms: i64,
-    values: Bound<'py, PyMemoryView>,
-    states: Bound<'py, PyByteArray>,
+    values: PyBuffer<i32>,
+    states: PyBuffer<u8>,
     load: Bound<'py, PyAny>,
 ) -> PyResult<(Bytes<'py>, usize)> {
-    let (py, count) = (load.py(), NonZeroU32::try_from(u32::try_from(values.len()?)?)?);
+    let py = load.py();
+    let (values, states) = (cells(py, &values)?, cells(py, &states)?);
+    let count = NonZeroU32::try_from(u32::try_from(values.len())?)?;
     let slots: Vec<_> = key_index::unpack(keys).map(|key| (key.hash % count) as usize).collect();
     // No slot changes before all pages are loaded.
-    let mut known = states.to_vec();
     for page in slots.iter().map(|slot| slot / PAGE_SLOTS) {
-        if let Some(state) = known.get_mut(page).filter(|state| **state != DIRTY) {
-            if *state == ABSENT {
-                load.call1((page,))?;
-            }
-            *state = DIRTY;
-            states.set_item(page, DIRTY)?;
+        let state = states.get(page).ok_or_else(|| PyIndexError::new_err(page))?;
+        if state.get() == ABSENT {
+            load.call1((page,))?;
         }
+        state.set(DIRTY);
     }
-    // Nearly each slot misses the processor's cache. In a loop that only reads, several of these misses overlap.
-    let slots: Vec<_> = slots.into_iter().map(|slot| PyInt::new(py, slot)).collect();
-    for slot in &slots {
-        values.get_item(slot)?;
-    }
+    // Nearly each slot misses the processor's cache. In a loop that does nothing else, many of these misses overlap.
     let mut previous = Vec::with_capacity(slots.len());
-    for (slot, index) in slots.iter().zip(first..i32::MAX) {
-        previous.push(values.get_item(slot)?.extract()?);
-        values.set_item(slot, index)?;
-    }
+    previous.extend(slots.iter().filter_map(|slot| values.get(*slot)).zip(first..i32::MAX).map(|(slot, index)| slot.replace(index)));
     let used = previous.iter().filter(|index| **index == 0).count();
     Ok((PyBytes::new(py, &key_index::entries(keys, begin_ms, &previous)), used))
+}
+
+#[pyfunction]
+pub fn pages_for_disk(py: Python<'_>, values: PyBuffer<i32>, numbers: Vec<usize>) -> PyResult<Vec<Bytes<'_>>> {
+    let values = cells(py, &values)?;
+    let copy = |number| {
+        let page = values.chunks(PAGE_SLOTS).nth(number).ok_or_else(|| PyIndexError::new_err(number))?;
+        let slots: Vec<_> = page.iter().map(|slot| slot.get().to_be_bytes()).collect();
+        Ok(PyBytes::new(py, slots.as_flattened()))
+    };
+    numbers.into_iter().map(copy).collect()
 }
 
 /// A release has offered it. The broker uses `link_slots`.

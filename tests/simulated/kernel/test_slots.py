@@ -1,9 +1,11 @@
-"""The released `link_keys` links keys as `link_slots` does."""
+"""The kernel links keys, copies slots and encodes checksums as Python does, and as the released `link_keys` does."""
 
+import random
 from array import array
 
-from simulated.kernel.paths import needs_kernel
+from simulated.kernel.paths import needs_kernel, on_both_paths
 from trmq import kernel
+from trmq.log.commitlog.checksums import encode_group
 from trmq.log.index.index_file import PACKED_KEY
 from trmq.log.index.slots import PAGE_SLOTS, Slots
 
@@ -18,3 +20,25 @@ def test_both_functions_give_the_same_entries_and_slots():
     assert kernel.native.link_keys(keys, 1, 0, count, pages, dirty, lambda number: pages.setdefault(number, empty[:])) == linked
     assert (linked[1], slots.get(7), slots.dirty()) == (3, 3, [0, 2])
     assert (pages, dirty) == ({number: slots.page(number) for number in slots.loaded()}, {0, 2})
+
+
+def test_both_paths_copy_the_same_pages_also_the_short_last_one(seed):
+    count = 2 * PAGE_SLOTS + 7
+    slots = Slots(count)
+    slots.values[:] = array("i", random.Random(seed).randbytes(4 * count))
+
+    async def copied():
+        return list(slots.for_disk([2, 0]).items())
+
+    tuned, pure = on_both_paths(copied)
+    assert tuned == pure
+
+
+def test_both_paths_encode_the_same_group_of_checksums(seed):
+    checks = [0xFFFFFFFF, *array("I", random.Random(seed).randbytes(400))]
+
+    async def encoded():
+        return [encode_group(5 << 40, checks[:count]) for count in (0, 1, 2, 101)]
+
+    tuned, pure = on_both_paths(encoded)
+    assert tuned == pure

@@ -24,6 +24,7 @@ from contextlib import closing, suppress
 from itertools import takewhile
 from typing import NamedTuple
 
+from trmq import kernel
 from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import DiskFull, Unreadable
 from trmq.host import Disk, File, WouldBlock
@@ -58,6 +59,8 @@ def record_check(record: bytes | memoryview) -> int:
 
 
 def encode_group(start: int, checks: Sequence[int]) -> bytes:
+    if kernel.compiled:
+        return kernel.native.checksum_group(start, checks)
     count = len(checks)
     head = _HEAD.pack(start, count)
     crcs = struct.pack(f">{count}I", *checks) if count != 1 else checks[0].to_bytes(4, "big")

@@ -39,7 +39,6 @@ ENTRY = struct.Struct(">iqii")
 ENTRY_SIZE = 20
 PACKED_KEY = struct.Struct(">iqq")
 """Key hash, log offset and store time, as the kernel gives them."""
-PACKED_TIME = struct.Struct(">12xq")
 WALK_MAX = 256
 """Entries of a chain that one step reads."""
 LOAD_SLOTS = 256 * PAGE_SLOTS

@@ -18,17 +18,18 @@ Source: ref:store#3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
+from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
 from trmq.log.base.index_files import CorruptIndex, FileCache, ToSync
-from trmq.log.index.index_file import PACKED_KEY, PACKED_TIME, IndexFile
+from trmq.log.index.index_file import PACKED_KEY, IndexFile
 from trmq.message import java_hash_extend
 
 INDEX_SLOTS = 5_000_000
@@ -39,7 +40,7 @@ KEYS_A_STEP = 1500
 """Keys per step, unless one record has more. Each takes one or two microseconds."""
 KEY_CHARS = 64
 """This many characters count as one more key, because each character is hashed."""
-PACKED_SHARE = 4
+PACKED_SHARE = 16
 """This many packed keys count as one key."""
 GATHERED_MAX = 32
 """Up to this many keys are gathered, because one put of all is much cheaper."""
@@ -172,12 +173,11 @@ class KeyIndex:
                 return
 
     def _put_all(self, records: Sequence[Indexed]) -> None:
-        mixed: Iterable[Any] = records
-        for kind, some in groupby(mixed, type):
-            if kind is bytes:
-                self._put_packed(b"".join(some))
-            else:
-                self._put_keys(list(some))
+        unpacked = [record for record in records if not isinstance(record, bytes)]
+        if len(unpacked) == len(records):
+            self._put_keys(unpacked)
+        else:  # the few records that the kernel has left to Python must not cut one put into many
+            self._put_packed(b"".join([record if isinstance(record, bytes) else _packed(*record) for record in records]))
 
     def _put_keys(self, records: list[Keys]) -> None:
         entries = [(key_hash(topic, key), phy, store_ms) for topic, keys, phy, store_ms in records for key in keys]
@@ -190,7 +190,7 @@ class KeyIndex:
 
     def _put_packed(self, keys: bytes) -> None:
         first, last = PACKED_KEY.unpack_from(keys), PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
-        if self._takes(len(keys) // PACKED_KEY.size, first[1], _not_before_ms(keys, first[2])):
+        if self._takes(len(keys) // PACKED_KEY.size, first[1], kernel.native.earliest_ms(keys)):
             self._put(keys)
             self._end = last[1]
         else:
@@ -399,6 +399,10 @@ def _weight(record: Indexed) -> int:
     return len(record[1]) + len("".join(record[1])) // KEY_CHARS
 
 
+def _packed(topic: str, keys: Sequence[str], phy: int, store_ms: int) -> bytes:
+    return b"".join([PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for key in keys])
+
+
 def key_hash(topic: str, key: str) -> int:
     """|String.hashCode| of `topic#key`, with Integer.MIN_VALUE taken as 0 (`IndexFile#indexKeyHashMethod`)."""
     code = java_hash_extend(_of_topic(topic), key)
@@ -426,12 +430,3 @@ def _next_name(name: str) -> str:
         return _text(datetime.strptime(name + "000", "%Y%m%d%H%M%S%f") + timedelta(milliseconds=1))
     except ValueError:
         return f"{int(name) + 1:017d}"
-
-
-def _not_before_ms(keys: bytes, first_ms: int) -> int:
-    """A lower bound of the store times of packed keys. Under load they differ only in their last byte, which needs no step for each key."""
-    size, count = PACKED_KEY.size, len(keys) // PACKED_KEY.size
-    for at in range(size - 8, size - 1):
-        if keys[at::size] != keys[at : at + 1] * count:
-            return int(min(PACKED_TIME.iter_unpack(keys))[0])
-    return first_ms & ~0xFF

@@ -11,6 +11,7 @@ from array import array
 from collections.abc import Iterable
 from functools import cached_property
 
+from trmq import kernel
 from trmq.log.base.index_files import slots_to_disk
 
 PAGE_SLOTS = 1024
@@ -93,7 +94,10 @@ class Slots:
 
     def for_disk(self, numbers: Iterable[int]) -> dict[int, bytes]:
         """Copies of loaded pages, as the file has them."""
-        return {number: slots_to_disk(self._copy(number)) for number in sorted(numbers)}
+        ordered = sorted(numbers)
+        if ordered and kernel.compiled:
+            return dict(zip(ordered, kernel.native.pages_for_disk(self.values, ordered), strict=True))
+        return {number: slots_to_disk(self._copy(number)) for number in ordered}
 
     def _view(self, number: int) -> memoryview:
         return self.values[number * PAGE_SLOTS : (number + 1) * PAGE_SLOTS]
