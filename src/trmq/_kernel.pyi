@@ -298,3 +298,27 @@ _Frame = TypeVar("_Frame")
 
 def cut_frames(data: bytes, limits: tuple[int, int], make: Callable[[int, int, int, bytes], _Frame], frames: list[_Frame]) -> int:
     """Append `make(code, opaque, flag, whole frame)` for the first frames, and return their end. `limits`: of a frame and of a header."""
+
+def open_requests(
+    data: bytes,
+    limits: tuple[int, int],
+    codes: tuple[frozenset[int], frozenset[int]],
+    tables: tuple[dict[int, _Frame], dict[int, _Frame]],
+    make: Callable[[int, int, int, bytes, int, float, bool], _Frame],
+    last_number: int,
+    now: float,
+) -> tuple[int, int]:
+    """Enter the first frames in `tables`, while they are two-way requests with a usual code and a new opaque. Returns their end and count.
+
+    `codes`: the usual ones, and those for the second table. An entry is `make(code, opaque, flag, whole frame, number, now, True)`."""
+
+def close_requests(
+    data: bytes,
+    limits: tuple[int, int],
+    codes: tuple[frozenset[int], frozenset[int]],
+    tables: tuple[dict[int, _Frame], dict[int, _Frame]],
+    overhead_bytes: int,
+) -> tuple[int, int, tuple[int, bytes] | None]:
+    """Remove the usual two-way requests that the first frames answer with SUCCESS. `codes`: the usual ones, and those of sends.
+
+    Returns the end of these frames, the bytes of the requests with `overhead_bytes` for each, and the last send's number and answer."""

@@ -32,7 +32,7 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(log::link_slots, module)?)?;
     module.add_function(wrap_pyfunction!(log::pages_for_disk, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
-    module.add_function(wrap_pyfunction!(heads::cut_frames, module)?)?;
+    heads::register(module)?;
     select::register(module)?;
     Ok(())
 }

@@ -17,6 +17,8 @@ BINARY_FIXED_BYTES = 21
 
 
 class Frame(msgspec.Struct, gc=False, eq=False):
+    """The kernel knows the order and the names of these fields."""
+
     code: int
     opaque: int
     flag: int
@@ -30,7 +32,7 @@ class Frame(msgspec.Struct, gc=False, eq=False):
 
     def command(self) -> Command:
         """Raises `RemoteProtocolError`."""
-        return _decoded(self.data)
+        return decoded(self.data)
 
 
 class _Head(msgspec.Struct, gc=False):
@@ -44,7 +46,8 @@ _binary_head = struct.Struct(">h3xii").unpack_from
 _json_head = msgspec.json.Decoder(_Head).decode
 
 
-def _decoded(data: bytes) -> Command:
+def decoded(data: bytes) -> Command:
+    """Raises `RemoteProtocolError`."""
     decoder = FrameDecoder(len(data))
     for command in decoder.feed(data):
         return command
@@ -53,7 +56,7 @@ def _decoded(data: bytes) -> Command:
 
 def _odd_frame(data: bytes) -> Frame:
     """Brokers also take a header with a null, or with a number in quotes."""
-    command = _decoded(data)
+    command = decoded(data)
     return Frame(command.code, command.opaque, command.flag, data)
 
 

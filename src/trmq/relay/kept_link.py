@@ -141,7 +141,7 @@ class KeptLink:
         self._heard_at = now = self._now()
         self._moved_bytes += len(data)
         try:
-            self._session.from_client(cutter.feed(data), now)
+            self._session.from_client(cutter, data, now)
         except RemoteProtocolError as error:
             cutter.give_up(str(error))
         if cutter.failed is not None:
@@ -155,7 +155,7 @@ class KeptLink:
             return
         cutter, session = self._answers.cutter, self._session
         try:
-            session.from_broker(cutter.feed(data), expects_master=self._destination.expects_master)
+            session.from_broker(cutter, data, expects_master=self._destination.expects_master)
         except RemoteProtocolError as error:
             cutter.give_up(str(error))
         if cutter.failed is not None:

@@ -7,6 +7,8 @@ heartbeats in other threads than pulls, so each request of the greeting must be 
 trmq's own client is not carried over. It retries by itself, its signatures are valid on one connection only, and a closed connection tells
 it to check its offsets.
 
+The kernel may take the first frames of a read, as long as they only open or close a `USUAL` request. It keeps no state.
+
 Upholds P-PXY-5, P-PXY-6, P-PXY-7, P-PXY-8, P-PXY-9.
 """
 
@@ -20,6 +22,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from trmq import kernel
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import encode_command, encode_response
@@ -27,12 +30,13 @@ from trmq.wire.hand_over import OWN_LANGUAGE, NotTheMaster, refusal_of
 from trmq.wire.repeat import ORIGINS_MAX, repeat_mark
 
 from . import memberships
-from .frames import Frame
+from .frames import Frame, FrameCutter, decoded
 from .treatments import (
     CONFIRMED,
     PLAIN_SENDS,
     POLLS,
     SENDS,
+    TREATMENTS,
     WRITES,
     Treatment,
     can_go_away,
@@ -47,6 +51,8 @@ GIVEN_UP_S = 2.8
 LOCK_GIVEN_UP_S = 0.9
 """They wait 1 s for a lock, and then Java closes its connection. A lock that is granted later is never released."""
 LOCK = int(RequestCode.LOCK_BATCH_MQ)
+USUAL = frozenset(code for code, treatment in TREATMENTS.items() if treatment is not Treatment.BIND) - memberships.CODES - {LOCK}
+"""Such a request needs only its place among the open ones, unless it is one-way or fails."""
 FORGOTTEN_S = 120.0
 """A broker leaves some requests unanswered on purpose (`wire.misread`)."""
 REQUEST_BYTES = 300
@@ -83,7 +89,7 @@ class Session:
         self._count = self._question_count = 0
         self._questions: dict[int, int] = {}
         """The broker's own open requests: its opaque by the one that the client got. Two brokers may use the same."""
-        self._last_stored: tuple[int, Frame] | None = None
+        self._last_stored: tuple[int, bytes] | None = None
         """The number of the send that was answered last, and that answer."""
         self._origin = ""
         """The connection to the broker, as `wire.repeat` names it."""
@@ -158,10 +164,21 @@ class Session:
 
     # --- requests
 
-    def from_client(self, frames: list[Frame], now: float) -> None:
-        if frames and not self._count:
+    def from_client(self, cutter: FrameCutter, data: bytes, now: float) -> None:
+        """Take one read. The caller must then look at `cutter.failed`."""
+        passes, is_first = self._is_ready and not self.line, not self._count
+        if kernel.compiled and passes and not (is_first or self._is_shadow or cutter.pending or cutter.failed):
+            limits, tables = (cutter.frame_bytes_max, cutter.header_bytes_max), (self._open, self._polls)
+            end, count = kernel.native.open_requests(data, limits, (USUAL, POLLS), tables, Frame, self._count, now)
+            if end:
+                self.to_broker.append(data[:end])
+                self._count += count
+                self.size += end + count * REQUEST_BYTES
+            if not (data := data[end:]):
+                return
+        frames = cutter.feed(data)
+        if frames and is_first:
             self._is_own = frames[0].command().language == OWN_LANGUAGE
-        passes = self._is_ready and not self.line
         for frame in frames:
             if frame.flag & FLAG_RESPONSE:
                 if (opaque := self._questions.pop(frame.opaque, None)) is not None:
@@ -180,7 +197,7 @@ class Session:
     def _pass_on(self, request: Frame, data: bytes) -> None:
         code = request.code
         table = self._polls if code in POLLS else self._open
-        if table is self._open and code not in SENDS:
+        if code not in USUAL:
             self._is_bound |= treatment_of(code) is Treatment.BIND
         if self._is_shadow and self._answers_for_shadow(request):
             return
@@ -271,7 +288,7 @@ class Session:
     def _mark(self, send: Frame) -> str:
         if self._last_stored is None or self._last_stored[0] > send.number:
             return repeat_mark("", self._former_origins)
-        ids = self._last_stored[1].command().ext.get("msgId", "")
+        ids = decoded(self._last_stored[1]).ext.get("msgId", "")
         return repeat_mark(ids.rpartition(",")[2], self._former_origins)  # a batch has several
 
     def _dismiss(self, request: Frame) -> None:
@@ -300,8 +317,18 @@ class Session:
 
     # --- answers
 
-    def from_broker(self, frames: list[Frame], *, expects_master: bool) -> None:
-        for frame in frames:
+    def from_broker(self, cutter: FrameCutter, data: bytes, *, expects_master: bool) -> None:
+        """Take one read. The caller must then look at `cutter.failed`."""
+        if kernel.compiled and not (cutter.pending or cutter.failed):
+            limits, tables = (cutter.frame_bytes_max, cutter.header_bytes_max), (self._open, self._polls)
+            end, freed_bytes, stored = kernel.native.close_requests(data, limits, (USUAL, PLAIN_SENDS), tables, REQUEST_BYTES)
+            if end:
+                self.to_client.append(data[:end])
+                self.size -= freed_bytes
+                self._last_stored = stored or self._last_stored
+            if not (data := data[end:]):
+                return
+        for frame in cutter.feed(data):
             if not frame.flag & FLAG_RESPONSE:
                 self._ask_client(frame)
                 continue
@@ -315,7 +342,7 @@ class Session:
             else:
                 del table[frame.opaque]
                 if not frame.code and request.code in PLAIN_SENDS:
-                    self._last_stored = request.number, frame
+                    self._last_stored = request.number, frame.data
                 if not request.flag & FLAG_ONEWAY:
                     self.to_client.append(frame.data)
                 self._release(request, frame.code)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from itertools import pairwise
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -22,7 +23,7 @@ from trmq.relay.room import READ_BYTES, Intake, Room
 from trmq.relay.session import FORGOTTEN_S, GIVEN_UP_S, Session
 from trmq.relay.treatments import Treatment, treatment_of
 from trmq.wire.codes import JSON, ROCKETMQ, RequestCode, ResponseCode
-from trmq.wire.command import encode_request, encode_response
+from trmq.wire.command import Command, encode_request, encode_response
 from trmq.wire.frame import FrameDecoder
 from trmq.wire.hand_over import NOT_MASTER
 from trmq.wire.repeat import repeat_mark
@@ -37,11 +38,11 @@ class Ends:
         self.first = self.ask(*requests)
 
     def ask(self, *frames):
-        self.session.from_client(FrameCutter().feed(b"".join(frames)), self.now)
+        self.session.from_client(FrameCutter(), b"".join(frames), self.now)
         return self.at_broker()
 
     def answer(self, request, code=0, fields=None, *, expects_master=True):
-        self.session.from_broker(FrameCutter().feed(encode_response(request, code, fields)), expects_master=expects_master)
+        self.session.from_broker(FrameCutter(), encode_response(request, code, fields), expects_master=expects_master)
         return self.at_broker()
 
     def fail_over(self, seconds=1.0):
@@ -209,10 +210,10 @@ def test_at_the_end_only_a_send_that_no_broker_has_got_is_told_to_go_away():
 
 
 def test_the_answer_to_a_former_masters_question_does_not_reach_the_next():
-    ends, question = Ends(), FrameCutter().feed(java(RequestCode.GET_CONSUMER_RUNNING_INFO, 7))
-    ends.session.from_broker(question, expects_master=True)
+    ends, question = Ends(), java(RequestCode.GET_CONSUMER_RUNNING_INFO, 7)
+    ends.session.from_broker(FrameCutter(), question, expects_master=True)
     ends.fail_over()
-    ends.session.from_broker(question, expects_master=True)
+    ends.session.from_broker(FrameCutter(), question, expects_master=True)
     old, new = ends.at_client()
     answers = ends.ask(encode_response(old, 0, body=b"old"), encode_response(new, 0, body=b"new"))
     assert [(one.opaque, one.body) for one in answers] == [(7, b"new")]
@@ -332,12 +333,89 @@ def test_no_frame_causes_more_than_a_protocol_error_or_leaves_bytes_counted(step
             if side == "client":
                 ends.ask(frame)
             elif side == "broker":
-                ends.session.from_broker(FrameCutter().feed(frame), expects_master=True)
+                ends.session.from_broker(FrameCutter(), frame, expects_master=True)
             else:
                 ends.fail_over()
         ends.session.end("stop")
         ends.at_broker()
         assert ends.session.size == 0
+
+
+# --- the kernel's part of a session
+
+
+def random_request(random):
+    opaque, rare_codes = random.randrange(8), [RequestCode.LOCK_BATCH_MQ, RequestCode.TRMQ_NONCE, RequestCode.SEND_REPLY_MESSAGE, 12345]
+    usual = [send(opaque), send(opaque, serialize=ROCKETMQ), pull(opaque, "GO", sys_flag=2), java(RequestCode.ACK_MESSAGE, opaque)]
+    rare = [send(opaque, oneway=True), send(opaque, language="PYTHON"), heartbeat(opaque, "a"), leave(opaque, "a")]
+    return random.choice(3 * usual + rare + [java(code, opaque) for code in rare_codes])
+
+
+def random_answer(random):
+    success, refusal = (0, {"msgId": str(random.random())}), (ResponseCode.SERVICE_NOT_AVAILABLE, {NOT_MASTER: "true"})
+    return encode_response(Command(310, random.randrange(8)), *(success if random.random() < 0.9 else refusal))
+
+
+def state_of(session):
+    tables = session._open.values(), session._polls.values(), session.line, session.locks, session.memberships.requests(0)
+    scalars = {name: value for name, value in vars(session).items() if isinstance(value, int | tuple)}
+    return b"".join(session.to_client), b"".join(session.to_broker), [list(map(astuple, table)) for table in tables], scalars
+
+
+def random_history(random):
+    """The state of a session after each read."""
+    session, requests, answers = Session(), FrameCutter(), FrameCutter()
+    for turn in range(30):
+        now, is_client = turn / 10, random.random() < 0.5
+        if turn % 10 == 0:
+            session.disconnected()
+            session.connected(now, is_shadow=random.random() < 0.2)
+        makers = random.choices([random_request, random_answer], [9, 1] if is_client else [1, 9], k=random.randint(1, 4))
+        data = b"".join(make(random) for make in makers)
+        cut = random.choice([0, random.randrange(len(data))])
+        for read in data[:cut], data[cut:]:
+            if is_client:
+                session.from_client(requests, read, now)
+            else:
+                session.from_broker(answers, read, expects_master=True)
+            yield state_of(session)
+        session.step(now)
+
+
+@needs_kernel
+def test_the_kernel_opens_and_closes_requests_as_python_does(seed, monkeypatch):
+    for its_seed in range(seed, seed + 25):
+        with monkeypatch.context() as patch:
+            patch.setattr(kernel, "compiled", False)
+            in_python = list(random_history(Random(its_seed)))
+        assert list(random_history(Random(its_seed))) == in_python
+
+
+@needs_kernel
+def test_the_kernel_takes_usual_requests_and_their_answers(monkeypatch):
+    ends = Ends(send(1))
+    monkeypatch.setattr(FrameCutter, "feed", None)
+    for request in ends.ask(send(2), pull(3, "JAVA")):
+        ends.answer(request)
+    assert opaques(ends.at_client()) == [2, 3]
+
+
+def test_a_body_that_looks_like_a_frame_is_not_taken_for_one():
+    ends, cutter = Ends(send(1)), FrameCutter()
+    for read in send(2, send(3)).partition(send(3))[:2]:
+        ends.session.from_client(cutter, read, 0)
+    assert opaques(ends.at_broker()) == [2]
+    inner = encode_response(ends.first[0], 0)
+    for read in encode_response(Command(310, 2), 0, body=inner).partition(inner)[:2]:
+        ends.session.from_broker(cutter, read, expects_master=True)
+    assert opaques(ends.at_client()) == [2]
+
+
+def test_no_request_passes_after_one_that_is_too_large():
+    ends, cutter = Ends(send(1)), FrameCutter(1000)
+    for read in send(2, bytes(1000)), send(3):
+        ends.session.from_client(cutter, read, 0)
+    assert ends.at_broker() == []
 
 
 # --- memory
