@@ -1,12 +1,11 @@
 //! Stored records and the key index, for Python.
 
-use std::cell::Cell;
+use std::mem::replace;
 use std::num::NonZeroU32;
 
-use pyo3::buffer::{Element, PyBuffer};
-use pyo3::exceptions::{PyIndexError, PyValueError};
+use pyo3::exceptions::PyIndexError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PySet};
+use pyo3::types::{PyByteArray, PyBytes, PyDict, PySet};
 
 use crate::key_index;
 use crate::properties::Names;
@@ -65,8 +64,53 @@ pub fn earliest_ms(keys: &[u8]) -> i64 {
     key_index::earliest_ms(keys)
 }
 
-fn cells<'a, T: Element>(py: Python<'a>, buffer: &'a PyBuffer<T>) -> PyResult<&'a [Cell<T>]> {
-    buffer.as_mut_slice(py).ok_or_else(|| PyValueError::new_err("the buffer must be writable and contiguous"))
+/// The slots of an index file. The kernel owns their memory, because safe Rust can reach a Python buffer only item by item.
+#[pyclass]
+pub struct SlotValues(Vec<i32>);
+
+impl SlotValues {
+    fn encode<'py>(&self, py: Python<'py>, number: usize, to_bytes: impl Fn(i32) -> [u8; 4]) -> PyResult<Bytes<'py>> {
+        let page = self.0.chunks(PAGE_SLOTS).nth(number).ok_or_else(|| PyIndexError::new_err(number))?;
+        let slots: Vec<_> = page.iter().copied().map(to_bytes).collect();
+        Ok(PyBytes::new(py, slots.as_flattened()))
+    }
+}
+
+#[pymethods]
+impl SlotValues {
+    #[new]
+    fn new(count: usize) -> Self {
+        SlotValues(vec![0; count])
+    }
+
+    fn __len__(&self) -> usize {
+        self.0.len()
+    }
+
+    fn __getitem__(&self, slot: usize) -> PyResult<i32> {
+        self.0.get(slot).copied().ok_or_else(|| PyIndexError::new_err(slot))
+    }
+
+    fn __setitem__(&mut self, slot: usize, index: i32) -> PyResult<()> {
+        *self.0.get_mut(slot).ok_or_else(|| PyIndexError::new_err(slot))? = index;
+        Ok(())
+    }
+
+    fn page<'py>(&self, py: Python<'py>, number: usize) -> PyResult<Bytes<'py>> {
+        self.encode(py, number, i32::to_ne_bytes)
+    }
+
+    fn page_for_disk<'py>(&self, py: Python<'py>, number: usize) -> PyResult<Bytes<'py>> {
+        self.encode(py, number, i32::to_be_bytes)
+    }
+
+    fn set_page(&mut self, number: usize, data: &[u8]) -> PyResult<()> {
+        let page = self.0.chunks_mut(PAGE_SLOTS).nth(number).ok_or_else(|| PyIndexError::new_err(number))?;
+        for (slot, bytes) in page.iter_mut().zip(data.as_chunks().0) {
+            *slot = i32::from_ne_bytes(*bytes);
+        }
+        Ok(())
+    }
 }
 
 #[pyfunction]
@@ -74,38 +118,37 @@ pub fn link_slots<'py>(
     keys: &[u8],
     first: i32,
     begin_ms: i64,
-    values: PyBuffer<i32>,
-    states: PyBuffer<u8>,
+    values: Bound<'py, PyAny>,
+    states: Bound<'py, PyByteArray>,
     load: Bound<'py, PyAny>,
 ) -> PyResult<(Bytes<'py>, usize)> {
-    let py = load.py();
-    let (values, states) = (cells(py, &values)?, cells(py, &states)?);
-    let count = NonZeroU32::try_from(u32::try_from(values.len())?)?;
+    let (py, count) = (load.py(), NonZeroU32::try_from(u32::try_from(values.len()?)?)?);
     let slots: Vec<_> = key_index::unpack(keys).map(|key| (key.hash % count) as usize).collect();
     // No slot changes before all pages are loaded.
+    let mut known = states.to_vec();
     for page in slots.iter().map(|slot| slot / PAGE_SLOTS) {
-        let state = states.get(page).ok_or_else(|| PyIndexError::new_err(page))?;
-        if state.get() == ABSENT {
-            load.call1((page,))?;
+        if let Some(state) = known.get_mut(page).filter(|state| **state != DIRTY) {
+            if *state == ABSENT {
+                load.call1((page,))?;
+            }
+            *state = DIRTY;
+            states.set_item(page, DIRTY)?;
         }
-        state.set(DIRTY);
     }
-    // Nearly each slot misses the processor's cache. In a loop that does nothing else, many of these misses overlap.
     let mut previous = Vec::with_capacity(slots.len());
-    previous.extend(slots.iter().filter_map(|slot| values.get(*slot)).zip(first..i32::MAX).map(|(slot, index)| slot.replace(index)));
+    let links = slots.into_iter().zip(first..i32::MAX);
+    if let Ok(values) = values.cast::<SlotValues>() {
+        // Nearly each slot misses the processor's cache. In a loop that does nothing else, many of these misses overlap.
+        let mut values = values.try_borrow_mut()?;
+        previous.extend(links.filter_map(|(slot, index)| Some(replace(values.0.get_mut(slot)?, index))));
+    } else {
+        for (slot, index) in links {
+            previous.push(values.get_item(slot)?.extract()?);
+            values.set_item(slot, index)?;
+        }
+    }
     let used = previous.iter().filter(|index| **index == 0).count();
     Ok((PyBytes::new(py, &key_index::entries(keys, begin_ms, &previous)), used))
-}
-
-#[pyfunction]
-pub fn pages_for_disk(py: Python<'_>, values: PyBuffer<i32>, numbers: Vec<usize>) -> PyResult<Vec<Bytes<'_>>> {
-    let values = cells(py, &values)?;
-    let copy = |number| {
-        let page = values.chunks(PAGE_SLOTS).nth(number).ok_or_else(|| PyIndexError::new_err(number))?;
-        let slots: Vec<_> = page.iter().map(|slot| slot.get().to_be_bytes()).collect();
-        Ok(PyBytes::new(py, slots.as_flattened()))
-    };
-    numbers.into_iter().map(copy).collect()
 }
 
 /// A release has offered it. The broker uses `link_slots`.

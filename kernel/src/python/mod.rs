@@ -26,11 +26,11 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<grpc::GrpcSends>()?;
     module.add_class::<grpc::GrpcTranslator>()?;
     module.add_class::<log::Walker>()?;
+    module.add_class::<log::SlotValues>()?;
     module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
     module.add_function(wrap_pyfunction!(log::checksum_group, module)?)?;
     module.add_function(wrap_pyfunction!(log::earliest_ms, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_slots, module)?)?;
-    module.add_function(wrap_pyfunction!(log::pages_for_disk, module)?)?;
     module.add_function(wrap_pyfunction!(log::link_keys, module)?)?;
     heads::register(module)?;
     select::register(module)?;

@@ -22,13 +22,16 @@ def test_both_functions_give_the_same_entries_and_slots():
     assert (pages, dirty) == ({number: slots.page(number) for number in slots.loaded()}, {0, 2})
 
 
-def test_both_paths_copy_the_same_pages_also_the_short_last_one(seed):
-    count = 2 * PAGE_SLOTS + 7
-    slots = Slots(count)
-    slots.values[:] = array("i", random.Random(seed).randbytes(4 * count))
+def test_both_kinds_of_slots_give_the_same_links_and_pages_also_the_short_last_one(seed):
+    count, rng = 2 * PAGE_SLOTS + 7, random.Random(seed)
+    pages = {0: array("i", rng.randbytes(4 * PAGE_SLOTS)), 2: array("i", rng.randbytes(4 * 7))}
+    keys = b"".join(PACKED_KEY.pack(key_hash, 100, 5000) for key_hash in (7, count - 1, 7 + count))
 
     async def copied():
-        return list(slots.for_disk([2, 0]).items())
+        slots = Slots(count)
+        linked = kernel.native.link_slots(keys, 1, 0, slots.values, slots.states, lambda number: slots.keep(number, pages[number]))
+        slots.values[9] = 4
+        return linked, slots.get(7), slots.page(2), list(slots.for_disk([2, 0]).items())
 
     tuned, pure = on_both_paths(copied)
     assert tuned == pure

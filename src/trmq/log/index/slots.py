@@ -10,9 +10,13 @@ import mmap
 from array import array
 from collections.abc import Iterable
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from trmq import kernel
 from trmq.log.base.index_files import slots_to_disk
+
+if TYPE_CHECKING:
+    from trmq._kernel import SlotValues
 
 PAGE_SLOTS = 1024
 ABSENT, CLEAN, DIRTY = 0, 1, 2
@@ -56,8 +60,10 @@ class Slots:
         self.states = bytearray((count + PAGE_SLOTS - 1) // PAGE_SLOTS)
 
     @cached_property
-    def values(self) -> memoryview:
+    def values(self) -> SlotValues | memoryview:
         """Made at the first use, because a store may have hundreds of old files."""
+        if kernel.compiled:
+            return kernel.native.SlotValues(self._count)
         return memoryview(mmap.mmap(-1, self._count * 4, access=mmap.ACCESS_COPY)).cast("i")
 
     @property
@@ -89,20 +95,25 @@ class Slots:
 
     def keep(self, number: int, page: array[int]) -> None:
         """Load or replace a page. A dirty one stays dirty."""
-        self._view(number)[:] = page
+        if isinstance(values := self.values, memoryview):
+            _view(values, number)[:] = page
+        else:
+            values.set_page(number, page.tobytes())
         self.states[number] = max(self.states[number], CLEAN)
 
     def for_disk(self, numbers: Iterable[int]) -> dict[int, bytes]:
         """Copies of loaded pages, as the file has them."""
-        ordered = sorted(numbers)
-        if ordered and kernel.compiled:
-            return dict(zip(ordered, kernel.native.pages_for_disk(self.values, ordered), strict=True))
-        return {number: slots_to_disk(self._copy(number)) for number in ordered}
+        return {number: self._page_for_disk(number) for number in sorted(numbers)}
 
-    def _view(self, number: int) -> memoryview:
-        return self.values[number * PAGE_SLOTS : (number + 1) * PAGE_SLOTS]
+    def _page_for_disk(self, number: int) -> bytes:
+        values = self.values
+        return slots_to_disk(self._copy(number)) if isinstance(values, memoryview) else values.page_for_disk(number)
 
     def _copy(self, number: int) -> array[int]:
-        page = array("i")
-        page.frombytes(self._view(number).cast("B"))
+        page, values = array("i"), self.values
+        page.frombytes(_view(values, number).cast("B") if isinstance(values, memoryview) else values.page(number))
         return page
+
+
+def _view(values: memoryview, number: int) -> memoryview:
+    return values[number * PAGE_SLOTS : (number + 1) * PAGE_SLOTS]
