@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use crate::answer::{self, Form, Stored};
 use crate::bytes::need;
-use crate::gathered::Gathered;
+use crate::gathered::{Gathered, KEY_SIZE};
 use crate::inner_batch;
 use crate::properties::{Names, Summary, key_hash, topic_hash};
 use crate::record::{INNER_FLAGS, PLAIN_FLAGS, PROPERTIES_BYTES_MAX, Record, Shared, TOPIC_BYTES_MAX, TRANSACTION_COMMIT};
@@ -20,6 +20,7 @@ const NEW_KEY_BYTES_MAX: usize = 66;
 const COPY_BYTES_MAX: usize = 512;
 /// A call ends after this much. The records of a batch can be far larger than its frame.
 const RECORDS_BYTES_MAX: usize = 1 << 20;
+const USUAL_ANSWER_BYTES: usize = 384;
 const OP_PROPERTIES: &[u8] = b"TAGS\x01d\x02";
 
 /// The queues of a topic that take any message as it is.
@@ -132,10 +133,7 @@ impl<'a, 'b, Q: Queues> Appender<'a, 'b, Q> {
 
     /// Takes the requests from number `first` on, up to one that breaks a limit or that the broker keeps for Python. `data` is their read.
     pub fn append(mut self, run: &'a Sends, data: &[u8], first: usize, intake: &Intake, broker: &mut impl Decisions<'a>) -> Appended<'a> {
-        self.out.gathered = Gathered::for_runs(run.requests.len().saturating_sub(first));
-        if let Some((one, last)) = run.requests.get(first).zip(run.requests.last()) {
-            self.out.records.reserve((last.frame().end - one.frame().start).min(RECORDS_BYTES_MAX) / 8 * 9);
-        }
+        self.reserve(run, first);
         run.requests.iter().enumerate().skip(first).try_for_each(|(number, request)| match request {
             Request::Send(send) => self.add_send(run, data, (number, send), intake, broker),
             Request::Commit(commit) => self.add_commit(run, commit, intake, broker.open_half(number, commit.offset, commit.phy)?),
@@ -150,6 +148,18 @@ impl<'a, 'b, Q: Queues> Appender<'a, 'b, Q> {
             records = rest;
         }
         self.out
+    }
+
+    /// Makes room for the requests from number `first` on, so that the buffers seldom grow.
+    fn reserve(&mut self, run: &Sends, first: usize) {
+        let Some((one, last)) = run.requests.get(first).zip(run.requests.last()) else { return };
+        let (out, count) = (&mut self.out, run.requests.len() - first);
+        out.gathered = Gathered::for_runs(count);
+        out.gathered.checksums.reserve(run.messages.len());
+        out.gathered.keys.reserve(run.key_hashes.len() * KEY_SIZE);
+        out.records.reserve((last.frame().end - one.frame().start).min(RECORDS_BYTES_MAX) / 8 * 9);
+        out.ends.reserve(count);
+        out.answers.reserve(if run.oneway { 0 } else { count * USUAL_ANSWER_BYTES });
     }
 
     /// Adds all messages of a send, or none.

@@ -10,6 +10,7 @@ use crate::json::Json;
 
 const FLAG_ONEWAY: i32 = 2;
 const FIELDS_MAX: usize = 100;
+const COUNTED_MAX: usize = 64;
 
 /// The largest frame and header that a port accepts.
 #[derive(Clone, Copy)]
@@ -33,6 +34,11 @@ impl<'a> Frame<'a> {
         let (header, end) = (frame.take((mark & 0xFF_FFFF) as usize)?, at + 4 + size);
         need(size <= limits.frame_bytes_max && header.len() <= limits.header_bytes_max && mark >> 24 <= 1)?;
         Some(Frame { binary: mark >> 24 == 1, header, whole: at..end, body: end - frame.0.len()..end })
+    }
+
+    /// The whole frames from `at` on, up to `COUNTED_MAX`. A run reserves room for them, because growing costs more than counting.
+    pub fn count(data: &'a [u8], at: usize, limits: FrameLimits) -> usize {
+        std::iter::successors(Self::read(data, at, limits), |frame| Self::read(data, frame.whole.end, limits)).take(COUNTED_MAX).count()
     }
 
     /// Gives the extFields to `fields`. `None` if that refuses the code or a field.

@@ -19,8 +19,12 @@ impl<'a> Json<'a> {
         self.0.0.first().copied()
     }
 
+    /// Takes the next byte that is not white space.
+    #[inline(always)]
     fn token(&mut self) -> Option<u8> {
-        self.peek()?;
+        if *self.0.0.first()? <= b' ' {
+            self.peek()?;
+        }
         self.0.u8()
     }
 
@@ -47,21 +51,31 @@ impl<'a> Json<'a> {
         int(self.span(|byte| byte == b'-' || byte.is_ascii_digit()))
     }
 
+    /// A header has dozens of short strings, and a call would cost more than reading one.
+    #[inline(always)]
     pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
         need(self.token()? == b'"')?;
         let first = self.plain_text();
-        let mut next = self.0.u8()?;
-        if next == b'"' {
-            return Some(first.into());
+        match self.0.u8()? {
+            b'"' => Some(first.into()),
+            next => self.unescape(first, next).map(Cow::from),
         }
-        let mut text = Vec::with_capacity(first.len() + self.0.0.len().min(512));
+    }
+
+    /// The string that begins with the plain text `first` and the byte `next`.
+    #[inline(never)]
+    fn unescape(&mut self, first: &[u8], mut next: u8) -> Option<Vec<u8>> {
+        let mut text = Vec::with_capacity(first.len().max(512));
         text.extend(first);
         while next == b'\\' {
-            text.extend_from_slice(self.escaped()?.encode_utf8(&mut [0; 4]).as_bytes());
+            match self.escaped()? {
+                ascii @ ..='\x7f' => text.push(ascii as u8),
+                other => text.extend(other.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
             text.extend(self.plain_text());
             next = self.0.u8()?;
         }
-        need(next == b'"').map(|()| text.into())
+        need(next == b'"').map(|()| text)
     }
 
     pub fn skip_string(&mut self) -> Option<()> {
@@ -81,6 +95,7 @@ impl<'a> Json<'a> {
     }
 
     /// Up to a quote, a backslash or a control character. It looks at eight bytes at once.
+    #[inline(always)]
     fn plain_text(&mut self) -> &'a [u8] {
         const ONES: u64 = u64::MAX / 255;
         let below = |word: u64, limit: u8| word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7);

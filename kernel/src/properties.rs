@@ -95,7 +95,10 @@ pub fn topic_hash(topic: &[u8]) -> i32 {
 fn java_hash(start: i32, text: &[u8]) -> i32 {
     let step = |code: i32, unit: u16| code.wrapping_mul(31).wrapping_add(unit.into());
     if text.is_ascii() {
-        return text.iter().fold(start, |code, byte| step(code, (*byte).into()));
+        // The hash of four bytes does not wait for that of the earlier ones, so the processor works on several at once.
+        let hash = |start: i32, bytes: &[u8]| bytes.iter().fold(start, |code, byte| step(code, (*byte).into()));
+        let (fours, rest) = text.as_chunks::<4>();
+        return hash(fours.iter().fold(start, |code, four| code.wrapping_mul(31_i32.pow(4)).wrapping_add(hash(0, four))), rest);
     }
     String::from_utf8_lossy(text).encode_utf16().fold(start, step)
 }

@@ -19,6 +19,9 @@ const SENDS_MAX: usize = 256;
 const MESSAGES_MAX: usize = 1000;
 const KEYS_MAX: usize = 8192;
 const TEXT_BYTES_MAX: usize = 512 << 10;
+/// A run reserves this much for each request.
+const USUAL_TEXT_BYTES: usize = 512;
+const USUAL_KEYS: usize = 8;
 
 pub struct Limits {
     pub frame: FrameLimits,
@@ -155,6 +158,7 @@ impl Sends {
         need(sys_flag & !PLAIN_FLAGS == 0)?;
         if self.messages.is_empty() {
             (self.oneway, self.waits) = (oneway, own.waits);
+            self.reserve(Frame::count(data, frame.whole.start, limits.frame));
         }
         need((self.oneway, self.waits) == (oneway, own.waits))?;
 
@@ -189,6 +193,13 @@ impl Sends {
             messages,
             inner,
         })
+    }
+
+    fn reserve(&mut self, requests: usize) {
+        self.requests.reserve(requests);
+        self.messages.reserve(requests);
+        self.text.reserve(requests * USUAL_TEXT_BYTES);
+        self.key_hashes.reserve(requests * USUAL_KEYS);
     }
 
     fn read_commit(&mut self, frame: &Frame) -> Option<Commit> {
@@ -242,10 +253,6 @@ impl Sends {
 
     fn add_message(&mut self, flag: i32, body: Range<usize>, own: &[u8], summary: &Summary, topic_hash: i32) -> Option<()> {
         need(self.messages.len() < MESSAGES_MAX && self.key_hashes.len() < KEYS_MAX && self.text.len() < TEXT_BYTES_MAX)?;
-        if self.messages.is_empty() {
-            self.text.reserve(4096);
-            self.key_hashes.reserve(64);
-        }
         let message = self.message(flag, body, own, summary, topic_hash);
         self.messages.push(message);
         Some(())
@@ -268,9 +275,9 @@ impl Sends {
     }
 }
 
-/// The answer repeats the UNIQ_KEY, and has no escapes.
+/// The answer repeats the UNIQ_KEY, and has no escapes. Without an early exit, the compiler checks many bytes at once.
 fn fits_an_answer(unique: &[u8]) -> bool {
-    unique.iter().all(|byte| (b' '..=b'~').contains(byte) && !b"\"\\".contains(byte))
+    unique.iter().fold(true, |fits, &byte| fits & (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\'))
 }
 
 fn common_properties(text: &[u8]) -> Option<Vec<u8>> {
