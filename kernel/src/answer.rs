@@ -68,16 +68,15 @@ pub struct Offsets {
     pub max: i64,
 }
 
-/// The frame of a master's answer FOUND, up to its records.
-pub fn found(binary: bool, opaque: i32, version: i16, offsets: &Offsets, records_size: usize) -> Vec<u8> {
-    let (head, mut out) = (Head { binary, opaque, version, remark: b"FOUND" }, Vec::with_capacity(320));
-    head.write(&mut out, records_size, |out| {
+/// Appends the frame of a master's answer FOUND, up to its records.
+pub fn found(out: &mut Vec<u8>, binary: bool, opaque: i32, version: i16, offsets: &Offsets, records_size: usize) {
+    let head = Head { binary, opaque, version, remark: b"FOUND" };
+    head.write(out, records_size, |out| {
         head.number(out, b"suggestWhichBrokerId", 0);
         head.number(out, b"nextBeginOffset", offsets.next);
         head.number(out, b"maxOffset", offsets.max);
         head.number(out, b"minOffset", offsets.min);
     });
-    out
 }
 
 /// The header of an answer with the code SUCCESS. The remark needs no escapes, and may be empty.
@@ -119,6 +118,7 @@ impl Head {
         put(out, start + 4, u32::from(self.binary) << 24 | size as u32);
     }
 
+    #[inline(always)] // a name of known length is copied without a call
     fn field(&self, out: &mut Vec<u8>, name: &[u8], value: impl FnOnce(&mut Vec<u8>)) {
         if self.binary {
             out.extend((name.len() as u16).to_be_bytes());
@@ -133,6 +133,7 @@ impl Head {
         }
     }
 
+    #[inline(always)]
     fn number(&self, out: &mut Vec<u8>, name: &[u8], number: i64) {
         self.field(out, name, |out| write_number(out, number));
     }

@@ -7,11 +7,40 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::hash::{BuildHasherDefault, Hasher};
 
 const SWEEP_MIN: usize = 64;
 
 /// The hash of the topic, and the queue id. Two topics with the same hash only cause a look that finds nothing.
 pub type QueueKey = (isize, i32);
+
+/// Mixes the two numbers of a `QueueKey`. Python has hashed the topic with a secret, so a client cannot choose collisions.
+#[derive(Default)]
+struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    fn write_u64(&mut self, number: u64) {
+        const GOLDEN_RATIO: u128 = 0x9E37_79B9_7F4A_7C15;
+        let product = u128::from(self.0 ^ number) * GOLDEN_RATIO;
+        self.0 = product as u64 ^ (product >> 64) as u64;
+    }
+
+    fn write_isize(&mut self, number: isize) {
+        self.write_u64(number as u64);
+    }
+
+    fn write_i32(&mut self, number: i32) {
+        self.write_u64(number as u64);
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 /// Names one hold. A later hold may get its slot, but not its number. The numbers grow.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +77,7 @@ pub struct Holds<T> {
     slots: Vec<Option<Hold<T>>>,
     owners: Vec<Owner>,
     free: Vec<usize>,
-    lines: HashMap<QueueKey, Line>,
+    lines: HashMap<QueueKey, Line, BuildHasherDefault<KeyHasher>>,
     /// The bits of a number that is not negative have the order of the number.
     deadlines: BinaryHeap<Reverse<(u64, HoldId)>>,
     /// The queues with new messages, in their turn.

@@ -23,5 +23,6 @@ pub mod select;
 mod send_fields;
 pub mod sends;
 pub mod sql;
+pub mod tallies;
 pub mod waiting;
 pub mod walk;

@@ -47,6 +47,7 @@ impl Fields<'_> for PullFields {
         need(matches!(code, PULL_MESSAGE | LITE_PULL_MESSAGE))
     }
 
+    #[inline]
     fn set_field(&mut self, name: &[u8], value: Cow<[u8]>, place: Range<usize>) -> Option<()> {
         match name {
             b"queueOffset" => self.offset = Some(long(&value)?),
@@ -81,6 +82,7 @@ impl Pulls {
         let (start, mut kept_from) = (self.shapes.len(), 0);
         if start == 0 {
             self.shapes.reserve((data.len() - at).min(PULLS_MAX * HEADER_BYTES_MAX / 8));
+            self.pulls.reserve(Frame::count(data, at, limits));
         }
         for place in fields.varying.drain(..) {
             self.shapes.extend(frame.header.get(kept_from..place.start)?);
@@ -113,6 +115,12 @@ pub struct Found<'a> {
     pub records: Vec<&'a [u8]>,
     pub messages: i64,
     pub next_offset: i64,
+}
+
+impl Found<'_> {
+    pub fn size(&self) -> usize {
+        self.records.iter().map(|record| record.len()).sum()
+    }
 }
 
 impl<T: AsRef<[u8]>> RecentWrites<T> {

@@ -107,8 +107,8 @@ class RecentWrites:
 class _Index(Protocol):
     min_offset: int
     max_offset: int
-
-    def units_in_memory(self, offset: int, count: int) -> bytes: ...
+    _tail: bytearray
+    """The units in memory. They end at `max_offset`."""
 
 class _Known(Protocol):
     def needs_handler(self, conn: Any) -> bool:
@@ -145,14 +145,16 @@ class Decision:
 
 Moment: TypeAlias = tuple[object, RecentWrites | None, int, bool]
 """The present facts, the recent writes, the lowest log offset that is answered, and whether a reset is pending."""
-Delivered: TypeAlias = tuple[_K, int, int, int]
-"""Of one answer: the next offset, and its messages and bytes."""
+Delivered: TypeAlias = tuple[_K, int, int, int, int]
+"""The tally of one decision: the next offset of its last answer, and the number of answers, messages and bytes."""
 
 class HeldPulls(Generic[_K, _C, _H]):
     """Held pulls that have a `Decision`. A hold that is given back is removed here, and made by `ordinary_hold`."""
 
     @property
     def has_marked(self) -> bool: ...
+    @property
+    def tally_count(self) -> int: ...
     @property
     def next_deadline(self) -> float:
         """A lower bound."""
@@ -169,15 +171,18 @@ class HeldPulls(Generic[_K, _C, _H]):
         now: float,
         holds_max: int,
         permits: Callable[[int], bool] | None,
-    ) -> tuple[int, bytes, list[Delivered[_K]], list[tuple[_K, int]]]:
+    ) -> tuple[int, bytes, list[_K], list[tuple[_K, int]]]:
         """Hold or answer the pulls from number `first` on. It stops before one without a `Decision` that applies, or whose records are not
-        among the recent writes. Returns how many it has taken, their answers, and the offsets that they commit."""
+        among the recent writes. Returns how many it has taken, their answers, the answered ones, and the offsets to commit."""
 
     def mark(self, topic: str, queue_id: int) -> bool:
         """Note that messages have arrived. True if a pull waits for them."""
 
-    def serve(self, moment: Moment) -> tuple[list[tuple[_C, bytes]], list[Delivered[_K]], list[_H]]:
+    def serve(self, moment: Moment) -> tuple[list[tuple[_C, bytes]], list[_H]]:
         """Look at some holds of the marked queues. Returns the answers for each connection, and gives back what it cannot judge."""
+
+    def take_tallies(self) -> list[Delivered[_K]]:
+        """What `take` and `serve` have answered since the last call, in the order of the last answers."""
 
     def give_back_expired(self, now: float, count_max: int) -> list[_H]: ...
     def give_back_of(self, conn: _C, count_max: int) -> list[_H]: ...

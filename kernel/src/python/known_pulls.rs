@@ -1,24 +1,26 @@
 //! Holds and answers the pulls that Python has decided about. `trmq.broker.server.pull_runs` drives it.
 
 use std::io::Write;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::ops::Range;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyString};
+use pyo3::types::{PyByteArray, PyBytes, PyDict, PyList, PySlice, PyString};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
 use super::pulls::{Pulls, RecentWrites};
 use crate::answer::{self, Offsets};
 use crate::holds::{Hold, HoldId, Holds, QueueKey};
 use crate::pulls::{Found, Wish};
-use crate::select::Room;
+use crate::select::{Room, UNIT_SIZE};
+use crate::tallies::Tallies;
 
 type Bytes<'py> = Bound<'py, PyBytes>;
 type Object<'py> = Bound<'py, PyAny>;
-/// The `KnownPull`, the next offset, and the messages and bytes of an answer.
-type Delivered = (Py<PyAny>, i64, i64, usize);
-type Taken<'py> = (usize, Bytes<'py>, Vec<Delivered>, Vec<(Py<PyAny>, i64)>);
-type Served<'py> = (Vec<(Py<PyAny>, Bytes<'py>)>, Vec<Delivered>, Vec<Object<'py>>);
+/// The `KnownPull`, the last next offset, and the number of answers, messages and bytes.
+type Delivered = (Py<PyAny>, i64, i64, i64, usize);
+type Taken<'py> = (usize, Bytes<'py>, Bound<'py, PyList>, Bound<'py, PyList>);
+type Served<'py> = (Vec<(Py<PyAny>, Bytes<'py>)>, Vec<Object<'py>>);
 
 /// A call ends after answers of this size, so that the broker can write them and let other connections go first.
 const ANSWERS_BYTES_MAX: usize = 256 << 10;
@@ -41,6 +43,8 @@ pub struct Decision {
     commits: bool,
     /// The number of the last connection's history that did not need the handler.
     cleared_for: AtomicI64,
+    /// Where its tally was last. Another may be there now.
+    tally_place: AtomicUsize,
 }
 
 #[pymethods]
@@ -62,8 +66,8 @@ impl Decision {
         commits: bool,
     ) -> PyResult<Self> {
         let wish = Wish { room: Room { messages: room.0, bytes: room.1, is_empty: true }, tags_codes, unpacks };
-        let (queue, cleared_for) = ((queue.0.hash()?, queue.1), AtomicI64::new(0));
-        Ok(Decision { known, facts, index, queue, binary, version, wish, units_max, wait_s, commits, cleared_for })
+        let (queue, cleared_for, tally_place) = ((queue.0.hash()?, queue.1), AtomicI64::new(0), AtomicUsize::new(0));
+        Ok(Decision { known, facts, index, queue, binary, version, wish, units_max, wait_s, commits, cleared_for, tally_place })
     }
 
     fn __traverse__(&self, visit: PyVisit) -> Result<(), PyTraverseError> {
@@ -92,11 +96,30 @@ impl Decision {
         Ok(true)
     }
 
-    /// `None` leaves the pull to Python.
-    fn find<'a>(&self, offset: i64, moment: &'a Moment) -> PyResult<Option<Found<'a>>> {
+    /// `None` leaves the pull to Python. `max` is the queue's end.
+    fn find<'a>(&self, offset: i64, max: i64, moment: &'a Moment) -> PyResult<Option<(Found<'a>, Offsets)>> {
         let py = moment.facts.py();
-        let units: Bytes = self.index.bind(py).call_method1(intern!(py, "units_in_memory"), (offset, self.units_max))?.cast_into()?;
-        Ok(moment.recent.as_ref().and_then(|recent| recent.0.find(units.as_bytes(), offset, moment.min_phy, &self.wish)))
+        let min = self.index.bind(py).getattr(intern!(py, "min_offset"))?.extract()?;
+        let Some(recent) = moment.recent.as_ref().filter(|_| (min..max).contains(&offset)) else { return Ok(None) };
+        let units = self.units(py, usize::try_from(max - offset).unwrap_or(usize::MAX))?;
+        let Some(found) = recent.0.find(&units, offset, moment.min_phy, &self.wish) else { return Ok(None) };
+        let next = found.next_offset;
+        Ok(Some((found, Offsets { next, min, max })))
+    }
+
+    /// `QueueIndex.units_in_memory`, from `behind` units before the queue's end. This saves a call into Python for each answer.
+    fn units(&self, py: Python, behind: usize) -> PyResult<Vec<u8>> {
+        let tail: Bound<PyByteArray> = self.index.bind(py).getattr(intern!(py, "_tail"))?.cast_into()?;
+        let Some(start) = tail.len().checked_sub(behind.saturating_mul(UNIT_SIZE)) else { return Ok(Vec::new()) };
+        let end = start + behind.min(self.units_max) * UNIT_SIZE;
+        Ok(tail.get_item(PySlice::new(py, start as isize, end as isize, 1))?.cast_into::<PyByteArray>()?.to_vec())
+    }
+
+    fn count(&self, py: Python, found: &Found, tallies: &mut Tallies<Py<PyAny>>) {
+        if !tallies.all().get(self.tally_place.load(Relaxed)).is_some_and(|tally| tally.owner.is(&self.known)) {
+            self.tally_place.store(tallies.begin(self.known.clone_ref(py)), Relaxed);
+        }
+        tallies.add(self.tally_place.load(Relaxed), found.next_offset, found.messages, found.size());
     }
 }
 
@@ -113,27 +136,57 @@ struct Moment<'py> {
     has_resets: bool,
 }
 
-/// The answers for one connection: each head, with its records.
-#[derive(Default)]
+/// One answer. The ranges lie in `Answers`.
+struct AnswerFrame {
+    connection: usize,
+    head: Range<usize>,
+    records: Range<usize>,
+    size: usize,
+}
+
+/// The answers of one call. The records stay in the recent writes until they are joined.
 struct Answers<'a> {
-    frames: Vec<(Vec<u8>, Vec<&'a [u8]>)>,
+    heads: &'a mut Vec<u8>,
+    frames: &'a mut Vec<AnswerFrame>,
+    records: Vec<&'a [u8]>,
     size: usize,
 }
 
 impl<'a> Answers<'a> {
-    fn add(&mut self, py: Python, decision: &Decision, opaque: i32, found: Found<'a>) -> PyResult<Delivered> {
-        let (min, max) = (decision.index.bind(py).getattr(intern!(py, "min_offset"))?.extract()?, decision.max_offset(py)?);
-        let size = found.records.iter().map(|record| record.len()).sum();
-        let head = answer::found(decision.binary, opaque, decision.version, &Offsets { next: found.next_offset, min, max }, size);
-        self.size += head.len() + size;
-        self.frames.push((head, found.records));
-        Ok((decision.known.clone_ref(py), found.next_offset, found.messages, size))
+    fn new(Buffers { heads, frames }: &'a mut Buffers) -> Self {
+        heads.clear();
+        frames.clear();
+        Answers { heads, frames, records: Vec::with_capacity(64), size: 0 }
     }
 
-    fn joined<'py>(&self, py: Python<'py>) -> PyResult<Bytes<'py>> {
-        let mut parts = self.frames.iter().flat_map(|(head, records)| std::iter::once(head.as_slice()).chain(records.iter().copied()));
-        PyBytes::new_with(py, self.size, |mut out| Ok(parts.try_for_each(|part| out.write_all(part))?))
+    fn add(&mut self, conn: &Object, decision: &Decision, opaque: i32, found: &Found<'a>, offsets: &Offsets) {
+        let (head_at, records_at, records_size) = (self.heads.len(), self.records.len(), found.size());
+        answer::found(self.heads, decision.binary, opaque, decision.version, offsets, records_size);
+        self.records.extend(&found.records);
+        let (head, records) = (head_at..self.heads.len(), records_at..self.records.len());
+        let size = head.len() + records_size;
+        self.size += size;
+        self.frames.push(AnswerFrame { connection: conn.as_ptr().addr(), head, records, size });
     }
+
+    /// The frames for this connection.
+    fn joined<'py>(&self, conn: &Object<'py>) -> PyResult<Bytes<'py>> {
+        let frames = self.frames.iter().filter(|frame| frame.connection == conn.as_ptr().addr());
+        PyBytes::new_with(conn.py(), frames.clone().map(|frame| frame.size).sum(), |mut out| {
+            for frame in frames {
+                out.write_all(self.heads.get(frame.head.clone()).unwrap_or_default())?;
+                self.records.get(frame.records.clone()).unwrap_or_default().iter().try_for_each(|record| out.write_all(record))?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Each call uses this memory again.
+#[derive(Default)]
+struct Buffers {
+    heads: Vec<u8>,
+    frames: Vec<AnswerFrame>,
 }
 
 struct HeldPull {
@@ -149,7 +202,11 @@ struct HeldPull {
 
 #[pyclass]
 #[derive(Default)]
-pub struct HeldPulls(Holds<HeldPull>);
+pub struct HeldPulls {
+    holds: Holds<HeldPull>,
+    tallies: Tallies<Py<PyAny>>,
+    buffers: Buffers,
+}
 
 #[pymethods]
 impl HeldPulls {
@@ -159,16 +216,16 @@ impl HeldPulls {
     }
 
     fn __len__(&self) -> usize {
-        self.0.count()
+        self.holds.count()
     }
 
     fn __traverse__(&self, visit: PyVisit) -> Result<(), PyTraverseError> {
-        let mut objects = self.0.all().flat_map(|Hold { pull, .. }| [pull.decision.as_any(), &pull.conn, &pull.history]);
-        objects.try_for_each(|object| visit.call(object))
+        let objects = self.holds.all().flat_map(|Hold { pull, .. }| [pull.decision.as_any(), &pull.conn, &pull.history]);
+        objects.chain(self.tallies.all().iter().map(|tally| &tally.owner)).try_for_each(|object| visit.call(object))
     }
 
     fn __clear__(&mut self) {
-        self.0 = Holds::default();
+        *self = Self::default();
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -185,7 +242,7 @@ impl HeldPulls {
         permits: Option<Object<'py>>,
     ) -> PyResult<Taken<'py>> {
         let (py, mut taken) = (conn.py(), 0);
-        let (mut answers, mut delivered, mut commits) = (Answers::default(), Vec::new(), Vec::new());
+        let (mut answers, answered, commits) = (Answers::new(&mut self.buffers), PyList::empty(py), PyList::empty(py));
         for (number, pull) in pulls.run.pulls.iter().enumerate().skip(first) {
             let Some(Ok(decided)) = decided.get_item(pulls.shape(py, number))?.map(Bound::cast_into::<Decision>) else { break };
             let (decision, max_offset) = (decided.get(), decided.get().max_offset(py)?);
@@ -195,9 +252,12 @@ impl HeldPulls {
                 break;
             }
             if pull.offset != max_offset {
-                let Some(found) = decision.find(pull.offset, &moment)?.filter(|found| found.messages > 0) else { break };
-                delivered.push(answers.add(py, decision, pull.opaque, found)?);
-            } else if self.0.count() < holds_max && now >= 0.0 {
+                let found = decision.find(pull.offset, max_offset, &moment)?;
+                let Some((found, offsets)) = found.filter(|(found, _)| found.messages > 0) else { break };
+                answers.add(&conn, decision, pull.opaque, &found, &offsets);
+                decision.count(py, &found, &mut self.tallies);
+                answered.append(&decision.known)?;
+            } else if self.holds.count() < holds_max && now >= 0.0 {
                 let held = HeldPull {
                     decision: decided.clone().unbind(),
                     conn: conn.clone().unbind(),
@@ -207,80 +267,88 @@ impl HeldPulls {
                     commit_offset: pull.commit_offset,
                     offset: pull.offset,
                 };
-                self.0.add(conn.as_ptr().addr(), Hold { queue: decision.queue, deadline: now + decision.wait_s, pull: held });
+                self.holds.add(conn.as_ptr().addr(), Hold { queue: decision.queue, deadline: now + decision.wait_s, pull: held });
             } else {
                 break;
             }
-            commits.extend(decision.commits.then(|| (decision.known.clone_ref(py), pull.commit_offset)));
+            if decision.commits {
+                commits.append((&decision.known, pull.commit_offset))?;
+            }
             taken += 1;
         }
-        Ok((taken, answers.joined(py)?, delivered, commits))
+        Ok((taken, answers.joined(&conn)?, answered, commits))
     }
 
     fn mark(&mut self, topic: Bound<PyString>, queue_id: i32) -> PyResult<bool> {
-        Ok(self.0.mark((topic.hash()?, queue_id)))
+        Ok(self.holds.mark((topic.hash()?, queue_id)))
     }
 
     #[getter]
     fn has_marked(&self) -> bool {
-        self.0.has_marked()
+        self.holds.has_marked()
     }
 
     fn serve<'py>(&mut self, moment: Moment<'py>) -> PyResult<Served<'py>> {
-        let (py, mut size) = (moment.facts.py(), 0);
-        let (mut answered, mut delivered, mut given_back) = (Vec::<(Py<PyAny>, Answers)>::new(), Vec::new(), Vec::new());
+        let py = moment.facts.py();
+        let (mut answers, mut answered, mut given_back) = (Answers::new(&mut self.buffers), Vec::<Py<PyAny>>::new(), Vec::new());
         for _ in 0..LOOKS_MAX {
-            if size > ANSWERS_BYTES_MAX || answered.len() == CONNECTIONS_MAX {
+            if answers.size > ANSWERS_BYTES_MAX || answered.len() == CONNECTIONS_MAX {
                 break;
             }
-            let Some(id) = self.0.next_marked() else { break };
-            let Some(Hold { pull, .. }) = self.0.get_mut(id) else { continue };
+            let Some(id) = self.holds.next_marked() else { break };
+            let Some(Hold { pull, .. }) = self.holds.get_mut(id) else { continue };
             let decision = pull.decision.get();
-            let applies = decision.applies(pull.conn.bind(py), pull.history.bind(py), &moment)?;
-            let found = if applies { decision.find(pull.offset, &moment)? } else { None };
+            let (applies, max_offset) = (decision.applies(pull.conn.bind(py), pull.history.bind(py), &moment)?, decision.max_offset(py)?);
+            let found = if applies { decision.find(pull.offset, max_offset, &moment)? } else { None };
             match found {
-                Some(found) if found.messages > 0 => {
-                    let at = answered.iter().position(|(conn, _)| conn.is(&pull.conn)).unwrap_or_else(|| {
-                        answered.push((pull.conn.clone_ref(py), Answers::default()));
-                        answered.len() - 1
-                    });
-                    let Some((_, answers)) = answered.get_mut(at) else { continue };
-                    let one = answers.add(py, decision, pull.opaque, found)?;
-                    size += one.3;
-                    delivered.push(one);
-                    self.0.remove(id);
+                Some((found, offsets)) if found.messages > 0 => {
+                    if !answered.iter().any(|conn| conn.is(&pull.conn)) {
+                        answered.push(pull.conn.clone_ref(py));
+                    }
+                    answers.add(pull.conn.bind(py), decision, pull.opaque, &found, &offsets);
+                    decision.count(py, &found, &mut self.tallies);
+                    self.holds.remove(id);
                 }
                 _ => {
-                    pull.offset = found.map_or(pull.offset, |found| found.next_offset);
-                    if !applies || pull.offset != decision.max_offset(py)? {
-                        given_back.extend(self.give_back(py, id)?);
+                    pull.offset = found.map_or(pull.offset, |(found, _)| found.next_offset);
+                    if !applies || pull.offset != max_offset {
+                        given_back.extend(self.holds.give_back(py, id)?);
                     }
                 }
             }
         }
-        let frames = answered.into_iter().map(|(conn, answers)| Ok((conn, answers.joined(py)?)));
-        Ok((frames.collect::<PyResult<_>>()?, delivered, given_back))
+        let joined = answered.into_iter().map(|conn| answers.joined(conn.bind(py)).map(|frames| (conn, frames)));
+        Ok((joined.collect::<PyResult<_>>()?, given_back))
+    }
+
+    #[getter]
+    fn tally_count(&self) -> usize {
+        self.tallies.all().len()
+    }
+
+    fn take_tallies(&mut self) -> Vec<Delivered> {
+        self.tallies.take().map(|tally| (tally.owner, tally.next_offset, tally.answers, tally.messages, tally.bytes)).collect()
     }
 
     #[getter]
     fn next_deadline(&self) -> f64 {
-        self.0.next_deadline().unwrap_or(f64::INFINITY)
+        self.holds.next_deadline().unwrap_or(f64::INFINITY)
     }
 
     fn give_back_expired<'py>(&mut self, py: Python<'py>, now: f64, count_max: usize) -> PyResult<Vec<Object<'py>>> {
-        self.0.take_expired(now, count_max).into_iter().filter_map(|id| self.give_back(py, id).transpose()).collect()
+        self.holds.take_expired(now, count_max).into_iter().filter_map(|id| self.holds.give_back(py, id).transpose()).collect()
     }
 
     fn give_back_of<'py>(&mut self, conn: Object<'py>, count_max: usize) -> PyResult<Vec<Object<'py>>> {
-        let ids = self.0.of_connection(conn.as_ptr().addr(), count_max);
-        ids.into_iter().filter_map(|id| self.give_back(conn.py(), id).transpose()).collect()
+        let ids = self.holds.of_connection(conn.as_ptr().addr(), count_max);
+        ids.into_iter().filter_map(|id| self.holds.give_back(conn.py(), id).transpose()).collect()
     }
 }
 
-impl HeldPulls {
+impl Holds<HeldPull> {
     /// Removes a hold, and returns the `Hold` that the handler would have made.
     fn give_back<'py>(&mut self, py: Python<'py>, id: HoldId) -> PyResult<Option<Object<'py>>> {
-        let Some(Hold { deadline, pull, .. }) = self.0.remove(id) else { return Ok(None) };
+        let Some(Hold { deadline, pull, .. }) = self.remove(id) else { return Ok(None) };
         let arguments = (&pull.conn, pull.opaque, pull.asked_offset, pull.commit_offset, pull.offset, deadline);
         pull.decision.get().known.bind(py).call_method1(intern!(py, "ordinary_hold"), arguments).map(Some)
     }

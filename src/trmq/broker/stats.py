@@ -165,6 +165,10 @@ class BrokerStats:
         self.found = 0
         self.missed = 0
         self.transferred = 0
+        self.catch_up: Callable[[], None] | None = None
+        """Set while the kernel has answered pulls that `found`, `transferred` and the series lack. It adds them."""
+        self.is_idle = False
+        """No samples are taken until something is counted."""
         self.get_max_ms = 0.0
         """The longest time that the store took to read a pull."""
         self._samples: deque[Sample] = deque(maxlen=WINDOWS_S[-1] // int(SAMPLE_S) + 2)
@@ -227,19 +231,19 @@ class BrokerStats:
             if self.requests is not None:
                 self.requests[one.request.code, code if one.answer else NO_CODE].add(ms, one.requests)
 
-    def pulled(self, key: str, count: int, size: int) -> None:
-        """A pull answered `count` messages of `size` bytes. `key` is `topic@group`."""
-        self.found += 1
+    def pulled(self, key: str, count: int, size: int, answers: int = 1) -> None:
+        """So many `answers` to pulls had `count` messages of `size` bytes together. `key` is `topic@group`."""
+        self.found += answers
         self.transferred += count
         if (both := self._of_pulls.get(key)) is not None:
             counts, sizes = both
             counts.value += count
             sizes.value += size
-            counts.times += 1
-            sizes.times += 1
+            counts.times += answers
+            sizes.times += answers
         else:
-            self._add(GROUP_GET_NUMS, key, count)
-            self._add(GROUP_GET_SIZE, key, size)
+            self._add(GROUP_GET_NUMS, key, count, answers)
+            self._add(GROUP_GET_SIZE, key, size, answers)
             if is_system_topic(key.rpartition("@")[0]):  # such a pull always comes this way
                 self._system_gets += count
             elif (GROUP_GET_NUMS, key) in self._series and (GROUP_GET_SIZE, key) in self._series:
@@ -267,6 +271,11 @@ class BrokerStats:
         series.value += count
         series.times += times
 
+    def _catch_up(self) -> None:
+        """Call this before the counts of pulls are read or dropped."""
+        if self.catch_up is not None:
+            self.catch_up()
+
     # --- showing
 
     @property
@@ -281,6 +290,7 @@ class BrokerStats:
 
     @property
     def user_gets(self) -> int:
+        self._catch_up()
         return self.transferred - self._system_gets
 
     def _classify_topics(self) -> None:
@@ -290,6 +300,7 @@ class BrokerStats:
 
     def items(self) -> Iterator[tuple[str, str, int]]:
         """Name, key and total of each item, first those of groups with a consumer. The caller may give way between them."""
+        self._catch_up()
         later = []
         for (name, key), series in self._series.copy().items():
             if self._is_offline(key):
@@ -321,6 +332,7 @@ class BrokerStats:
 
     def windows(self, name: str, key: str) -> tuple[Window, Window, Window] | None:
         """(minute, hour, day) of one item, None if it was never counted."""
+        self._catch_up()
         self._count_topic(key)
         if (total := self.totals.get((name, key))) is not None:
             self._count(name, key, total())
@@ -349,6 +361,7 @@ class BrokerStats:
         return {"put": (*self._morning["put"], self.user_puts), "get": (*self._morning["get"], self.user_gets)}
 
     def counted_of(self, topics: Iterable[str]) -> list[str]:
+        self._catch_up()
         return [topic for topic in topics if topic in self.topic_puts or topic in self._by_owner]
 
     def forget(self, topic: str) -> None:
@@ -368,6 +381,7 @@ class BrokerStats:
         self._drop_all(f"@{group}")
 
     def _drop_all(self, owner: str) -> None:
+        self._catch_up()
         for item in self._by_owner.get(owner, set()).difference(self.totals):
             self._drop(*item)
 
@@ -390,9 +404,9 @@ class BrokerStats:
             await trio.sleep(SAMPLE_S)
             quiet = 0 if await self._take() else quiet + 1
             if quiet > WINDOWS_S[-1] / SAMPLE_S + 1:
-                self._active = trio.Event()
+                self._active, self.is_idle = trio.Event(), True
                 await self._active.wait()
-                self._active = None
+                self._active, self.is_idle = None, False
                 await self._resume()
                 quiet = 0
 
@@ -401,6 +415,7 @@ class BrokerStats:
         self._roll_day()
         async for topic in paced(list(self.topic_puts)):
             self._count_topic(topic)
+        self._catch_up()
         for item, total in self.totals.items():
             self._count(*item, total())
         self._fine_before.append(list(self._fine))
@@ -423,6 +438,7 @@ class BrokerStats:
             series.sample(now, as_before=True)
 
     def _sample(self) -> Sample:
+        self._catch_up()
         return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred, self.user_puts, self.user_gets)
 
     def _count_topic(self, topic: str) -> None:

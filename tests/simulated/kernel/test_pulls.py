@@ -47,14 +47,17 @@ async def writes(peer, pieces):
 
 @pytest.fixture
 def answered(monkeypatch):
-    """For each answer of the kernel: its next offset, less its messages. Without a filter, that is the offset of the pull."""
+    """For each answer of the kernel: its next offset, less its messages. Without a filter, that is the offset of the pull.
+
+    Each call of the kernel is recorded at once. Its answers to one shape must be equal."""
     offsets, record = [], pull_runs.PullRuns._record
 
     def counted(self, delivered):
-        offsets.extend(next_offset - messages for _, next_offset, messages, _ in delivered)
+        offsets.extend(next_offset - messages // answers for _, next_offset, answers, messages, _ in delivered for _ in range(answers))
         record(self, delivered)
 
     monkeypatch.setattr(pull_runs.PullRuns, "_record", counted)
+    monkeypatch.setattr(pull_runs, "TALLIES_MAX", 1)
     return offsets
 
 
@@ -117,6 +120,48 @@ def test_only_a_heartbeat_that_changes_the_subscription_ends_a_decision(answered
     seen, _ = same_on_both({}, writes, pieces)
     assert [len(some) for some in seen[-2:]] == [1, 2]
     assert answered == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "last",
+    [
+        pull(1, maxMsgNums="1") + pull(2),
+        pull(0, maxMsgNums="1"),
+        request(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"}),
+        request(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, {"group": "g", "topic": "T", "timestamp": "0", "isForce": "true"}),
+    ],
+    ids=["two shapes in turn", "the handler answers", "deleted", "reset"],
+)
+def test_a_tally_of_answers_undoes_no_later_change(last):
+    """`same_on_both` compares the pulled offsets and the statistics."""
+    same_on_both({}, writes, [pull(0), pull(1), send(1), pull(2), send(2), last])
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda broker: broker.offsets.query_pull("g", "T", 0),
+        lambda broker: broker.stats.user_gets,
+        lambda broker: broker.stats.windows("GROUP_GET_NUMS", "T@g")[0].sum,
+    ],
+    ids=["offset", "total", "window"],
+)
+def test_statistics_include_the_last_answer(read):
+    async def story(peer):
+        await writes(peer, [pull(0), pull(1), send(1), pull(2), send(2)])
+        return read(peer.lab.broker)
+
+    assert same_on_both({}, story)[0] == 3
+
+
+def test_one_step_answers_each_connection_with_its_own_frames():
+    async def story(peer):
+        other = RawPeer(peer.lab)
+        await writes(peer, [pull(0), pull(1)])
+        await writes(other, [pull(0), pull(1, "binary") * 2])
+        return await peer.ask(send(1), 0.1), await other.ask(b"", 0.1)
+
+    assert [codes(some) for some in same_on_both({}, story)[0]] == [[0, 0], [0, 0]]
 
 
 def test_a_held_pull_ends_at_its_time():
@@ -241,7 +286,8 @@ def consuming(draw):
     return [piece for piece in pieces if piece]
 
 
-def test_any_pulls(seed, answered):
+def test_any_pulls(seed, answered, monkeypatch):
+    monkeypatch.setattr(pull_runs, "TALLIES_MAX", 3)
     examples = []
 
     @hypothesis.seed(seed)

@@ -174,9 +174,10 @@ class SuspendedPulls(Generic[C]):
     def mark_all(self, topic: str, queue_id: int) -> bool:
         """`mark`, also for the kernel's holds and for the pops of any queue."""
         is_awaited = self.in_kernel is not None and self.in_kernel.mark(topic, queue_id)
-        for key in (topic, queue_id), (topic, ANY_QUEUE):
-            if key in self._by_queue:
-                is_awaited |= self.mark(*key)
+        if (topic, queue_id) in self._by_queue:
+            is_awaited |= self.mark(topic, queue_id)
+        if (topic, ANY_QUEUE) in self._by_queue:
+            is_awaited |= self.mark(topic, ANY_QUEUE)
         return is_awaited
 
     def of_queue(self, key: QueueKey) -> Iterable[Hold[C]]:

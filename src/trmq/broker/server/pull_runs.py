@@ -4,6 +4,8 @@ Such a consumer repeats one request with other offsets. The kernel cuts these ou
 the first pull of a shape, and its `Decision` is valid until a table changes. With it, the kernel holds a pull at the queue's end without a
 check or a read, and answers it from the newest writes of the log. This module makes the decisions, and records what the kernel has done.
 
+Commits apply at once. The statistics are read seldom, so the kernel keeps a *tally* of the answers for each decision until somebody looks.
+
 Nothing is refused here. Any other pull goes to `handlers.consume.pull`, also while it is held. So that module stays the meaning, and tests
 compare the bytes of both paths.
 """
@@ -41,6 +43,8 @@ PULL_CODES = frozenset(map(int, (RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL
 SHAPES_MAX, TAGS_MAX = 32_768, 32
 """A decision takes 2 KiB, and up to 5 KiB with this many tags. At the limit, the oldest is forgotten."""
 FORGOTTEN_A_DECISION = 4
+TALLIES_MAX = 512
+"""So many are recorded although nobody looks, which keeps that step short."""
 ANSWER_BYTES_MAX, DECISIONS_MAX = 64 << 10, 16
 """No further decision is made after this much work, so that the reader can write its answers and let other connections go first."""
 
@@ -87,26 +91,27 @@ class PullRuns:
     def _take_decided(self, conn: Connection, run: FrameRun, facts: Facts, permits: Callable[[int], bool] | None) -> bytes:
         broker, held, now = self.broker, self._held, self._now()
         moment, history, holds_max = self._moment(facts), conn.states[ConnectionHistory], broker.holds.holds.kernel_holds_max
-        taken, answers, delivered, commits = held.take(run.frames, run.at, self._decided, moment, conn, history, now, holds_max, permits)
+        taken, answers, answered, commits = held.take(run.frames, run.at, self._decided, moment, conn, history, now, holds_max, permits)
         run.at += taken
         broker.holds.wake_by(held.next_deadline)
         for known, offset in commits:
             broker.offsets.commit(known.group, known.topic, known.queue_id, offset, key=known.name)
-        if delivered:
-            self._record(delivered)
+        if answered:
+            self._record_later()
             if broker.stats.requests is not None:
                 ms = (self._now() - now) * 1000
-                for known, _, _, _ in delivered:
+                for known in answered:
                     broker.stats.requests[known.command.code, 0].add(ms)
         return answers
 
     def serve(self) -> None:
         """One step of the holds whose queues have new messages. Those that the kernel gives back are marked as ordinary holds."""
-        answers, delivered, given_back = self._held.serve(self._moment(self.facts()))
+        answers, given_back = self._held.serve(self._moment(self.facts()))
         for conn, frames in answers:
             conn.post(frames, soon=False)
             conn.flush_now()
-        self._record(delivered)
+        if answers:
+            self._record_later()
         if given_back:
             holds = self.broker.holds.holds
             holds.take_back(given_back)
@@ -118,11 +123,23 @@ class PullRuns:
         log = broker.store.log
         return facts, log.blocks.recent, max(log.min_phy, log.max_phy - broker.memory_reach), bool(broker.offsets.resets)
 
+    def _record_later(self) -> None:
+        broker = self.broker
+        # An idle broker takes no samples, so nobody would look.
+        if self._held.tally_count >= TALLIES_MAX or broker.stats.is_idle:
+            self._record_tallies()
+        elif broker.stats.catch_up is None:
+            broker.stats.catch_up = broker.offsets.catch_up = self._record_tallies
+
+    def _record_tallies(self) -> None:
+        self.broker.stats.catch_up = self.broker.offsets.catch_up = None
+        self._record(self._held.take_tallies())
+
     def _record(self, delivered: list[Delivered[KnownPull]]) -> None:
         commit_pull, pulled = self.broker.offsets.commit_pull, self.broker.stats.pulled
-        for known, next_offset, messages, size in delivered:
+        for known, next_offset, answers, messages, size in delivered:
             commit_pull(known.name, known.queue_id, next_offset)
-            pulled(known.name, messages, size)
+            pulled(known.name, messages, size, answers)
 
     def _decide(self, run: FrameRun, facts: Facts) -> bool:
         """Whether the next pull of the run has got a new decision."""

@@ -119,7 +119,9 @@ class ChangeWriter:
     def _note(self, key: Key, parts: Iterable[Any], urgent: bool = True) -> None:
         if not self._due:
             self._changed.set()
-        self._due.setdefault(key, set()).update(parts)
+        if (due := self._due.get(key)) is None:
+            due = self._due[key] = set()
+        due.update(parts)
         if urgent:
             self._urgent.set()
 

@@ -147,8 +147,9 @@ class OffsetTable(Table):
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, dict[int, int]] = {}
         """The committed offsets."""
-        self.pulled: dict[str, dict[int, int]] = {}
-        """The next offset of the last answer to a pull. For statistics only."""
+        self._pulled: dict[str, dict[int, int]] = {}
+        self.catch_up: Callable[[], None] | None = None
+        """Set while the kernel has answered pulls that `_pulled` lacks. It adds them."""
         self.guard = OffsetGuard()
         self.resets: dict[str, dict[int, int]] = {}
         """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
@@ -216,7 +217,8 @@ class OffsetTable(Table):
         if (before := queues.get(queue_id)) != offset:
             queues[queue_id] = offset
             self.changed(key, before is not None and offset > before)
-            self.on_change(OffsetEntry, key, (queue_id,), before is None)
+            if self._watcher is not None:  # `on_change` without its call: most pulls come here
+                self._watcher((OffsetEntry, key), (queue_id,), before is None)
             if self.slave_commits is not None and hand_back:
                 self.owed.setdefault(key, {})[queue_id] = offset
             if before is not None and offset < before:
@@ -375,12 +377,21 @@ class OffsetTable(Table):
             return reset
         return None if (queues := self.table.get(key)) is None else queues.get(queue_id)
 
+    @property
+    def pulled(self) -> dict[str, dict[int, int]]:
+        """The next offset of the last answer to a pull. For statistics only."""
+        if self.catch_up is not None:
+            self.catch_up()
+        return self._pulled
+
     def commit_pull(self, key: str, queue_id: int, offset: int) -> None:
-        queues = self.pulled.get(key)
+        if self.catch_up is not None:  # the kernel's older offset would replace this one
+            self.catch_up()
+        queues = self._pulled.get(key)
         if queues is None:
-            if len(self.pulled) >= PULLED_MAX:
-                del self.pulled[next(iter(self.pulled))]
-            queues = self.pulled[key] = {}
+            if len(self._pulled) >= PULLED_MAX:
+                del self._pulled[next(iter(self._pulled))]
+            queues = self._pulled[key] = {}
         queues[queue_id] = offset
 
     def limit_pulled(self) -> None:

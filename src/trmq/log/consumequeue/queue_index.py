@@ -73,7 +73,7 @@ class QueueIndex:
         self._starts: list[int] = []  # first units of the files that exist, ascending
         self._base = 0  # units below are in files
         self._tried_end = 0  # a failed write-back may have put units [_base, _tried_end) into files, too
-        self._tail = bytearray()  # units [_base, max_offset)
+        self._tail = bytearray()  # units [_base, max_offset); the kernel reads them too
         self._before_tail = -1, 0  # `max_offset` and `end_phy` when the tail began: a truncation of the tail needs no file
         self._fill_from: int | None = None  # dummies go into [_fill_from, _base)
         self._fill_alone = False  # dummies are written although no unit follows yet
