@@ -18,6 +18,8 @@ pub const PRODUCER_GROUP: &[u8] = b"PGROUP";
 const PAIRS_MAX: usize = 64;
 const SLOT_MS_MAX: i64 = 1000;
 const KIND_BITS: u32 = 2;
+const RECALL: i64 = 1;
+const ROLLED: i64 = 2;
 const DUE_MS: std::ops::Range<i64> = 1 << 31..1 << 50;
 
 /// Properties that Python would decode and encode to the same bytes.
@@ -61,6 +63,13 @@ impl<'a> Pairs<'a> {
         });
         wishes.next()?.filter(|_| wishes.next().is_none())
     }
+
+    /// The code of a stored timer's queue unit (`trmq.log.base.timer_code`). `None` unless it asks for one time, in plain digits.
+    pub fn timer_code(&self, store_ms: i64) -> Option<i64> {
+        let (out_ms, Wait::Timer(time)) = (long(self.get(TIMER_OUT_MS)?)?, self.wait()?) else { return None };
+        let kind = self.get(b"TIMER_DEL_UNIQKEY").map(|_| RECALL).or(self.get(b"TIMER_ROLL_TIMES").map(|_| ROLLED));
+        Some(time.code(out_ms, store_ms)? | kind.unwrap_or(0))
+    }
 }
 
 pub fn add_pair(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
@@ -99,6 +108,12 @@ impl Time {
             Time::After(ms) => now_ms.checked_add(ms),
         }
     }
+
+    /// The code of the queue unit, without its kind.
+    fn code(self, out_ms: i64, store_ms: i64) -> Option<i64> {
+        let code_ms = self.due_ms(store_ms)?.clamp(out_ms + 1, out_ms + SLOT_MS_MAX);
+        need(DUE_MS.contains(&code_ms)).map(|()| code_ms << KIND_BITS)
+    }
 }
 
 /// The broker's settings for new timers.
@@ -114,8 +129,7 @@ impl TimerRules {
         let due_ms = time.due_ms(now_ms).filter(|due_ms| DUE_MS.contains(due_ms))?;
         need(due_ms > now_ms && due_ms.checked_sub(now_ms)? <= self.delay_ms_max && self.slot_ms > 0)?;
         let out_ms = (due_ms - 1) / self.slot_ms * self.slot_ms;
-        let code_ms = time.due_ms(store_ms)?.clamp(out_ms + 1, out_ms + SLOT_MS_MAX);
-        need(DUE_MS.contains(&code_ms)).map(|()| (out_ms, code_ms << KIND_BITS))
+        Some((out_ms, time.code(out_ms, store_ms)?))
     }
 
     /// The meaning: `trmq.wire.recall`.

@@ -5,10 +5,12 @@
 use crate::bytes::need;
 use crate::gathered::Gathered;
 use crate::properties::{Names, Summary, topic_hash};
-use crate::record::Record;
+use crate::record::{Record, TRANSACTION_COMMIT, TRANSACTION_PREPARED};
+use crate::waiting::{Pairs, TIMER_OUT_MS, TIMER_TOPIC};
 
-/// The bits of sysFlag of a record that has no unit, or many: a prepared or rolled-back transaction, and an inner batch.
-const UNCOMMON_FLAGS: i32 = 0x84;
+/// The bit of sysFlag of a record that has many units.
+const INNER_BATCH: i32 = 0x80;
+const TRANSACTION_ROLLBACK: i32 = TRANSACTION_PREPARED | TRANSACTION_COMMIT;
 /// A slave accepts no larger record.
 const RECORD_BYTES_MAX: usize = 64 << 20;
 /// A walk ends after this many keys, so that one put of them is short.
@@ -69,14 +71,31 @@ pub struct Walked<'a> {
 
 impl<'a> Walked<'a> {
     fn add(&mut self, record: &Record<'a>, unusual: &Unusual) -> Option<()> {
-        need(record.sys_flag & UNCOMMON_FLAGS == 0 && !unusual.topics.contains(record.topic) && record.queue_offset < i64::MAX)?;
+        need(record.sys_flag & INNER_BATCH == 0 && !unusual.topics.contains(record.topic) && record.queue_offset < i64::MAX)?;
         let summary = Summary::of(record.properties, &unusual.properties)?;
-        let units = self.gathered.run_of(record.topic, record.queue_id, || Some(record.queue_offset))?;
-        need(self.gathered.next_offset(units)? == record.queue_offset)?;
+        // A prepared transaction has no unit. A rollback has that bit too, and no keys either.
+        if record.sys_flag & TRANSACTION_PREPARED == 0 {
+            let tags_code = unit_tags(record, &summary)?;
+            let units = self.gathered.run_of(record.topic, record.queue_id, || Some(record.queue_offset))?;
+            need(self.gathered.next_offset(units)? == record.queue_offset)?;
+            self.gathered.add_unit(units, record.phy, record.size, tags_code);
+        }
+        if record.sys_flag & TRANSACTION_ROLLBACK != TRANSACTION_ROLLBACK {
+            self.gathered.add_keys(summary.key_hashes(topic_hash(record.topic)), record.phy, record.store_ms);
+        }
         self.gathered.checksums.push(record.checksum());
-        self.gathered.add_unit(units, record.phy, record.size, summary.tags_code());
-        self.gathered.add_keys(summary.key_hashes(topic_hash(record.topic)), record.phy, record.store_ms);
         (self.end, self.store_ms) = (record.phy + record.size as i64, record.store_ms);
         Some(())
     }
+}
+
+/// The meaning: `trmq.log.base.dispatch.unit_tags`.
+fn unit_tags(record: &Record, summary: &Summary) -> Option<i64> {
+    if record.topic == TIMER_TOPIC {
+        let pairs = Pairs::of(record.properties, &Names::NONE)?;
+        if pairs.get(TIMER_OUT_MS).is_some() {
+            return pairs.timer_code(record.store_ms);
+        }
+    }
+    Some(summary.tags_code())
 }

@@ -9,7 +9,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from simulated.kernel.frames import mostly, ordinary, properties
+from simulated.kernel.frames import mostly, ordinary, properties, text_of
 from simulated.kernel.paths import files, needs_kernel, on_both_paths
 from simulated.log.store_world import BORN, Machine
 from trmq.errors import CorruptRecord, RemoteProtocolError
@@ -21,6 +21,7 @@ from trmq.log.follower import Follower
 from trmq.log.index.index_file import PACKED_KEY
 from trmq.log.index.key_index import key_hash
 from trmq.log.recovery import recovery
+from trmq.message import TIMER_TOPIC
 from trmq.replica import SlaveEnd
 from trmq.replica.transfer import encode_header
 
@@ -31,7 +32,17 @@ TOPICS = mostly(["T", "U"], ["SCHEDULE_TOPIC_XXXX", "rmq_sys_wheel_timer", "%RET
 TEXTS = mostly(properties().map(str.encode), st.binary(max_size=20)).filter(lambda text: bytes(500) not in text and len(text) < 5000)
 HOSTS = mostly([BORN], [bytes(range(20))])
 MESSAGE = st.tuples(TOPICS, st.integers(0, 1), st.integers(0, 900), TEXTS, mostly([0, 769], [4, 8, 12]), HOSTS)
-STEP = mostly(MESSAGE, ["commit", "commit", "delete"], 4)
+OUT_MS = 1_800_000_000_000
+TIMES = mostly([OUT_MS - 1, OUT_MS, OUT_MS + 500, OUT_MS + 5000, 3], [-1, 1 << 50, 10**18 - 1, "+7", "soon", ""], 5)
+TIMER_NAMES = st.sampled_from(["TIMER_DELIVER_MS", "TIMER_DELAY_MS", "TIMER_DELAY_SEC", "TIMER_DEL_UNIQKEY", "TIMER_ROLL_TIMES"])
+
+
+def timer(out_ms, pairs):
+    return TIMER_TOPIC, 0, 10, (ordinary(1) + text_of([("TIMER_OUT_MS", out_ms), *pairs])).encode(), 0, BORN
+
+
+TIMER = st.builds(timer, TIMES, st.lists(st.tuples(TIMER_NAMES, TIMES), max_size=3))
+STEP = mostly(mostly(MESSAGE, TIMER, 4), ["commit", "commit", "delete"], 4)
 DAMAGE = mostly([None], st.tuples(st.floats(0, 0.999), st.integers(0, 7)), 2)
 PLAIN = [step for n in range(60) for step in [("TU"[n % 2], n // 2 % 2, 300, ordinary(n).encode(), 0, BORN), *["commit"] * (n % 7 == 0)]]
 
@@ -131,6 +142,10 @@ def test_no_run_of_a_scan_reaches_across_a_border():
 def test_python_parses_no_ordinary_record(monkeypatch, module, story, more):
     parsed = []
     monkeypatch.setattr(module, "tags_and_keys", lambda *record: parsed.append(record) or tags_and_keys(*record))
-    tuned, pure = on_both_paths(story, PLAIN, None, *more)
+    kinds = [], [("TIMER_DEL_UNIQKEY", "k")], [("TIMER_ROLL_TIMES", 1)]
+    timers = [timer(OUT_MS, [("TIMER_DELIVER_MS", OUT_MS + 5), *kind]) for kind in kinds]
+    transactions = [("T", 0, 10, ordinary(sys_flag).encode(), sys_flag, BORN) for sys_flag in (4, 8, 12)]
+    progress = TIMER_TOPIC, 1, 10, b"", 0, BORN
+    tuned, pure = on_both_paths(story, [*PLAIN, *timers, *transactions, progress], None, *more)
     assert tuned == pure
-    assert len(parsed) == 61, "each record once, on the pure path"
+    assert len(parsed) == 68, "each record once, on the pure path"

@@ -111,5 +111,5 @@ def tags_and_keys(topic: str, properties: bytes, store_ms: int, levels_ms: Seque
 
 @cache
 def walker() -> Walker:
-    """The kernel's reader of stored records. It leaves out those for which this module has further rules."""
-    return kernel.native.Walker([topic.encode() for topic in TIMED_TOPICS], [LITE_SINCE.encode()])
+    """The kernel's reader of stored records. It leaves out those of delay levels and of lite topics."""
+    return kernel.native.Walker([SCHEDULE_TOPIC.encode()], [LITE_SINCE.encode()])
