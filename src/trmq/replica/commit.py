@@ -117,7 +117,7 @@ class Majority(CommitRule):
     def _advance(self) -> None:
         end = min(self._own_end(), self.replicas.held(self._quorum))
         if end > self.start and end > self.committed:
-            self.committed = self.copied = end
+            self.committed = self.copied = self.replicas.settled = end
 
     @property
     def is_cut_off(self) -> bool:

@@ -65,6 +65,11 @@ class EpochMasterEnd(MasterEnd):
         self._epochs, self._committed = epochs, committed
 
     def receive(self, data: Buffer, max_phy: int) -> bool:
+        if len(data) == EPOCH_REPORT.size and not self._rest and self.handshake is not None:
+            state, offset = EPOCH_REPORT.unpack(data)
+            if state == TRANSFER:  # the usual case: one whole report
+                self._report(offset, max_phy)
+                return True
         data, at = self._rest + bytes(data), 0
         while size := self._take(data, at, max_phy):
             at += size

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import attrs
 import trio
@@ -63,6 +64,7 @@ class _SlaveConnection:
         self._sessions = sessions
         self._scope = trio.CancelScope()
         self._gathering = trio.CancelScope()
+        self._silence = trio.CancelScope()
         self._wake_writer = Signal()
         self._busy = True  # the writer is sending, or the slave has not reported yet: a commit sends nothing
         self._unsent: list[memoryview] = []
@@ -80,20 +82,30 @@ class _SlaveConnection:
 
     async def _read(self) -> str:
         """Read reports until the connection ends, and return the reason."""
-        sessions, session = self._sessions, self.session
-        with trio.move_on_at(deadline := session.deadline) as silence:
+        with trio.move_on_at(self.session.deadline) as self._silence:
             while data := await self._stream.receive_some(READ_BYTES):
-                begins = sessions.receive(session, data)
-                if session.end.reply:
-                    reply, session.end.reply = session.end.reply, b""
-                    await self._stream.send_all(reply)
-                if begins:
-                    logger.info("slave %s follows from offset %d of %d", session.name, session.end.next_offset, sessions.log.max_phy)
-                    self._wake_writer.set()
-                if deadline != session.deadline:
-                    silence.deadline = deadline = session.deadline
+                if (rest := self._on_read(data)) is not None:
+                    await rest()
             return "closed by the slave"
-        return f"the slave sent nothing for {session.silence_s:g} s"
+        return f"the slave sent nothing for {self.session.silence_s:g} s"
+
+    def _on_read(self, data: bytes | bytearray) -> Callable[[], Awaitable[None]] | None:
+        """Take reports. At the start of a connection, it returns work that must end before the next read."""
+        session, deadline = self.session, self.session.deadline
+        begins = self._sessions.receive(session, data)
+        if deadline != session.deadline:
+            self._silence.deadline = session.deadline
+        return partial(self._greet, begins=begins) if begins or session.end.reply else None
+
+    async def _greet(self, *, begins: bool) -> None:
+        """Answer the handshake. The frames begin after the first report."""
+        session = self.session
+        if session.end.reply:
+            reply, session.end.reply = session.end.reply, b""
+            await self._stream.send_all(reply)
+        if begins:
+            logger.info("slave %s follows from offset %d of %d", session.name, session.end.next_offset, self._sessions.log.max_phy)
+            self._wake_writer.set()
 
     def push(self) -> None:
         """Send the new bytes from inside a commit, if all earlier ones are sent. Never raises, never waits."""
@@ -113,12 +125,14 @@ class _SlaveConnection:
         if frame is None:
             return True
         header, body = frame
-        parts = [memoryview(header + body)] if len(body) <= COPY_BYTES_MAX else [memoryview(header), body]
-        for number, part in enumerate(parts):
-            sent = self._host.send_now(self._stream, part)
-            if sent < len(part):
-                self._unsent = [part[sent:], *parts[number + 1 :]]
-                return False
+        is_copied = len(body) <= COPY_BYTES_MAX
+        first = header + body if is_copied else header
+        if (sent := self._host.send_now(self._stream, first)) < len(first):
+            self._unsent = [memoryview(first)[sent:]] if is_copied else [memoryview(first)[sent:], body]
+            return False
+        if not is_copied and (sent := self._host.send_now(self._stream, body)) < len(body):
+            self._unsent = [body[sent:]]
+            return False
         return self.session.end.next_offset >= self._sessions.log.max_phy
 
     async def _load_and_send_frame(self) -> bool:

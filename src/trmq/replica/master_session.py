@@ -189,10 +189,14 @@ class MasterSessions:
                 session.begin()
                 self.slave_begins_at(session.skipped)
                 self.on_members()
+            # The slower of two slaves reports what is committed already. A hand-over still waits for its report of the log's end.
+            is_news = before < 0 or end.acked > self.replicas.settled or end.acked == self.log.max_phy
             if end.acked != before:
                 self.replicas.report(session.broker_id, session.peer[0], session.number, end.acked)
-                self.on_ack()
-            self.on_lag()
+                if is_news:
+                    self.on_ack()
+            if is_news:
+                self.on_lag()
         session.heard(self.clock(), moved=end.acked != before)  # after the answers have left
         return before < 0 <= end.acked
 

@@ -103,7 +103,7 @@ class Replicas:
 
     `identified` also has the reports of the `standbys`. These count only in a quorum that names them."""
 
-    __slots__ = ("_left_at", "_marks", "_registered", "identified", "standbys", "unidentified")
+    __slots__ = ("_left_at", "_marks", "_registered", "identified", "settled", "standbys", "unidentified")
 
     def __init__(self) -> None:
         self.identified: dict[int, int] = {}
@@ -112,6 +112,8 @@ class Replicas:
         self._marks: list[int] | None = None
         self.standbys: frozenset[int] = frozenset()
         self._left_at: dict[int, int] = {}
+        self.settled = -1
+        """A report up to this offset changes nothing for sends and consumers. Only a commit rule that knows this raises it."""
 
     def set_standbys(self, broker_ids: frozenset[int]) -> None:
         self.standbys, self._marks = broker_ids, None

@@ -58,6 +58,17 @@ def test_a_second_connection_replaces_the_first_whose_reports_no_longer_count() 
     assert rig.master.replicas.acks() == [100]
 
 
+def test_a_report_of_committed_records_is_noted_but_announced_only_at_the_end_of_the_log() -> None:
+    rig, announced = Rig(), []
+    session, replicas = rig.connect(rig.token() + encode_report(100)), rig.master.replicas
+    rig.master.on_ack = lambda: announced.append(session.end.acked)
+    for settled, offset in (900, 900), (900, 901), (1500, 1400), (1500, 1500):
+        replicas.settled = settled
+        rig.master.receive(session, encode_report(offset))
+        assert replicas.acks() == [offset]
+    assert announced == [901, 1500]
+
+
 def test_a_token_expires() -> None:
     rig = Rig()
     token, rig.now = rig.token(), TOKEN_LIFE_S + 1
