@@ -3,6 +3,7 @@
 transfer                        the HA protocol: frames and reports
 master_session, slave_session   what each side sends, and when it gives up (no Trio)
 quorum, write_policy            which replicas must hold a record (no Trio)
+deferral                        when a busy slave lets records gather for dispatch (no Trio)
 master, slave, dispatcher       the Trio tasks
 
 With automatic failover:

@@ -1,21 +1,24 @@
 """Dispatch on a slave: builds the indexes for the records that it has copied.
 
-A slave that keeps up dispatches in the step that appended. A slave that is far behind appends at the speed of the wire, and a task
+A slave that keeps up dispatches in the step that appended, unless it is busy and nobody reads (`deferral`). So code that needs the
+newest records in the indexes calls `dispatch_deferred` first. A slave that is far behind appends at the speed of the wire, and a task
 dispatches in short steps, so that readers are still served.
 """
 
 from __future__ import annotations
 
 import logging
+from math import inf
 
 import trio
 
-from trmq.errors import CorruptRecord, DiskFull, Unreadable
+from trmq.errors import CorruptRecord, DiskFailed, DiskFull, Unreadable
 from trmq.host import WouldBlock
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
 from trmq.runtime.signals import Signal
 
+from .deferral import Deferral
 from .slave_session import PAUSE_MAX_S, TruncationNeeded, repair_for
 
 logger = logging.getLogger("trmq.replica")
@@ -31,16 +34,57 @@ FLOOD_STEP_BYTES = 16 * 1024
 class Dispatcher:
     """`run` must be running. Set `work` when there are records for it."""
 
-    def __init__(self, follower: Follower) -> None:
+    def __init__(self, follower: Follower, deferral: Deferral) -> None:
         self.work = Signal()
         self.bytes_received = 0
         """The slave's reader task adds each read to this count."""
-        self._follower = follower
+        self._follower, self._deferral = follower, deferral
+        self._idle = trio.CancelScope()
+        """The task's wait for work. It ends when deferred records are due."""
+        self._failure: TruncationNeeded | DiskFailed | None = None
 
-    def dispatch_now(self, read_size: int) -> None:
-        """Dispatch a few records at once, and leave many to the task. Raises `TruncationNeeded`."""
+    def after_read(self, read_size: int) -> None:
+        """Defer a few records or dispatch them at once, and leave many to the task. Raises `TruncationNeeded`."""
+        waiting = self._follower.waiting
+        if not waiting or (read_size < FLOOD_BYTES and self._defer(waiting)):
+            return
+        deferred = self._take_deferred()
+        if read_size < FLOOD_BYTES and waiting - deferred <= FLOOD_BYTES:
+            self._step(waiting)
+        elif deferred:
+            self._step(deferred)
+        else:
+            self.work.set()
+
+    def after_flush(self) -> None:
+        """Under SYNC_FLUSH, more records may be dispatched now."""
+        if not self._defer(self._follower.waiting):
+            self.work.set()
+
+    def dispatch_deferred(self) -> None:
+        """Any task may call this. Its errors are raised by `run`."""
+        if deferred := self._take_deferred():
+            try:
+                self._step(deferred)
+            except (TruncationNeeded, DiskFailed) as error:
+                self._failure = error
+                self.work.set()
+
+    def _defer(self, size: int) -> bool:
+        deferral, due_at = self._deferral, self._deferral.due_at
+        is_deferred = deferral.defer(self._follower.store.confirm, size)
+        if deferral.due_at != due_at:
+            self._idle.deadline = deferral.due_at
+        return is_deferred
+
+    def _take_deferred(self) -> int:
+        if deferred := self._deferral.take():
+            self._idle.deadline = inf
+        return deferred
+
+    def _step(self, size: int) -> None:
         try:
-            if read_size >= FLOOD_BYTES or self._follower.waiting > FLOOD_BYTES or self._follower.dispatch(FLOOD_BYTES):
+            if self._follower.dispatch(size):
                 self.work.set()
         except (DiskFull, WouldBlock):
             self.work.set()  # the task waits until the disk has space again, or responds
@@ -48,9 +92,13 @@ class Dispatcher:
             raise self._repair(error) from error
 
     async def run(self) -> None:
-        """Never returns. Raises `TruncationNeeded`."""
+        """Never returns. Raises `TruncationNeeded`, `DiskFailed`."""
         while True:
-            await self.work.wait()
+            with trio.move_on_at(self._deferral.due_at) as self._idle:
+                await self.work.wait()
+            self.dispatch_deferred()
+            if self._failure is not None:
+                raise self._failure
             try:
                 await self._catch_up()
             except (CorruptRecord, CorruptIndex) as error:

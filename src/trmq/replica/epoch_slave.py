@@ -5,6 +5,7 @@ Source: ref:ha#4.2; `AutoSwitchHAClient`.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Protocol
 
 import attrs
@@ -90,11 +91,10 @@ class EpochSlave(Slave):
         if not self._elected.is_current(master.epoch):
             raise CannotFollow(f"the master at {master.name} was replaced")
         log, end = self._service.store.log, self._follower.end
-        return EpochSession(self._config, log, master, end, self._clock, lambda: self._elected.is_current(master.epoch))
+        return EpochSession(self._config, log, master, end, self._clock, partial(self._elected.is_current, master.epoch))
 
-    def _dispatch(self, session: SlaveSession, read_size: int, *, appended: bool) -> None:
+    def _dispatch(self, session: SlaveSession, read_size: int) -> None:
         assert isinstance(session, EpochSession)
         self._follower.committed = session.committed
         self._elected.heard(session.master_committed)
-        if self._follower.waiting:
-            self._dispatcher.dispatch_now(read_size)
+        self._dispatcher.after_read(read_size)

@@ -1,6 +1,6 @@
 """The slave's Trio tasks: find the master, connect, append and report as `SlaveSession` decides, and connect again.
 
-    master ─▶ SlaveSession ─▶ follower.append ─▶ report ─▶ dispatch          one step while the slave keeps up
+    master ─▶ SlaveSession ─▶ follower.append ─▶ report ─▶ dispatch          one step, unless dispatch is deferred or far behind
                                                  under SYNC_FLUSH both wait for the flush
 
 `find` names the master (`trmq.broker.roles.joining`), or raises `CannotFollow` with the message that `trmq ha status` shows.
@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeAlias
 
 import attrs
 import trio
@@ -26,6 +28,7 @@ from trmq.runtime.nursery import first_cause
 from trmq.runtime.signals import Signal
 from trmq.tls import without_tls
 
+from .deferral import Deferral
 from .dispatcher import Dispatcher
 from .rate import Rate
 from .repeat_filter import RepeatFilter
@@ -39,6 +42,8 @@ NO_TLS = (
 )
 CONNECT_S = 3.0
 READ_BYTES = 1 << 20
+Rest: TypeAlias = Callable[[], Awaitable[None]]
+"""The part of a read's work that has to wait. It must end before the next read."""
 
 
 @attrs.frozen
@@ -99,7 +104,7 @@ class Reporter:
 
 @attrs.define(slots=False, eq=False)
 class Slave:
-    """Follows a master. `changed` is called when a connection begins or ends."""
+    """Follows a master. `changed` is called when a connection begins or ends. `has_readers` says whether requests are held."""
 
     _host: Host
     _config: BrokerConfig
@@ -108,12 +113,15 @@ class Slave:
     _find: Callable[[], Awaitable[MasterAddress]]
     _changed: Callable[[], None]
     _master_is_full: Callable[[], Awaitable[bool]]
+    _has_readers: Callable[[], bool]
 
     def __attrs_post_init__(self) -> None:
         self.master: MasterAddress | None = None
         """The master that this slave is connected to."""
         self.problem = "not connected yet"
-        self._dispatcher = Dispatcher(self._follower)
+        self._deferral = Deferral(self._service.store.log.segment_size, self._has_readers)
+        self._dispatcher = Dispatcher(self._follower, self._deferral)
+        self.dispatch_deferred = self._dispatcher.dispatch_deferred
         self._session: SlaveSession | None = None
         """The current session, or the last one."""
         self._reporter: Reporter | None = None
@@ -124,6 +132,7 @@ class Slave:
         self._retry = Signal()
         self._backoff = Backoff()
         self._link = trio.CancelScope()
+        self._silence = trio.CancelScope()
         self._no_room_for: tuple[str, int] | None = None
         """The name and epoch of the master whose next records need a segment for which the disk was too full."""
 
@@ -136,6 +145,8 @@ class Slave:
                     await self._follow_for_ever()
             except BaseExceptionGroup as group:
                 raise first_cause(group) from None
+            finally:
+                self._deferral.take()  # the end of the role dispatches them, and a late request must not touch the next role's store
 
     async def _follow_for_ever(self) -> None:
         while True:
@@ -150,6 +161,7 @@ class Slave:
                 raise
             except (ReplicaError, RemoteProtocolError, DiskFull, Unreadable, OSError, trio.BrokenResourceError) as error:
                 self._set_problem(str(error))
+            self.dispatch_deferred()  # a promotion may follow
             with trio.move_on_after(self._pause_s(self._clock() - since, log_grew=self._follower.end != before)):
                 await self._retry.wait()
 
@@ -220,35 +232,74 @@ class Slave:
         return session, reporter
 
     async def _read(self, stream: trio.abc.Stream, session: SlaveSession, reporter: Reporter) -> None:
-        with trio.move_on_at(deadline := session.deadline) as silence:
+        with trio.move_on_at(session.deadline) as self._silence:
             while data := await stream.receive_some(READ_BYTES):
-                found = session.receive(data)
-                if found is not None:
-                    await self._append(session, reporter, *found)
-                self._read_at = self._clock()  # all of this comes after the report, because a producer waits for that
-                session.heard(self._read_at)
-                if deadline != session.deadline:
-                    silence.deadline = deadline = session.deadline
-                self._dispatcher.bytes_received += len(data)
-                self._dispatch(session, len(data), appended=found is not None)
+                if (rest := self._on_read(session, reporter, data)) is not None:
+                    await rest()
             raise CannotFollow("the master closed the replication connection: it stopped, or it refused this slave and logged why")
         raise CannotFollow(f"the master sent nothing for {session.silence_s:g} s")
 
-    def _dispatch(self, session: SlaveSession, read_size: int, *, appended: bool) -> None:
-        if appended and not session.sync_flush:
-            self._dispatcher.dispatch_now(read_size)
+    def _on_read(self, session: SlaveSession, reporter: Reporter, data: bytes | bytearray) -> Rest | None:
+        """Append, report and dispatch. The usual read leaves no rest."""
+        found = session.receive(data)
+        if found is not None and (rest := self._append(session, reporter, *found)) is not None:
+            return partial(self._finish_read, rest, session, found, len(data))
+        self._after_report(session, found, len(data))
+        return None
 
-    async def _append(self, session: SlaveSession, reporter: Reporter, offset: int, records: memoryview) -> None:
-        """Append and report. The usual case has no checkpoint."""
-        service = self._service
+    async def _finish_read(self, rest: Rest, session: SlaveSession, found: tuple[int, memoryview], read_size: int) -> None:
+        self._deferral.appended(*found, self._clock())  # first, because a flush may let them be dispatched meanwhile
+        await rest()
+        self._after_report(session, None, read_size)
+
+    def _after_report(self, session: SlaveSession, found: tuple[int, memoryview] | None, read_size: int) -> None:
+        """A producer waits for the report, so all of this comes later."""
+        now = self._read_at = self._clock()
+        deadline = session.deadline
+        session.heard(now)
+        if deadline != session.deadline:
+            self._silence.deadline = session.deadline
+        if found is not None:
+            self._deferral.appended(*found, now)
+        self._dispatcher.bytes_received += read_size
+        self._dispatch(session, read_size)
+
+    def _dispatch(self, session: SlaveSession, read_size: int) -> None:
+        if not session.sync_flush:
+            self._dispatcher.after_read(read_size)
+
+    def _append(self, session: SlaveSession, reporter: Reporter, offset: int, records: memoryview) -> Rest | None:
+        """Append and report."""
         if self._follower.needs_segment(records):
-            if self._follower.end is not None:
-                await self._check_room(session.master)
-            await self._host.disk.ready()
+            return partial(self._append_to_new_segment, session, reporter, offset, records)
         try:
             self._follower.append(offset, records)
         except WouldBlock:
-            await service.settle()
+            return partial(self._settle_and_report, session, reporter)
+        store, marked = self._service.store, self._service.durable_flushed
+        if marked < store.log.min_phy or session.unproven is not None:
+            return partial(self._prove_and_report, session, reporter)
+        if not session.sync_flush and (report := session.report(store.flushed, marked)):
+            reporter.send(report)
+        return None
+
+    async def _append_to_new_segment(self, session: SlaveSession, reporter: Reporter, offset: int, records: memoryview) -> None:
+        if self._follower.end is not None:
+            await self._check_room(session.master)
+        await self._host.disk.ready()
+        try:
+            self._follower.append(offset, records)
+        except WouldBlock:
+            await self._service.settle()
+        await self._prove_and_report(session, reporter)
+
+    async def _settle_and_report(self, session: SlaveSession, reporter: Reporter) -> None:
+        await self._service.settle()
+        await self._prove_and_report(session, reporter)
+
+    async def _prove_and_report(self, session: SlaveSession, reporter: Reporter) -> None:
+        """Report the appended records, once the next start would keep them."""
+        service = self._service
         if service.durable_flushed < service.store.log.min_phy:  # the flush saves a checkpoint that says where this log begins
             await service.flush()
         if unproven := session.unproven is not None:
@@ -277,7 +328,7 @@ class Slave:
         if self._service.config.sync_flush:
             if self._reporter is not None:
                 self._reporter.report()
-            self._dispatcher.work.set()
+            self._dispatcher.after_flush()
 
     def statistics(self) -> LinkStatistics:
         master, session, now = self.master, self._session, self._clock()

@@ -112,6 +112,7 @@ class SlaveSession:
         self._clock = clock
         self._end = SlaveEnd(end, log.segment_size)
         self._reported = -1
+        self._seeks_torn = master.token is None or self.sync_flush
 
     def hello(self, flushed: int, marked: int) -> bytes:
         """The first bytes to send: the token, if there is one, and the offset to begin at."""
@@ -123,13 +124,13 @@ class SlaveSession:
     def receive(self, data: Buffer) -> tuple[int, memoryview] | None:
         """Take bytes from the master. Returns the offset and bytes of the whole records to append, if any. Raises `PeerRefused`."""
         found = self._end.feed(data)
-        if found is not None and self.unproven is None and self._looks_torn(*found):
+        if self._seeks_torn and found is not None and self.unproven is None and self._looks_torn(*found):
             self.unproven = found[0]
         return found
 
     def _looks_torn(self, phy: int, records: memoryview) -> bool:
         """A trmq master only passes such records on. The search is cheap beside a sync, and without one a power cut may take any record."""
-        return (self.master.token is None or (self.sync_flush and LOST_SECTOR in bytes(records))) and look_torn(phy, records)
+        return (self.master.token is None or LOST_SECTOR in bytes(records)) and look_torn(phy, records)
 
     def heard(self, now: float) -> None:
         """Note that bytes arrived from the master."""

@@ -210,6 +210,12 @@ class SlaveEnd:
         if not (self._tail or self._head or self._body_left) and size > header_size:
             offset, length = self._decode_header(view)
             if header_size + length == size:  # the usual case: one whole frame
+                if offset == self.end and kernel.compiled and type(data) is bytes and length < COPIED_BYTES_MAX:
+                    edge = offset - offset % self.segment_size + self.segment_size
+                    if kernel.native.sound_end(data, offset - header_size, edge - BLANK_SIZE_MIN, edge, offset) == offset + length:
+                        self.end = offset + length
+                        self.total += length
+                        return offset, view[header_size:]
                 self._begin_frame(offset, length, 0)
                 self._body_left = 0
                 self.total += length

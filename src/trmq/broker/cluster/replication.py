@@ -148,6 +148,11 @@ class Replication:
 
     # --- for pulls and reports
 
+    def dispatch_deferred(self) -> None:
+        """Bring a busy slave's queues and `confirm` up to date. Its role does this before each request."""
+        if self.slave is not None:
+            self.slave.dispatch_deferred()
+
     def busy_suggestion(self, wanted: int) -> int:
         """The broker id to suggest to a lagging consumer: `wanted` if that slave is connected, else another slave, else the master."""
         if self.master is None:

@@ -141,6 +141,7 @@ class ControllerSession(ABC):
         if not self._replica.may(Permission.LEAD):
             return
         epoch, end = failover.position()
+        self._broker.replication.dispatch_deferred()  # the controller recognizes an old copy of this store by the confirm offset
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,

@@ -223,7 +223,7 @@ class ElectedSlave(SlaveRole):
 
     def _new_slave(self) -> Slave:
         broker = self._broker
-        callbacks = self._find, self._link_changed, self._master_is_full
+        callbacks = self._find, self._link_changed, self._master_is_full, self._has_readers
         return EpochSlave(broker.host, broker.config, broker.store_service, self.follower, *callbacks, self._failover)
 
     async def prepare(self) -> None:

@@ -21,7 +21,7 @@ from trmq.broker.operations.parting import doubt_as_slave
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.server.refusals import as_slave
 from trmq.broker.server.requests import handlers
-from trmq.broker.state import BrokerState, RoleHandlers
+from trmq.broker.state import BrokerState, Handler, RoleHandlers
 from trmq.broker.tables import deletion, offsets, topics
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError, Unreadable
 from trmq.log.base.index_files import CorruptIndex
@@ -82,7 +82,11 @@ class SlaveRole:
 
     def _new_slave(self) -> Slave:
         broker = self._broker
-        return Slave(broker.host, broker.config, broker.store_service, self.follower, self._find, self._link_changed, self._master_is_full)
+        callbacks = self._find, self._link_changed, self._master_is_full, self._has_readers
+        return Slave(broker.host, broker.config, broker.store_service, self.follower, *callbacks)
+
+    def _has_readers(self) -> bool:
+        return len(self._broker.holds.holds) > 0
 
     async def _master_is_full(self) -> bool:
         return await self._source.master_is_full()
@@ -97,7 +101,15 @@ class SlaveRole:
         doubt_as_slave(broker)
 
     def handlers(self) -> RoleHandlers:
-        return RoleHandlers(handlers(as_slave), accepts_sends=False)
+        by_code = handlers(as_slave)
+        for code, handler in by_code.items():
+            if code != RequestCode.HEART_BEAT:  # each client sends these, and they read no queue
+                by_code[code] = partial(self._after_dispatch, handler)
+        return RoleHandlers(by_code, accepts_sends=False)
+
+    def _after_dispatch(self, handler: Handler, broker: BrokerState, conn: Connection, command: Command) -> Answer:
+        self.slave.dispatch_deferred()
+        return handler(broker, conn, command)
 
     async def prepare(self) -> None:
         await self._broker.note_role(demoted=self._joining.rules.was_master)
@@ -181,6 +193,7 @@ class SlaveRole:
         with service.written.watching(lambda _: self._advanced.set()):
             while store.max_phy < end or (lost.damaged_at is not None and store.confirm <= lost.damaged_at):
                 await self._advanced.wait()
+                self.slave.dispatch_deferred()
                 if self.slave.master is not None:
                     end = min(end, self._joining.master_end)
         await service.flush()
@@ -298,6 +311,7 @@ class SlaveRole:
         for path in due:
             try:
                 async with self._reader.turn:
+                    self.slave.dispatch_deferred()  # the copy of the topics compares them with the queues
                     await self._copy_in_turn(path)
             except (TrmqError, OSError) as error:
                 failed.add(path)

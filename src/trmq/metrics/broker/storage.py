@@ -61,6 +61,7 @@ def storage_points(broker: BrokerState, forecast: DiskForecast) -> Points:
     of_log = (store.max_phy - store.min_phy) / max(1, size)
     yield SIZE, LOCAL, round(size * usage)
     yield UNFLUSHED, LOCAL, store.max_phy - store.flushed
+    broker.replication.dispatch_deferred()
     yield UNDISPATCHED, LOCAL, store.max_phy - store.confirm
     oldest_ms = age_ms(broker, (yield from read_number(broker, lambda: store.time_at(store.min_phy))))
     yield RESERVE, LOCAL, oldest_ms

@@ -243,7 +243,7 @@ async def test_an_old_record_does_not_undo_a_whole_copy_after_a_reconnect(autoju
         await put(await two.client())
         await trio.sleep(10)
         with monkeypatch.context() as lagging:
-            lagging.setattr(Slave, "_append", lambda *_: trio.sleep_forever())
+            lagging.setattr(Slave, "_append", lambda *_: trio.sleep_forever)
             master.topics.update(queues("U", 5))
             lagging.setattr(ChangeRecorder, "_append", lambda *_: None)  # the newer record never arrives
             master.topics.update(queues("U", 6))

@@ -1,0 +1,61 @@
+"""When a slave may defer dispatch. No Trio.
+
+A step of dispatch costs time for each queue that it touches. One read has a few records, each for another queue. So a busy slave lets
+hundreds of records gather for one step. A slave with little load defers nothing.
+
+Times are seconds of a clock that does not jump.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+from trmq import kernel
+from trmq.message import MEMBER_TOPIC_PREFIX
+
+DEFERRED_S_MAX = 0.15
+DEFERRED_BYTES_MAX, DEFERRED_BYTES_MAX_IN_PYTHON = 384 << 10, 32 << 10
+"""A request or the next report may wait for one step of this size."""
+READS_A_SECOND, BURST_READS = 50, 50
+"""A leaky bucket: the slave is busy when its reads are `BURST_READS` ahead of this rate."""
+LOAD_MAX = BURST_READS + 5
+"""So a pause of about 0.1 s ends a busy time, however long that was."""
+_CHANGES_TOPIC = MEMBER_TOPIC_PREFIX.encode()
+
+
+class Deferral:
+    """`has_readers` says whether a held request waits for messages."""
+
+    def __init__(self, segment_size: int, has_readers: Callable[[], bool]) -> None:
+        self.due_at = inf
+        """When the deferred records must be dispatched. Infinite if there are none."""
+        self._size = 0
+        self._size_max = DEFERRED_BYTES_MAX if kernel.compiled else DEFERRED_BYTES_MAX_IN_PYTHON
+        self._segment_size, self._has_readers = segment_size, has_readers
+        self._load = self._appended_at = 0.0
+        self._urgent_end = 0
+        """Nothing is deferred until dispatch has reached this log offset."""
+
+    def appended(self, offset: int, records: memoryview, now: float) -> None:
+        """Note the records of one read."""
+        self._load = min(max(0.0, self._load - (now - self._appended_at) * READS_A_SECOND) + 1, LOAD_MAX)
+        self._appended_at, size = now, len(records)
+        needs_two_steps = size > self._size_max or offset % self._segment_size + size >= self._segment_size
+        # A task applies the changes of tables, so they must be dispatched before a request comes: it may be that of a deleted user.
+        # A body that has the name of their topic only costs an early step.
+        if needs_two_steps or _CHANGES_TOPIC in records.tobytes():
+            self._urgent_end = offset + size
+
+    def defer(self, dispatched: int, size: int) -> bool:
+        """Whether the `size` bytes after the log offset `dispatched` wait until `due_at`."""
+        if self._load <= BURST_READS or size > self._size_max or dispatched < self._urgent_end or self._has_readers():
+            return False
+        if size:
+            self._size, self.due_at = size, min(self.due_at, self._appended_at + DEFERRED_S_MAX)
+        return True
+
+    def take(self) -> int:
+        """End the wait, and return the number of deferred bytes."""
+        size, self._size, self.due_at = self._size, 0, inf
+        return size
