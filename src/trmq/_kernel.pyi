@@ -107,8 +107,8 @@ class RecentWrites:
 class _Index(Protocol):
     min_offset: int
     max_offset: int
-
-    def units_in_memory(self, offset: int, count: int) -> bytes: ...
+    _tail: bytearray
+    """The units in memory. They end at `max_offset`."""
 
 class _Known(Protocol):
     def needs_handler(self, conn: Any) -> bool:
@@ -145,14 +145,16 @@ class Decision:
 
 Moment: TypeAlias = tuple[object, RecentWrites | None, int, bool]
 """The present facts, the recent writes, the lowest log offset that is answered, and whether a reset is pending."""
-Delivered: TypeAlias = tuple[_K, int, int, int]
-"""Of one answer: the next offset, and its messages and bytes."""
+Delivered: TypeAlias = tuple[_K, int, int, int, int]
+"""The tally of one decision: the next offset of its last answer, and the number of answers, messages and bytes."""
 
 class HeldPulls(Generic[_K, _C, _H]):
     """Held pulls that have a `Decision`. A hold that is given back is removed here, and made by `ordinary_hold`."""
 
     @property
     def has_marked(self) -> bool: ...
+    @property
+    def tally_count(self) -> int: ...
     @property
     def next_deadline(self) -> float:
         """A lower bound."""
@@ -169,15 +171,18 @@ class HeldPulls(Generic[_K, _C, _H]):
         now: float,
         holds_max: int,
         permits: Callable[[int], bool] | None,
-    ) -> tuple[int, bytes, list[Delivered[_K]], list[tuple[_K, int]]]:
+    ) -> tuple[int, bytes, list[_K], list[tuple[_K, int]]]:
         """Hold or answer the pulls from number `first` on. It stops before one without a `Decision` that applies, or whose records are not
-        among the recent writes. Returns how many it has taken, their answers, and the offsets that they commit."""
+        among the recent writes. Returns how many it has taken, their answers, the answered ones, and the offsets to commit."""
 
     def mark(self, topic: str, queue_id: int) -> bool:
         """Note that messages have arrived. True if a pull waits for them."""
 
-    def serve(self, moment: Moment) -> tuple[list[tuple[_C, bytes]], list[Delivered[_K]], list[_H]]:
+    def serve(self, moment: Moment) -> tuple[list[tuple[_C, bytes]], list[_H]]:
         """Look at some holds of the marked queues. Returns the answers for each connection, and gives back what it cannot judge."""
+
+    def take_tallies(self) -> list[Delivered[_K]]:
+        """What `take` and `serve` have answered since the last call, in the order of the last answers."""
 
     def give_back_expired(self, now: float, count_max: int) -> list[_H]: ...
     def give_back_of(self, conn: _C, count_max: int) -> list[_H]: ...
@@ -200,8 +205,25 @@ def sound_end(data: bytes, base: int, room: int, checked_from: int, phy: int) ->
     """The end of the whole, undamaged records from `phy` on. `data` begins at log offset `base`, and no record ends after `room`. Bodies
     below `checked_from` are compared with their CRC. It may stop before any record."""
 
+def checksum_group(start: int, checks: Sequence[int]) -> bytes:
+    """As `checksums.encode_group`."""
+
+def earliest_ms(keys: bytes) -> int:
+    """The lowest store time of these packed keys."""
+
+class SlotValues:
+    """The values of a `Slots`, all 0 at first. `page` and `set_page` use the bytes of an `array("i")`."""
+
+    def __init__(self, count: int) -> None: ...
+    def __len__(self) -> int: ...
+    def __getitem__(self, slot: int, /) -> int: ...
+    def __setitem__(self, slot: int, index: int, /) -> None: ...
+    def page(self, number: int) -> bytes: ...
+    def page_for_disk(self, number: int) -> bytes: ...
+    def set_page(self, number: int, data: bytes) -> None: ...
+
 def link_slots(
-    keys: bytes, first: int, begin_ms: int, values: memoryview, states: bytearray, load: Callable[[int], None]
+    keys: bytes, first: int, begin_ms: int, values: SlotValues | memoryview, states: bytearray, load: Callable[[int], None]
 ) -> tuple[bytes, int]:
     """Point the slots at the packed keys, which get the entries from `first` on. Returns these entries, and how many slots were empty.
     `values` and `states` are those of a `Slots`, and `load` gets each absent page. If it raises, no slot has changed."""
@@ -289,3 +311,27 @@ _Frame = TypeVar("_Frame")
 
 def cut_frames(data: bytes, limits: tuple[int, int], make: Callable[[int, int, int, bytes], _Frame], frames: list[_Frame]) -> int:
     """Append `make(code, opaque, flag, whole frame)` for the first frames, and return their end. `limits`: of a frame and of a header."""
+
+def open_requests(
+    data: bytes,
+    limits: tuple[int, int],
+    codes: tuple[frozenset[int], frozenset[int]],
+    tables: tuple[dict[int, _Frame], dict[int, _Frame]],
+    make: Callable[[int, int, int, bytes, int, float, bool], _Frame],
+    last_number: int,
+    now: float,
+) -> tuple[int, int]:
+    """Enter the first frames in `tables`, while they are two-way requests with a usual code and a new opaque. Returns their end and count.
+
+    `codes`: the usual ones, and those for the second table. An entry is `make(code, opaque, flag, whole frame, number, now, True)`."""
+
+def close_requests(
+    data: bytes,
+    limits: tuple[int, int],
+    codes: tuple[frozenset[int], frozenset[int]],
+    tables: tuple[dict[int, _Frame], dict[int, _Frame]],
+    overhead_bytes: int,
+) -> tuple[int, int, tuple[int, bytes] | None]:
+    """Remove the usual two-way requests that the first frames answer with SUCCESS. `codes`: the usual ones, and those of sends.
+
+    Returns the end of these frames, the bytes of the requests with `overhead_bytes` for each, and the last send's number and answer."""

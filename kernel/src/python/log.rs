@@ -1,12 +1,15 @@
 //! Stored records and the key index, for Python.
 
+use std::mem::replace;
 use std::num::NonZeroU32;
 
+use pyo3::exceptions::PyIndexError;
 use pyo3::prelude::*;
-use pyo3::types::{PyByteArray, PyBytes, PyDict, PyInt, PyMemoryView, PySet};
+use pyo3::types::{PyByteArray, PyBytes, PyDict, PySet};
 
 use crate::key_index;
 use crate::properties::Names;
+use crate::record;
 use crate::walk::{Unusual, Window};
 
 type Bytes<'py> = Bound<'py, PyBytes>;
@@ -52,11 +55,70 @@ impl Walker {
 }
 
 #[pyfunction]
+pub fn checksum_group(py: Python<'_>, start: u64, checks: Vec<u32>) -> Bytes<'_> {
+    PyBytes::new(py, &record::checksum_group(start, &checks))
+}
+
+#[pyfunction]
+pub fn earliest_ms(keys: &[u8]) -> i64 {
+    key_index::earliest_ms(keys)
+}
+
+/// The slots of an index file. The kernel owns their memory, because safe Rust can reach a Python buffer only item by item.
+#[pyclass]
+pub struct SlotValues(Vec<i32>);
+
+impl SlotValues {
+    fn encode<'py>(&self, py: Python<'py>, number: usize, to_bytes: impl Fn(i32) -> [u8; 4]) -> PyResult<Bytes<'py>> {
+        let page = self.0.chunks(PAGE_SLOTS).nth(number).ok_or_else(|| PyIndexError::new_err(number))?;
+        let slots: Vec<_> = page.iter().copied().map(to_bytes).collect();
+        Ok(PyBytes::new(py, slots.as_flattened()))
+    }
+}
+
+#[pymethods]
+impl SlotValues {
+    #[new]
+    fn new(count: usize) -> Self {
+        SlotValues(vec![0; count])
+    }
+
+    fn __len__(&self) -> usize {
+        self.0.len()
+    }
+
+    fn __getitem__(&self, slot: usize) -> PyResult<i32> {
+        self.0.get(slot).copied().ok_or_else(|| PyIndexError::new_err(slot))
+    }
+
+    fn __setitem__(&mut self, slot: usize, index: i32) -> PyResult<()> {
+        *self.0.get_mut(slot).ok_or_else(|| PyIndexError::new_err(slot))? = index;
+        Ok(())
+    }
+
+    fn page<'py>(&self, py: Python<'py>, number: usize) -> PyResult<Bytes<'py>> {
+        self.encode(py, number, i32::to_ne_bytes)
+    }
+
+    fn page_for_disk<'py>(&self, py: Python<'py>, number: usize) -> PyResult<Bytes<'py>> {
+        self.encode(py, number, i32::to_be_bytes)
+    }
+
+    fn set_page(&mut self, number: usize, data: &[u8]) -> PyResult<()> {
+        let page = self.0.chunks_mut(PAGE_SLOTS).nth(number).ok_or_else(|| PyIndexError::new_err(number))?;
+        for (slot, bytes) in page.iter_mut().zip(data.as_chunks().0) {
+            *slot = i32::from_ne_bytes(*bytes);
+        }
+        Ok(())
+    }
+}
+
+#[pyfunction]
 pub fn link_slots<'py>(
     keys: &[u8],
     first: i32,
     begin_ms: i64,
-    values: Bound<'py, PyMemoryView>,
+    values: Bound<'py, PyAny>,
     states: Bound<'py, PyByteArray>,
     load: Bound<'py, PyAny>,
 ) -> PyResult<(Bytes<'py>, usize)> {
@@ -73,15 +135,17 @@ pub fn link_slots<'py>(
             states.set_item(page, DIRTY)?;
         }
     }
-    // Nearly each slot misses the processor's cache. In a loop that only reads, several of these misses overlap.
-    let slots: Vec<_> = slots.into_iter().map(|slot| PyInt::new(py, slot)).collect();
-    for slot in &slots {
-        values.get_item(slot)?;
-    }
     let mut previous = Vec::with_capacity(slots.len());
-    for (slot, index) in slots.iter().zip(first..i32::MAX) {
-        previous.push(values.get_item(slot)?.extract()?);
-        values.set_item(slot, index)?;
+    let links = slots.into_iter().zip(first..i32::MAX);
+    if let Ok(values) = values.cast::<SlotValues>() {
+        // Nearly each slot misses the processor's cache. In a loop that does nothing else, many of these misses overlap.
+        let mut values = values.try_borrow_mut()?;
+        previous.extend(links.filter_map(|(slot, index)| Some(replace(values.0.get_mut(slot)?, index))));
+    } else {
+        for (slot, index) in links {
+            previous.push(values.get_item(slot)?.extract()?);
+            values.set_item(slot, index)?;
+        }
     }
     let used = previous.iter().filter(|index| **index == 0).count();
     Ok((PyBytes::new(py, &key_index::entries(keys, begin_ms, &previous)), used))
