@@ -106,6 +106,7 @@ async def test_lag_of_a_group_that_pulls(autojump_clock):
             await trio.sleep(10)
         await client.pull(offset=1, max_msg_nums=1)
         await client.commit("g", "T", 0, 1)
+        await client.heartbeat("g", {"T": "*"})
         assert await lag(lab.broker) == [4, 1, 3, 40, 30]
         await trio.sleep(10)
         assert await lag(lab.broker) == [4, 1, 3, 50, 40]

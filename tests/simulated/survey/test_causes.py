@@ -5,12 +5,14 @@ from contextlib import AsyncExitStack, nullcontext
 import pytest
 import trio
 
+from simulated.broker.pair import Pair
 from simulated.broker.secured import ROOT, SECURED, user
+from simulated.client import static_rig
 from simulated.client.lab import ClusterRig, running, take
 from simulated.grpc_proxy import rig as grpc
 from trmq.client.client import STRATEGIES
 from trmq.errors import ConfigError, TrmqError
-from trmq.metrics.broker.lag import LAG, STUCK, Lag
+from trmq.metrics.broker.lag import IN_FLIGHT, LAG, READY, STUCK, Lag
 from trmq.sim.world import World
 from trmq.survey.groups import group_rows, group_view
 
@@ -260,6 +262,66 @@ async def test_a_member_that_keeps_dying_at_one_message_stays_stuck(autojump_clo
                 await anext(consumer)
                 await trio.sleep(15)
                 assert life < 5 or await causes(mq) == {"member_stuck": True}
+
+
+async def test_a_member_that_starts_after_a_long_stop_gets_its_own_minute(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 3)
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await take(consumer, 1)
+        await trio.sleep(2 * LONG_ENOUGH_S)
+        async with mq.consumer("T", group="g") as consumer:
+            await anext(consumer)
+            assert await causes(mq) == {}
+            await trio.sleep(LONG_ENOUGH_S)
+            assert await causes(mq) == {"member_stuck": True}
+
+
+async def test_what_a_stopped_group_had_fetched_is_ready_again(autojump_clock):
+    async def in_flight_and_ready():
+        await trio.sleep(1)
+        return [sum((await scraped(lab.brokers["a"], family)).values()) for family in (IN_FLIGHT, READY)]
+
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 3)
+        async with mq.consumer("T", group="g", from_where="first") as consumer:
+            await anext(consumer)
+            assert await in_flight_and_ready() == [3, 0]
+        assert await in_flight_and_ready() == [0, 3]
+
+
+async def test_a_group_on_a_static_topic_can_be_stuck(autojump_clock):
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        await static_rig.created(lab)
+        async with mq.consumer("S", group="g") as consumer:
+            await static_rig.send(producer)
+            await take(consumer, 2)
+            await trio.sleep(LONG_ENOUGH_S)
+            assert await scraped(lab.brokers["a"], STUCK) == {}
+        await static_rig.send(producer)
+        await trio.sleep(LONG_ENOUGH_S)
+        assert await scraped(lab.brokers["a"], STUCK) == {("g", "no_member"): 1}
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only a pull tells a broker who owns a queue")
+async def test_a_member_that_hangs_with_a_full_cache_is_named_after_a_restart_of_the_broker(autojump_clock):
+    async def report():
+        hanging = await Pair(lab).client(name="hanging")
+        await hanging.heartbeat("g", {"T": "*"})
+        await hanging.commit("g", "T", 0, 0)
+        return hanging
+
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 3)
+        await (await report()).pull()
+        lab.crash()
+        broker = await lab.start_broker()
+        await report()
+        await trio.sleep(LONG_ENOUGH_S)
+        assert await scraped(broker, STUCK) == {("g", "member_stuck"): 1}
 
 
 async def test_a_refusal_explains_only_its_own_queues(autojump_clock):

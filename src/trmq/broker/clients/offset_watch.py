@@ -6,6 +6,7 @@ It compares the offsets at an interval, so that a commit records only its key.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import Any, NamedTuple
 
 from msgspec import Struct, field
@@ -19,6 +20,8 @@ from .registry import Clients
 from .subscription import Subscription
 
 RATE_S = 60.0
+STOPPED_S = 60.0
+"""A group that has no member for longer was stopped. Shorter gaps are those of a member that keeps dying at one message."""
 FEW_TRACKS = 200
 """With more, a sample visits only the keys that are in use."""
 
@@ -63,6 +66,14 @@ class Track(Struct, gc=False):
     """By queue id, and by whether the message is the oldest unfetched one. So a group that stands still costs no reads."""
     unwanted: dict[int, Unwanted] = field(default_factory=dict)
     """By queue id: what follows the group's offset, and is no lag."""
+    online_at: float = -inf
+    resumed_at: float = -inf
+    """When the group came back from its last stop."""
+
+    def note_online(self, now: float) -> None:
+        if now - max(self.began, self.online_at) > STOPPED_S:
+            self.resumed_at = now
+        self.online_at = now
 
     def still_s(self, queue_id: int, offset: int, now: float) -> float:
         """For how long the committed offset has surely been `offset`."""
@@ -141,6 +152,7 @@ class OffsetWatch:
     def _compare(self, key: str, track: Track, now: float) -> None:
         topic, _, group = key.rpartition("@")
         if group in self._clients.consumers:
+            track.note_online(now)
             track.is_left = self._clients.has_left(group, topic) and not topic.startswith(RETRY_PREFIX)
         if (offsets := self._offsets.table.get(key, {})) != track.offsets:
             track.moved.update((queue_id, now) for queue_id, offset in offsets.items() if track.offsets.get(queue_id) != offset)

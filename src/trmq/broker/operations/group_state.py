@@ -134,6 +134,9 @@ class StateReader:
         elif its.unfetched < its.end:
             state.ready_age_ms = yield from self._age_ms(track, queue, its.unfetched, is_unfetched=True, may_read=may_read)
         state.still_ms = int(min(_still_ms(broker, group, topic, state, track), broker.throttles.unchanged_ms(group)))
+        if group in broker.clients.consumers:  # its members are not to blame for the time in which the group was stopped
+            track.note_online(now := trio.current_time())
+            state.still_ms = int(min(state.still_ms, 1000 * (now - track.resumed_at)))
         state.has_moved = queue_id in track.moved
         if self._all_queues and its.oldest:
             state.last_ms = (yield from self._read(partial(broker.store.store_time, topic, queue_id, its.oldest - 1))) or 0
@@ -162,7 +165,12 @@ class StateReader:
 
 def _owed(broker: BrokerState, group: str, topic: str, queue_id: int) -> tuple[Queue, Owed] | None:
     queue = broker.store.find_queue(topic, queue_id)
-    return None if queue is None else (queue, owed(broker, group, topic, queue))
+    if queue is None:
+        return None
+    its = owed(broker, group, topic, queue)
+    if its.popped is None and group not in broker.clients.consumers:  # the next member fetches again what the stopped ones had
+        its = its._replace(unfetched=its.oldest, in_flight=0, ready=its.in_flight + its.ready)
+    return queue, its
 
 
 def _dead_letters(broker: BrokerState, group: str) -> int:
@@ -177,7 +185,9 @@ def _in_last_minute(broker: BrokerState, name: str, key: str) -> int:
 
 def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, track: Track) -> int:
     # A commit of a static topic reaches only its newest part, so the older ones stay behind although they are consumed.
-    if track.is_left or topic in broker.topics.mappings:
+    mapping = broker.topics.mappings.get(topic)
+    is_remapped = mapping is not None and any(parts[-1].gen for parts in mapping.hosted_queues.values())
+    if track.is_left or is_remapped:
         return 0
     if (committed := broker.offsets.query(group, topic, queue.queue_id)) is not None:
         return int(1000 * track.still_s(queue.queue_id, committed, trio.current_time()))
