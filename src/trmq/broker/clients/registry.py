@@ -148,7 +148,9 @@ class ConsumerGroup(Generic[C]):
     def note_wishes(self, member: ClientMembership[C], wishes: Wishes) -> None:
         if wishes != self._wishes:
             self._wishes = wishes
-        member.wishes = self._wishes
+        has_changed, member.wishes = member.wishes.digest != wishes.digest, self._wishes
+        if has_changed and self.conflicts and all(one.wishes.digest == wishes.digest for one in self.members.values()):
+            self.conflicts = ""  # running members change their subscriptions one after the other, and this was the last
 
     def kept_of(self, data: ConsumerData) -> ConsumerData:
         """`data` with the subscriptions that the group will have after `subscribe`. Only a newer version replaces a subscription."""

@@ -28,6 +28,16 @@ def data(*topics: tuple[str, int], group: str = "g", model: str = "CLUSTERING") 
     return ConsumerData(group_name=group, message_model=model, subscription_data_set=subscriptions)
 
 
+def test_a_group_has_left_a_topic_when_its_last_running_member_has() -> None:
+    clients: Clients[str] = Clients()
+    for name in "abc":
+        clients.register_consumer(data(("T", 1), ("U", 1)), member(name))
+    for name in "abc":
+        assert not clients.has_left("g", "T")
+        clients.register_consumer(data(("U", 1)), member(name))
+    assert clients.has_left("g", "T")
+
+
 def test_a_new_member_or_topic_is_a_change_and_a_repeated_heartbeat_is_not() -> None:
     clients: Clients[str] = Clients()
     assert clients.register_consumer(data(("T", 1)), member("a"))
