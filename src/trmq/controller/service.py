@@ -37,7 +37,7 @@ from trmq.wire.headers.route import BrokerHeartbeat
 
 from .decide import Decision, Rules
 from .liveness import Liveness
-from .settings import UPDATABLE, updated
+from .settings import UPDATABLE, Settings
 from .state import BrokerGroup, State
 from .watch import MasterWatch
 
@@ -88,6 +88,7 @@ class Controller:
         """Set this to share one budget with other servers of the process."""
         self.meter: RequestMeter | None = None
         self._rules = Rules(self.state, Liveness(), config.enable_elect_unclean_master)
+        self._settings = Settings(config, self._host.disk, f"controller-{self.group.me}-updated-config.json")
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. `task_status.started` gets the bound address; a single controller leads by then.
@@ -101,11 +102,19 @@ class Controller:
             log.warning("the folder dledger-%s of Apache's controller is not read: the brokers must register again", self.group.me)
         self._host.disk.lock(f"{name}.lock")
         try:
+            await self._settings.load()
+            self._use_settings()
             async with trio.open_nursery() as nursery:
                 await self._start_raft(nursery, f"{name}.log")
                 task_status.started(await self._listen(nursery))
         finally:
             self._host.disk.unlock(f"{name}.lock")
+
+    def _use_settings(self) -> None:
+        self.config = self._settings.config
+        if (unclean := self.config.enable_elect_unclean_master) != self._rules.unclean:
+            log.warning("an admin command has set %s=%s, which outlasts a restart", UPDATABLE, str(unclean).lower())
+            self._rules.unclean = unclean
 
     async def _start_raft(self, nursery: trio.Nursery, path: str) -> None:
         timeouts = Timeouts.of_ms(self.config.controller_election_timeout_ms)
@@ -163,7 +172,7 @@ class Controller:
         if code == RequestCode.GET_CONTROLLER_CONFIG:
             return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self.config).encode())
         if code == RequestCode.UPDATE_CONTROLLER_CONFIG:
-            return self._update_config(command)
+            return Job(partial(self._update_config, command))
         if code == RequestCode.CONTROLLER_REGISTER_BROKER:
             return Job(partial(self._answer, command, partial(self._register, command.header(headers.RegisterToController))))
         if code in WITHOUT_BODY:
@@ -185,7 +194,7 @@ class Controller:
         raise AssertionError("the controller defers nothing")
 
     def disk_failed(self, error: DiskFailed) -> None:
-        raise AssertionError("only the task of Raft writes")
+        raise AssertionError("no request lets a failed write escape")
 
     # --- requests that every controller answers
 
@@ -209,10 +218,10 @@ class Controller:
         header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata, awaited)
         return encode_response(command, ResponseCode.SUCCESS, header)
 
-    def _update_config(self, command: Command) -> bytes:
-        self.config = updated(self.config, bytes(command.body))
-        self._rules.unclean = self.config.enable_elect_unclean_master
-        log.warning("%s=%s holds only until this controller restarts", UPDATABLE, str(self._rules.unclean).lower())
+    async def _update_config(self, command: Command) -> bytes:
+        with trio.CancelScope(shield=True):  # the caller may hang up, and the file must not differ from what is in effect
+            await self._settings.change(bytes(command.body))
+        self._use_settings()
         self._watch.wake.set()
         return encode_response(command, ResponseCode.SUCCESS)
 

@@ -1,19 +1,53 @@
-"""`mqadmin updateControllerConfig`. A change applies to one controller, until it restarts."""
+"""`mqadmin updateControllerConfig`. A change applies to one controller, and is kept for its next start (`trmq.config.updates`)."""
 
 from __future__ import annotations
 
 import attrs
+import msgspec
+import trio
 
-from trmq.config import ControllerConfig
+from trmq.config import ControllerConfig, Loaded, noted, read_updates, updated
+from trmq.config.fields import in_java
 from trmq.config.load import CHANGE_CHARS_MAX, Setting, attributes, read_value
 from trmq.config.properties import parse_properties
-from trmq.errors import ConfigError, RemoteProtocolError
+from trmq.errors import ConfigError, DiskFailed, DiskFull, RemoteProtocolError
+from trmq.host import Disk
+from trmq.runtime.durable_file import read_file, remove_file, replace_file
 from trmq.wire.codes import ResponseCode
 
 UPDATABLE = "enableElectUncleanMaster"
 
 
-def updated(config: ControllerConfig, body: bytes) -> ControllerConfig:
+class Settings:
+    """`config` is the current configuration. The file at `path` has its difference from the configured one."""
+
+    def __init__(self, config: ControllerConfig, disk: Disk, path: str) -> None:
+        self.config, self._disk, self._path = config, disk, path
+        self._configured = Loaded(config, {UPDATABLE: "default"}, ())
+        self._changing = trio.Lock()
+
+    async def load(self) -> None:
+        """Apply the change that an earlier run has kept. Raises `ConfigError`."""
+        kept = read_updates(read_file(self._disk, self._path), self._path)
+        loaded, valid = updated(self._configured, kept, self._path)
+        self.config = loaded.config
+        if kept and not valid:  # the operator has edited the key since. Editing it back must not revive the change.
+            await remove_file(self._disk, self._path)
+
+    async def change(self, body: bytes) -> None:
+        """The change takes effect when it is durable. Raises `RemoteProtocolError`."""
+        async with self._changing:
+            config = _changed(self.config, body)
+            kept = noted({}, self._configured, {UPDATABLE: in_java(config.enable_elect_unclean_master)})
+            try:
+                await replace_file(self._disk, self._path, msgspec.json.encode(kept))
+            except (DiskFull, DiskFailed) as error:
+                remark = f"the change cannot be saved: {error}; check the controller's disk, and repeat the command"
+                raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR) from None
+            self.config = config
+
+
+def _changed(config: ControllerConfig, body: bytes) -> ControllerConfig:
     """Apply `key=value` lines. Raises `RemoteProtocolError` if one is refused."""
     if len(body) > CHANGE_CHARS_MAX:
         raise RemoteProtocolError(f"a change of the configuration may have {CHANGE_CHARS_MAX} bytes", ResponseCode.INVALID_PARAMETER)

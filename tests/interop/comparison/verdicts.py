@@ -76,6 +76,6 @@ NOTES = {
     "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
     "topicList": "trmq creates Apache's system topics, also those that it does not use, such as `RMQ_SYS_ROCKSDB_*`",
     "updateBrokerConfig": "only for [some keys](operate.md#change-a-running-broker)",
-    "updateControllerConfig": "only for `enableElectUncleanMaster`, and until a restart. The new master is compared, but not the epochs",
+    "updateControllerConfig": "only for `enableElectUncleanMaster`. The new master is compared, but not the epochs",
 }
 """Limits of the other commands that pass."""

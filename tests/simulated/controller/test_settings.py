@@ -27,3 +27,14 @@ async def test_an_operator_allows_an_unclean_election_without_a_restart(seed: in
         await trio.sleep(0.1)
         assert (await rig.info())[0] == 2
         assert unclean in (await rig.ask(RequestCode.GET_CONTROLLER_CONFIG)).body
+
+
+async def test_a_change_outlasts_restarts_until_the_file_is_edited(seed: int, autojump_clock: trio.testing.MockClock) -> None:
+    async with controllers(seed) as rig:
+        name, unclean = await rig.leader(), b"enableElectUncleanMaster=true\n"
+        assert (await rig.client.request(f"{name}:{PORT}", RequestCode.UPDATE_CONTROLLER_CONFIG, None, unclean)).code == 0
+        for in_file, in_effect in (False, True), (True, True), (False, False):
+            rig.crash(name, "power")
+            rig.settings["enable_elect_unclean_master"] = in_file
+            await rig.start(name)
+            assert rig.controllers[name].config.enable_elect_unclean_master == in_effect
