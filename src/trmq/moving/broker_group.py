@@ -291,6 +291,14 @@ class BrokerGroup:
         return offset < offsets.stop
 
 
+async def has_withdrawn_topics(admin: Admin, address: str, config: Mapping[str, str]) -> bool:
+    """Whether a drain has taken topics of Apache's broker out of the routes, while that broker still takes sends."""
+    if ANNOUNCE in config or not _permission(config) & WRITE:
+        return False
+    table = await BrokerTables(admin._instance, address).topics()
+    return any(one == _withdrawn(one) for one in table.topic_config_table.values())
+
+
 def _withdrawn(config: TopicConfig) -> TopicConfig:
     """A retry topic must keep its WRITE, or Apache's broker refuses failed messages."""
     marked = msgspec.structs.replace(config, topic_sys_flag=config.topic_sys_flag | WITHDRAWN)

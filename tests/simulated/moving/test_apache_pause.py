@@ -10,7 +10,7 @@ from trmq.client.admin.tables import Connections
 from trmq.errors import ConfigError
 from trmq.message import WRITE
 from trmq.moving import DrainOptions, Ordered, Session
-from trmq.moving.broker_group import BrokerGroup
+from trmq.moving.broker_group import BrokerGroup, has_withdrawn_topics
 from trmq.moving.drain import Drain
 from trmq.remoting import Job
 from trmq_lab.reporter import Lines
@@ -97,3 +97,11 @@ async def test_a_drain_ends_although_the_broker_needs_seconds_for_its_runtime_in
     async with two_groups() as (_, mq, _):
         _, has_ended = await drain(mq, seconds=400)
         assert has_ended
+
+
+async def test_its_topics_show_that_it_is_being_drained(autojump_clock):
+    async with two_groups() as (lab, mq, _):
+        writable = {"brokerPermission": "6"}
+        assert not await has_withdrawn_topics(mq.admin, lab.address("a"), writable)
+        await drain(mq, seconds=20)
+        assert await has_withdrawn_topics(mq.admin, lab.address("a"), writable)

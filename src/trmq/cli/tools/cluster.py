@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from trmq.cli.base.options import Format, NameServer
@@ -9,7 +10,8 @@ from trmq.cli.base.output import Output, show
 from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
-from trmq.errors import TrmqError
+from trmq.errors import RemoteRefused, TrmqError
+from trmq.moving.broker_group import has_withdrawn_topics
 from trmq.survey.reports import is_draining, is_read_only, traffic
 
 from .cluster_definitions import apply_cluster as apply_cluster
@@ -30,6 +32,8 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
                 row |= traffic(await mq.admin.broker_runtime(info.address)) | {"state": "up"}
                 config = await mq.admin.broker_config(info.address)
                 row |= {"read_only": is_read_only(config), "draining": is_draining(config)}
+                with suppress(RemoteRefused):  # the user may lack the right to list topics
+                    row["draining"] |= await has_withdrawn_topics(mq.admin, info.address, config)
             except TrmqError as error:
                 row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT), "read_only": False, "draining": False}
             if output is Output.table:
