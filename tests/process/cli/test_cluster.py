@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from trio.testing import MockClock
 
-from trmq.survey.reports import release, traffic
+from simulated.client.lab import NAMES, running
+from trmq.remoting import RemotingClient
+from trmq.survey.replication import describe_member
+from trmq.survey.reports import ask, release, traffic
+from trmq.wire.codes import RequestCode
 
 
 @pytest.mark.parametrize(
@@ -25,3 +30,12 @@ def test_the_release_of_a_broker(runtime: dict[str, str], shown: str) -> None:
 def test_a_broker_of_apache_that_has_just_started_has_no_rates() -> None:
     row = traffic({"putTps": "  ", "getTransferredTps": "2.5  "})
     assert (row["in_per_s"], row["out_per_s"]) == (0.0, 2.5)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the status does not ask the name servers for permissions")
+async def test_a_broker_that_wipe_write_perm_has_closed_is_read_only(autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        mqadmin = RemotingClient(lab.world.host("admin"), lab.nursery)
+        await mqadmin.request(f"{NAMES}:9876", RequestCode.WIPE_WRITE_PERM_OF_BROKER, {"brokerName": "a"})
+        (info,) = await mq.admin.cluster()
+        assert describe_member(await ask(mq, info), None, 0)["read_only"]

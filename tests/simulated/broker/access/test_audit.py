@@ -131,3 +131,14 @@ async def test_a_controller_logs_an_operators_election_and_not_a_brokers(lines: 
         await rig.ask(RequestCode.CONTROLLER_ELECT_MASTER, ElectMaster("C", "a", 2, True))
         (line,) = lines()
         assert re.fullmatch(r'request=CONTROLLER_ELECT_MASTER user=- address=\S+ result=\w+ .*brokerName="a" brokerId="2"', line)
+
+
+async def test_a_clone_of_offsets_has_a_line_for_each_queue(lines: Lines, autojump_clock: MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=2)
+        for group in "source", "target":
+            await mq.admin.create_group(group)
+        await mq.admin.reset_offset("source", "T", to_ms=0)
+        lines()
+        await mq.admin.clone_offsets("source", "target", "T")
+        assert [line.split()[0] for line in lines() if 'group="target"' in line] == ["request=INVOKE_BROKER_TO_RESET_OFFSET"] * 2

@@ -356,3 +356,15 @@ async def test_a_refused_write_of_a_former_master_hides_no_copied_record(autojum
         await switch(new, old)
         assert bodies(await (await two.client()).pull("U")) == [b"acked"]
         assert await stored(two, "a") == [b"first"]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a manual group reserves no space for a new role")
+async def test_a_role_that_changed_on_a_full_disk_outlasts_a_restart(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0) as two:
+        await trio.sleep(30)
+        disk = two.lab.world.host("broker-a").disk
+        disk.capacity = disk.used
+        await two.lab.brokers["a"].change_role("SLAVE", 1)
+        two.lab.crash("a")
+        disk.capacity = None
+        assert (await two.master()).is_slave

@@ -216,3 +216,12 @@ async def test_a_stopped_orderly_group_gets_its_resent_letter(autojump_clock):
                     await message.nack()
         letters = mq.admin.dead_letters_of("g")
         assert [(await letters.resend(letter)).topic async for letter in letters] == ["%RETRY%g"]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index shows an earlier resend")
+async def test_a_broker_without_a_key_index_gets_no_second_copy(autojump_clock: trio.testing.MockClock) -> None:
+    async with running() as lab, lab.connect() as mq:
+        lab.crash("a")
+        await lab.start_broker("a", message_index_enable=False)
+        await bury(mq, 1)
+        assert [await outcomes(mq), await outcomes(mq)] == [[Outcome.RESENT], [Outcome.ALREADY_RESENT]]
