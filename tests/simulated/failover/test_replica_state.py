@@ -156,3 +156,8 @@ def test_no_stop_ends_the_catching_up() -> None:
     for last_stop, boot, sync_flush in product(("clean", "trmq"), "ab", (False, True)):
         identity = Identity(role="SLAVE", boot_id="a", catches_up=True)
         assert loss_at_start(identity, last_stop, boot, sync_flush=sync_flush) is not Loss.NOTHING
+
+
+@pytest.mark.parametrize(("boot", "loss"), [("a", Loss.PROCESS_MEMORY), ("b", Loss.PAGE_CACHE)])
+def test_a_clean_stop_while_catching_up_is_no_worse_than_a_kill(boot: str, loss: Loss) -> None:
+    assert loss_at_start(Identity(role="SLAVE", boot_id="a", catches_up=True), "clean", boot, sync_flush=False) is loss

@@ -117,8 +117,8 @@ def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flus
     # Under SYNC_FLUSH a broker acknowledges only flushed records. But no stop undoes an earlier loss that was not made up (`catches_up`).
     if (clean or sync_flush) and not identity.catches_up:
         return Loss.NOTHING
-    # A clean stop before the broker had caught up hides how it crashed earlier. Without SYNC_FLUSH, that counts as the worse loss.
-    only_killed = not clean and boot_id != "" and identity.boot_id == boot_id
+    # If the machine had rebooted before the last start, the marker `rebooted` says so.
+    only_killed = boot_id != "" and identity.boot_id == boot_id
     return Loss.PROCESS_MEMORY if only_killed or sync_flush else Loss.PAGE_CACHE
 
 
