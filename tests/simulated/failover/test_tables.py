@@ -12,7 +12,9 @@ from simulated.broker.harness import Client
 from simulated.failover.group import MODES, OK, Group, group, until
 from trmq.broker.roles import change_reader
 from trmq.broker.roles.slave_role import SlaveRole
+from trmq.broker.table_log.change_writer import NEW_SLAVE_S
 from trmq.broker.table_log.changes import log_topic
+from trmq.host import WouldBlock
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode as Code
@@ -311,3 +313,28 @@ async def test_a_commit_that_a_full_disk_refused_is_written_later(autojump_clock
         await client.commit("g", "T", 0, 2)
         await trio.sleep(2)
         assert [made[name].offsets.query("g", "T", 0) for name in made.names] == [2] * 3
+
+
+async def test_an_empty_slave_does_not_wait_for_a_commit_that_needs_it(autojump_clock):
+    async with group("vote") as made:
+        old, _ = await begin(made)
+        made.crash(old)
+        new = await made.master()  # it has admitted no empty slave yet
+        (slave,) = set(made.names) - {old, new}
+        made[slave].host.pause()
+        made[new].failover.serving.rule.refusal = lambda: "too few replicas are connected"
+        with pytest.raises(WouldBlock) as blocked:
+            made[new].changes.admit_empty_slave(from_last_file=False)
+        with trio.fail_after(NEW_SLAVE_S / 4):
+            await blocked.value.over()
+        made[slave].host.resume()
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the disk's limit for sends also stops changes of tables")
+async def test_a_group_whose_disks_are_too_full_for_sends_takes_a_commit(autojump_clock):
+    async with group("vote") as made:
+        _, client = await begin(made)
+        for name in made.names:
+            made[name].store.refuse_writes = "the disk is nearly full"
+        code = await commit(client, 1)
+    assert code == OK

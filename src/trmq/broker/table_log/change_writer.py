@@ -54,7 +54,7 @@ GATHER_S = 1.0
 RECORD_BYTES = 16 << 10
 """A record ends after this many bytes. One step writes one record."""
 NEW_SLAVE_S = 1.0
-"""How long an empty slave waits for the commit of all entries. The group may need that slave for the commit."""
+"""How long an empty slave waits for the commit of all entries, if enough replicas are connected without it."""
 DUE_MAX = 200_000
 """With so many entries waiting for their records, no further group replaces an automatic one."""
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
@@ -275,7 +275,7 @@ class ChangeWriter:
             async for key, parts in paced(entry for table in self._tables for entry in table.entries()):
                 self._note(key, parts, urgent=False)
                 found = True
-            if found and await self._write() is None:
+            if found and await self._write() is None and self._rule.refusal() is None:
                 await self._is_committed(NEW_SLAVE_S)
             self._restated = start, self._store.max_phy
 
