@@ -87,6 +87,7 @@ from .pop.service import Pops
 from .retention.policy import BrokerRetention
 from .retention.service import TopicRetention
 from .stats import BrokerStats
+from .table_log.change_recorder import ChangeRecorder
 from .table_log.change_writer import ChangeWriter
 from .table_log.delay_table import DelayTable
 from .tables import deletion, groups, mappings, topics
@@ -299,6 +300,8 @@ class BrokerState:
         self.replication = Replication(self.config, self.store, self.holds, lambda: self.acks.pending.replicated(), rule)
         self.changes: ChangeWriter | None = None
         """An elected master writes the changes of its tables into the log."""
+        self.recorder: ChangeRecorder | None = None
+        """So does a manual one."""
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
         """A slave removes unused topics with this, since only its master knows which they are."""
         self.first_copies = FirstCopies(self.store, lambda task: self.nursery.start_soon(task))
@@ -482,4 +485,5 @@ class BrokerState:
 
     def _keeps_group(self, group: str) -> bool:
         """While the log takes no records, each removed name would wait in memory for its own."""
-        return group in self.clients.consumers or (self.changes is not None and self.changes.is_overrun)
+        writer = self.changes or self.recorder
+        return group in self.clients.consumers or (writer is not None and writer.is_overrun)

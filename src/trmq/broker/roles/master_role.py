@@ -127,7 +127,8 @@ class MasterRole:
         nursery.start_soon(self._keep_group_file)
         if broker.failover is None:
             parts = broker.store_service, broker.batcher, broker.tables, broker.deleted
-            await nursery.start(ChangeRecorder(log_topic(config), *parts, self._leads_a_group).run)
+            broker.recorder = ChangeRecorder(log_topic(config), *parts, self._leads_a_group)
+            await nursery.start(broker.recorder.run)
         broker.updates.publish()
         if broker.replica.may(Permission.SERVE_AS_MASTER):
             for feature in broker.features:

@@ -29,6 +29,7 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
 from trmq.runtime.signals import Signal, paced
 
+from .change_writer import DUE_MAX
 from .changes import Deletion, append_changes
 from .delay_table import DelayTable
 
@@ -57,7 +58,13 @@ class ChangeRecorder:
         self._tables, self._deleted, self._is_needed = tables, deleted, is_needed
         self._attempts: dict[Due, Outcome | WouldBlock | DiskFull] = {}
         """The changes that are not known to be written, each with the result of its last append."""
+        self._repeating = 0
+        """The number of those that `_repeat_refused` has taken."""
         self._attempted = Signal()
+
+    @property
+    def is_overrun(self) -> bool:
+        return len(self._attempts) + self._repeating >= DUE_MAX
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Never returns."""
@@ -105,6 +112,7 @@ class ChangeRecorder:
     async def _repeat_refused(self) -> None:
         """An entry is read again for its next record, so it cannot follow a newer value."""
         attempts, self._attempts, has_waited = self._attempts, {}, False
+        self._repeating = len(attempts)
         async for due, attempt in paced(attempts.items()):
             if isinstance(attempt, Outcome):
                 await attempt.event.wait()
@@ -114,3 +122,4 @@ class ChangeRecorder:
                     await wait_for_disk(refusal)
                     has_waited = True
                 self._append(due)
+            self._repeating -= 1

@@ -13,6 +13,7 @@ from simulated.broker.pair import OK, Pair, pair, put
 from simulated.broker.secured import DENIED, ROOT, SECURED, grant, member, signing, user
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.service import Broker
+from trmq.broker.table_log import change_recorder
 from trmq.broker.table_log.change_recorder import ChangeRecorder
 from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables.topics import queues
@@ -254,3 +255,15 @@ async def test_an_old_record_does_not_undo_a_whole_copy_after_a_reconnect(autoju
         await trio.sleep(10)
         assert slave.store.max_phy == master.store.max_phy
         assert slave.topics.table["U"].write_queue_nums == 6
+
+
+async def test_new_groups_do_not_pile_up_while_the_disk_is_full(autojump_clock, monkeypatch):
+    monkeypatch.setattr(change_recorder, "DUE_MAX", 5)
+    async with pair(auto_create_subscription_group_max=2) as two:
+        await put(await two.client())
+        master, created = two.lab.brokers["a"], 0
+        master.host.disk.fail("write", errno.ENOSPC, path="commitlog/*", times=1000)
+        for number in range(20):
+            created += master.groups.find(f"g{number}") is not None
+            await trio.sleep(0.1)
+        assert 2 <= created <= 5
