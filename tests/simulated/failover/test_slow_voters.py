@@ -37,8 +37,7 @@ async def test_a_longer_election_timeout_keeps_a_master_that_stalls_but_not_a_de
         await made.master(within=1)
 
 
-@pytest.mark.slow
-async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed):
+async def epochs_with_a_slow_preferred_voter(seed: int) -> int:
     async with group("vote", seed=seed, preferred_leader_id="n1") as made:
         await trio.sleep(2)
         made.crash("1")
@@ -47,7 +46,18 @@ async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(
         await made.start("1")
         first = made["0"].failover.assignment.epoch
         await trio.sleep(60)
-        assert 0 < made["0"].failover.assignment.epoch - first <= 9
+        return made["0"].failover.assignment.epoch - first
+
+
+@pytest.mark.slow
+async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed):
+    assert 0 < await epochs_with_a_slow_preferred_voter(seed) <= 9
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a preferred voter with a slow disk deposes the master")
+async def test_a_preferred_voter_with_a_slow_disk_leaves_the_master_alone(autojump_clock, seed):
+    assert await epochs_with_a_slow_preferred_voter(seed) == 0
 
 
 @pytest.mark.slow

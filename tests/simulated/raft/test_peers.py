@@ -169,3 +169,16 @@ async def test_the_saved_voters_count_and_a_list_that_is_far_from_them_is_refuse
         for other in refused:
             with pytest.raises(StoreMismatch, match=f"a group of {', '.join(saved)}, but dLegerPeers has {', '.join(other)}:"):
                 file(other).load()
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: each attempt to reach another service logs a warning")
+async def test_another_service_at_a_members_address_is_logged_once(autojump_clock, seed, caplog):
+    async def refuse(stream):
+        await stream.send_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        await trio.sleep_forever()
+
+    async with links(seed, "a") as net:
+        net.nursery.start_soon(trio.serve_listeners, refuse, list(await net.world.host("b").listen(("0.0.0.0", 1))))
+        for beat in range(5):
+            await net.send("a", "b", beat)
+    assert sum(record.levelname == "WARNING" for record in caplog.records) <= 1
