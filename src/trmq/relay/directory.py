@@ -154,6 +154,18 @@ class Directory:
         elif not masters:
             group.lost_at = now
 
+    def refused(self, name: str, address: str) -> bool:
+        """This broker has said that it is not the master. Returns whether a name server lists another, which now gets its turn.
+
+        A proxy that starts while the name servers disagree has seen no change to go by. The broker stays a candidate, because the true
+        master also refuses for a moment, for example without its lease."""
+        group = self.groups.get(name)
+        if group is None or group.master != address or group.lost_at is not None:
+            return False
+        masters = sorted({address, *self._candidates(name)})
+        group.master = masters[(masters.index(address) + 1) % len(masters)]
+        return group.master != address
+
     def last_loss(self) -> float:
         """The latest time at which one of the groups without a master lost it."""
         return max((group.lost_at for group in self.groups.values() if group.lost_at is not None), default=float("-inf"))

@@ -52,7 +52,9 @@ class KeptLink:
         client: trio.abc.Stream,
         peer: Address,
         reach: Callable[[], Awaitable[trio.abc.Stream | None]],
+        refused: Callable[[str, str], None],
     ) -> None:
+        self._refused, self._broker_address = refused, ""
         self._host, self._config, self._rooms, self._destination, self._reach = host, config, rooms, destination, reach
         self._session, self._peer = Session(), peer
         self._client = channel_of(host, client)
@@ -160,6 +162,9 @@ class KeptLink:
             cutter.give_up(str(error))
         if cutter.failed is not None:
             self._fail(f"the broker's frame is invalid: {cutter.failed}")
+        if session.doubts_master:
+            session.doubts_master = False
+            self._refused(self._destination.group, self._broker_address)
         if session.was_refused:
             self._trusted.cancel()
         self._unheard_brokers = 0
@@ -230,6 +235,7 @@ class KeptLink:
         session, destination = self._session, self._destination
         while self._unheard_brokers < UNHEARD_BROKERS_MAX and (stream := await self._reach()) is not None:
             address, began = destination.address, self._now()
+            self._broker_address = address
             self._unheard_brokers += 1
             try:
                 await self._use(stream)

@@ -5,7 +5,7 @@ A link ends with a reset. After an orderly close, Java would let its open reques
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -59,9 +59,14 @@ def check_tls(config: BrokerConfig) -> None:
 
 
 class Links:
-    """`host` has the server's layers, but the streams of `serve` have none. `run` must be running."""
+    """`host` has the server's layers, but the streams of `serve` have none. `run` must be running.
 
-    def __init__(self, host: Host, config: BrokerConfig, budget: Budget[Link], port: int, dialler: Dialler) -> None:
+    `refused(group, address)` is told of a broker that says that it is not the master."""
+
+    def __init__(
+        self, host: Host, config: BrokerConfig, budget: Budget[Link], port: int, dialler: Dialler, refused: Callable[[str, str], None]
+    ) -> None:
+        self._refused = refused
         self._layered, self._config, self._budget, self._dialler = host, config, budget, dialler
         self._tls = host if config.remoting_tls_ends_at_proxy and isinstance(host, TlsHost) else None
         self._host = host = without_tls(host)
@@ -141,7 +146,7 @@ class Links:
             if (broker := await reach()) is not None:
                 await self._pass_through(destination, link, broker, first)
             return
-        kept = KeptLink(self._layered, self._config, self.rooms, destination, secured or link.stream, link.peer, reach)
+        kept = KeptLink(self._layered, self._config, self.rooms, destination, secured or link.stream, link.peer, reach, self._refused)
         self._kept[kept] = None
         if self._is_draining:
             kept.drain()

@@ -47,6 +47,7 @@ CHANGES = (
 """A tool sends these to each name server that it knows. It knows only the proxy, so the proxy sends them to all."""
 OF_BROKERS = frozenset({RequestCode.REGISTER_BROKER, RequestCode.QUERY_DATA_VERSION, RequestCode.BROKER_HEARTBEAT})
 NOT_FOR_BROKERS = "this is the port of `trmq proxy`, which serves only clients: give the broker the addresses of the name servers"
+OWN_ADDRESS = "this proxy has its own address among its name servers: give only the name servers to --namesrv"
 SILENT_S = 2.0
 """A name server counts as silent after this time. The client waits a second longer."""
 
@@ -71,6 +72,8 @@ class NamePort:
         }
 
     def handle(self, conn: Connection, command: Command) -> Answer:
+        if conn.local in self._names.addresses:  # else each request would go round
+            raise RemoteProtocolError(OWN_ADDRESS, ResponseCode.NO_PERMISSION)
         if command.code in OF_BROKERS:
             raise RemoteProtocolError(NOT_FOR_BROKERS, ResponseCode.NO_PERMISSION)
         if (handler := self._handlers.get(command.code)) is None:

@@ -68,7 +68,8 @@ class Relay:
             name_port = NamePort(remoting, names, self._served, config)
             serve = partial(serve_remoting, key="remotingListenPort")
             self._address = await nursery.start(serve, host, name_port, (config.bind_address, config.remoting_listen_port), limits, budget)
-            self.links = links = Links(host, config, budget, self._address[1], Dialler(host, self._dial_failed, self._watch.hurry))
+            dialler = Dialler(host, self._dial_failed, self._watch.hurry)
+            self.links = links = Links(host, config, budget, self._address[1], dialler, self._refused)
             self._ports = BrokerPorts(plain_host, (config.bind_address, self._address[1]), links.serve, nursery)
             nursery.start_soon(links.run)
             nursery.start_soon(self._watch.run)
@@ -108,6 +109,10 @@ class Relay:
     def _dial_failed(self, group: str, address: str) -> None:
         self._directory.unreachable(group, address, trio.current_time())
         self._watch.poll_now()
+
+    def _refused(self, group: str, address: str) -> None:
+        if self._directory.refused(group, address):
+            self._watch.poll_now()
 
     async def _apply(self) -> None:
         await self._ports.follow(self._directory, self._numbering.numbers)

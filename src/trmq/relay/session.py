@@ -78,6 +78,8 @@ class Session:
         """The requests for locks whose client still waits, in the line or open."""
         self.was_refused = False
         """The broker has said that it is not the master. The driver must look for that."""
+        self.doubts_master = False
+        """The same, but also if the client got that refusal. The driver resets it."""
         self.client_has_left = False
         self._open: dict[int, Frame] = {}
         self._polls: dict[int, Frame] = {}
@@ -348,8 +350,10 @@ class Session:
                 self._release(request, frame.code)
 
     def _is_for_the_next_master(self, request: Frame, refusal: Frame) -> bool:
-        can_wait = self.is_portable and treatment_of(request.code) is not Treatment.FAIL
-        return can_wait and isinstance(refusal_of(refusal.command()), NotTheMaster)
+        if treatment_of(request.code) is Treatment.FAIL or not isinstance(refusal_of(refusal.command()), NotTheMaster):
+            return False
+        self.doubts_master = True
+        return self.is_portable
 
     def _take_other_answer(self, answer: Frame) -> None:
         if not self._greeting or self._greeting[0].opaque != answer.opaque:

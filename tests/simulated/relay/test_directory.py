@@ -111,3 +111,15 @@ def test_a_former_master_is_believed_again_after_no_name_server_has_listed_it() 
         directory.server_lost(server)
     directory.report(ONE, X_LEADS, 0.0)
     assert master_port(directory) == ("x", PRESENT)
+
+
+def test_listed_masters_that_refuse_take_turns() -> None:
+    directory = after((OTHER, X_LEADS), (ONE, Y_LEADS))
+    for refusing, following in "xy", "xy", "yx":
+        directory.refused("a", refusing)
+        directory.report(OTHER, X_LEADS, 0.0)
+        assert master_port(directory) == (following, PRESENT)
+
+
+def test_a_refusal_brings_no_former_master_back() -> None:
+    assert not behind().refused("a", "y")

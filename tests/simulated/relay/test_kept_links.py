@@ -9,13 +9,16 @@ import trio
 
 from simulated.broker.produce.marking import many
 from simulated.client.lab import NAMES
-from simulated.relay.rig import MASTER_PORT, PORT, answers, cluster, heartbeat, java, pull, raw, send
+from simulated.failover.group import Group
+from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, answers, cluster, heartbeat, java, pull, raw, send
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
+from trmq.broker.operations.hand_over import drain
 from trmq.errors import ConfigError
 from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
 from trmq.relay.session import Session
+from trmq.relay.watch import Watch
 from trmq.tls import client_host
 from trmq.wire.codes import RequestCode, ResponseCode
 
@@ -229,3 +232,45 @@ async def test_a_proxy_does_not_lend_its_certificate_unasked(autojump_clock, tmp
     async with cluster() as lab:
         with pytest.raises(ConfigError, match=r"need\.client\.auth"):
             await lab.start_proxy(**Authority(tmp_path / "ca").mutual("proxy", tls_client_auth="none"), remoting_tls_ends_at_proxy=True)
+
+
+@pytest.mark.parametrize("language", ["JAVA", "PYTHON"])
+async def test_a_new_proxy_leaves_a_slave_that_one_name_server_still_lists_as_the_master(autojump_clock, monkeypatch, language):
+    async def ask_with_one_behind(watch, server):
+        return {"a": {0: lab.address("a1")}} if server[0] == SECOND_NAMES else await ask(watch, server)
+
+    ask = Watch._ask
+    monkeypatch.setattr(Watch, "_ask", ask_with_one_behind)
+    async with cluster() as lab:
+        await lab.start_names("second", SECOND_NAMES)
+        await lab.start_master()
+        await lab.start_slave()
+        await lab.start_proxy(**BOTH)
+        assert (await lab.reached())["brokerId"] == "1"
+        await answers(await raw(lab, send(1, language=language)), 1)
+        await trio.sleep(1)
+        assert (await lab.reached())["brokerId"] == "0"
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a master that stops waits for producers behind a proxy")
+async def test_a_stop_does_not_wait_for_a_producer_whose_sends_the_proxy_has_moved(autojump_clock):
+    async with cluster() as lab:
+        group = Group(lab, "vote", 3, {"hand_over_drain_ms": 35_000})
+        for name in group.names:
+            await group.start(name)
+        old = await group.master()
+        await lab.start_proxy()
+        await served(lab)
+        announcement = java(RequestCode.HEART_BEAT, 1, body=b'{"clientID": "c", "producerDataSet": [{"groupName": "p"}]}')
+        async with trio.open_nursery() as nursery:
+
+            @nursery.start_soon
+            async def announce_at_each_port():
+                await trio.sleep(1.5)  # the former master has a slave's port by now
+                for port in (await lab.ports()).values():
+                    await raw(lab, announcement, port=port)
+
+            with trio.move_on_after(15) as waiting:
+                await drain(group[old])
+    assert not waiting.cancelled_caught

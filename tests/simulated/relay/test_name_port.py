@@ -115,3 +115,9 @@ async def test_an_electing_group_is_surveyed_and_hands_over_through_the_proxy(au
             wanted = (await mq.admin.broker_config(slave.address))["brokerIP1"]
             await mq.admin.elections.transfer(master.address, slave.address)
             assert lab.ip(f"broker-{await group.master(but=former)}") == wanted
+
+
+async def test_a_proxy_that_is_its_own_name_server_says_so(autojump_clock):
+    async with cluster() as lab:
+        relay = await lab.start_proxy(namesrv_addr=f"{lab.ip('proxy')}:{PORT}")
+        assert "its own address" in relay.problem()
