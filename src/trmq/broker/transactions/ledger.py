@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from enum import IntEnum
 from heapq import heappop, heappush
+from itertools import takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -113,6 +114,11 @@ class Ledger:
             self.copies[identity] = copy
         elif before is not None:
             self.mark(before.first, state)
+
+    def has_changed(self, identity: int, log_end: int) -> bool:
+        """Whether a record beyond `log_end` has changed this transaction. `settle` must not have passed that offset."""
+        later = takewhile(lambda change: change.log_end > log_end, reversed(self._unsettled))
+        return any(change.identity == identity for change in later)
 
     def undo(self, log_end: int, now: float) -> None:
         """Take back the changes whose records are beyond `log_end`."""

@@ -265,6 +265,8 @@ class Transactions(Feature):
         if shows_commit(self._store, discarded):
             raise RemoteProtocolError("the transaction has ended: it was resumed before, and committed", ResponseCode.TRANSACTION_FAILED)
         if (identity := half.identity(discarded)) not in ledger.copies:
+            if ledger.has_changed(identity, self._store.dispatched):  # perhaps by a commit that the key index does not have yet
+                raise RemoteProtocolError("the transaction's outcome waits for the disk or a slave: try again", ResponseCode.SYSTEM_BUSY)
             offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0", half.AWAY_MS: "0"})).queue_offset
             self._note(ledger, identity, None, State.ENDED, Copy(offset, offset, 0))
 

@@ -432,3 +432,31 @@ async def test_a_transaction_without_producers_keeps_ahead_of_a_forced_deletion(
         client = await producer(lab)
         await trio.sleep(31)
         assert (await end(client, client.told[0])).code == 0
+
+
+async def test_a_resume_is_refused_while_the_commit_waits_for_the_disk(autojump_clock: MockClock) -> None:
+    async with running(transaction_check_max=1, flush_disk_type="SYNC_FLUSH") as lab, trio.open_nursery() as nursery:
+        await begin(client := await producer(lab))
+        await trio.sleep(40)
+        (discarded,) = stored(lab, CHECK_MAX_TOPIC)
+        header = ResumeCheckHalfMessage("T", message_id(encode_host(discarded.store_host), discarded.phy_offset))
+        await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)
+        await trio.sleep(7)
+        lab.disk.latency = lambda op, path: 0.5 if op == "sync" else 0.0
+        nursery.start_soon(end, client, client.told[1])
+        await trio.sleep(0.1)
+        assert (await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)).code == ResponseCode.SYSTEM_BUSY
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index finds an earlier commit")
+async def test_a_commit_without_its_op_record_is_found_without_the_key_index(autojump_clock, monkeypatch) -> None:
+    world, op_record = World(1), half.op_record
+    monkeypatch.setattr(half, "op_record", lambda *args: replace(op_record(*args), topic="elsewhere"))
+    monkeypatch.setattr(service, "SAVE_S", 1000)
+    async with running(world, message_index_enable=False) as lab:
+        sent = await begin(client := await producer(lab))
+        await end(client, sent)
+    async with running(world, message_index_enable=False) as lab:
+        await end(await producer(lab), sent)
+        delivered = bodies(lab)
+    assert delivered == [b"K"]
