@@ -185,7 +185,7 @@ class Store(StoreReader):
         """
         queue = self._queues.get((topic, queue_id)) or self._open_for_append(topic, queue_id)
         log = self.log
-        store_ms = self._group_ms if self._group else self._begin_group()
+        store_ms = self._group_ms if self._group and self.refuse_writes is None else self._begin_group()
         topic_bytes = queue.topic_bytes
         body_size = len(body)
         size = FIXED_SIZE + body_size + len(topic_bytes) + len(properties)
@@ -302,7 +302,7 @@ class Store(StoreReader):
 
     def group_ms(self) -> int:
         """The store time of the next record. Raises the errors of `append`."""
-        return self._group_ms if self._group else self._begin_group()
+        return self._group_ms if self._group and self.refuse_writes is None else self._begin_group()
 
     def append_run(self, records: bytes, checks: list[int], units: list[QueueUnits], keys: bytes, ends: list[int]) -> None:
         """Add records that the Rust kernel has encoded. `checks` has their checksums, and `ends` the log offset after each send.
@@ -319,7 +319,8 @@ class Store(StoreReader):
             touched[queue] = None
 
     def _begin_group(self) -> int:
-        """Check that the store takes records, and return their store time. The other records of a group skip these checks."""
+        """Check that the store takes records, and return their store time. The other records of a group skip these checks, except
+        `refuse_writes`: a record that may pass the disk's limit, such as an ack, must not take sends along."""
         if self.closed:
             raise LogError("the store is closed")
         if self.follows:

@@ -14,7 +14,9 @@ from simulated.broker.harness import running
 from simulated.broker.lite_helpers import ack, control, create_group, create_topic, drain, pop, prepared, send
 from simulated.broker.stopping import stops
 from simulated.failover.group import group
+from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.lite import index
+from trmq.broker.write.put_hooks import PutRequest
 from trmq.errors import ConnectionLost, DiskFull, Unreadable
 from trmq.message import LITE_TOPIC
 from trmq.sim.world import World
@@ -327,3 +329,27 @@ async def test_an_unreadable_position_is_not_passed_over(autojump_clock: MockClo
     async with running(world) as lab:
         await control(client := await lab.client(), "a")
         assert await drain(client) == ["a1"]
+
+
+async def test_consumers_go_on_while_the_disk_is_too_full_for_sends(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0", "a1")
+        await control(client, "a")
+        lab.broker.store.refuse_writes = "the disk is too full"
+        assert await drain(client, 1) == ["a0"]
+        assert await drain(client) == ["a1"]
+
+
+async def test_no_send_passes_the_disk_limit_in_the_commit_of_an_ack(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0", queue_id=0)
+        await control(client, "a")
+        await drain(client)
+        lab.broker.store.refuse_writes = "the disk is too full"
+        with beyond_the_disk_limit(lab.broker.store):
+            lab.broker.lite.index.move("g", "T", "a", 1)
+        with pytest.raises(DiskFull):
+            lab.broker.put(PutRequest("T", 0, b"x", {}))
+        await lab.broker.commit()

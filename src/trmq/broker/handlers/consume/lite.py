@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Generator, Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
 import attrs
 import trio
 
+from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.clients.holds import Hold, QueueKey
 from trmq.broker.clients.throttles import Throttle
 from trmq.broker.lite.search import LiteSearch
@@ -349,8 +351,12 @@ def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: st
     loan, position = _named(broker, header, name)
     if loan is not None and offset in loan.leases:
         position = next((at for at in loan.leases if at != offset), loan.next)
-    end = lite.index.move(group, topic, name, position)
-    if loan is not None and offset in loan.leases:
+    else:
+        loan = None
+    # Consumers must go on while the disk is too full for sends. But repeats have no bound, so they must not fill its rest.
+    with nullcontext() if loan is None else beyond_the_disk_limit(broker.store):
+        end = lite.index.move(group, topic, name, position)
+    if loan is not None:
         loan.committed = position
         lite.finish(loan, offset)
         if not loan.locked:
