@@ -367,3 +367,18 @@ async def test_a_message_that_fits_no_snapshot_is_refused_and_the_largest_accept
             size -= 16
         await expire(client, lab.broker)
         assert await values(await lab.client()) == {"large": bytes(size)}
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a disk that stays full has snapshots copied again and again")
+async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, monkeypatch):
+    async with running(**SMALL) as lab:
+        client, store = await lab.client(), lab.broker.store
+        await create(client)
+        await set_all(client, bytes(SIZE), 6)
+        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: 0.88)  # another program's files
+        await trio.sleep(100)
+        end = store.max_phy
+        await trio.sleep(100)
+        written = store.max_phy - end
+    assert written < SIZE

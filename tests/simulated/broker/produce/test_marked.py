@@ -279,3 +279,12 @@ async def test_a_send_waits_a_while_for_a_new_master_to_check_its_static_topic(a
         await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
         (answer,) = await ask(await Pair(lab).client("a1"), one(topic="S"), mark=AGAIN)
         assert answer.code == code
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a send that its repeat has overtaken is stored again")
+async def test_a_send_that_is_handled_after_its_repeat_is_stored_once(autojump_clock):
+    async with running() as lab:
+        broken, following = await lab.client(), await lab.client()
+        mark = repeat_mark("", [encode_host(broken.conn.local).hex()])
+        answers = await ask(following, one(), mark=mark) + await ask(broken, one())
+    assert offsets(answers) == [0, 0]

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from simulated.client.lab import pair, running, take
-from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, send
+from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from simulated.failover.group import Group
 from trmq.broker.tables.mappings import next_logic_offset
 from trmq.wire.bodies.mapping import Part
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 pytestmark = pytest.mark.slow
 
@@ -186,3 +186,32 @@ async def test_a_queue_whose_only_part_has_no_logical_offsets_is_no_move(autojum
         restarted = await lab.start_broker("b")
         await trio.sleep(60)
         assert restarted.topics.mappings["S"].hosted_queues[0] == [Part("b", 1, 2, -1)]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a restart forgets the groups that lack a mapping's epoch")
+async def test_all_groups_get_the_epoch_although_the_new_leader_restarts(autojump_clock: MockClock) -> None:
+    async with running("a", "b", "c") as lab:
+        operator = Operator(lab)
+        operator.parts[1] = [Part("c", 0, 0)]
+        await operator.publish("a", "b", "c")
+        lab.world.net.cut("broker-b", "broker-c")
+        await tell_only_the_new_leader(operator)
+        await trio.sleep(60)
+        lab.crash("b")
+        lab.world.net.heal()
+        await lab.start_broker("b")
+        await trio.sleep(90)
+        epochs = [lab.brokers[name].topics.mappings["S"].epoch for name in "abc"]
+    assert epochs == [2, 2, 2]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the lag of each part is counted alone")
+async def test_a_group_at_the_end_of_the_last_part_has_no_lag(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        operator = await created(lab)
+        await mq.admin.create_group("g")
+        sent = await three_parts(operator, mq)
+        for offset in 1, sent[-1] + 1:
+            await operator.ask("a", RequestCode.UPDATE_CONSUMER_OFFSET, commitOffset=offset)
+        lag = sum(queue.lag for queue in await mq.admin.progress("g", "S"))
+    assert lag == 0
