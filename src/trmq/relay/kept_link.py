@@ -56,7 +56,7 @@ class KeptLink:
     ) -> None:
         self._refused, self._broker_address = refused, ""
         self._host, self._config, self._rooms, self._destination, self._reach = host, config, rooms, destination, reach
-        self._session, self._peer = Session(), peer
+        self._session, self._peer = Session(lambda: destination.expects_master), peer
         self._client = channel_of(host, client)
         self._broker: Channel | None = None
         self._broker_stream: trio.abc.Stream | None = None

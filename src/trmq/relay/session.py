@@ -7,6 +7,9 @@ heartbeats in other threads than pulls, so each request of the greeting must be 
 trmq's own client is not carried over. It retries by itself, its signatures are valid on one connection only, and a closed connection tells
 it to check its offsets.
 
+Apache's slave takes a pop, and moves the group's offset without a record of the popped messages. Its promotion would skip those without
+an ack. So a slave gets a *probe* in place of each pop, until an answer has shown that it is trmq's.
+
 The kernel may take the first frames of a read, as long as they only open or close a `USUAL` request. It keeps no state.
 
 Upholds P-PXY-5, P-PXY-6, P-PXY-7, P-PXY-8, P-PXY-9.
@@ -15,6 +18,7 @@ Upholds P-PXY-5, P-PXY-6, P-PXY-7, P-PXY-8, P-PXY-9.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
 from math import inf
@@ -26,8 +30,9 @@ from trmq import kernel
 from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import encode_command, encode_response
-from trmq.wire.hand_over import OWN_LANGUAGE, NotTheMaster, refusal_of
+from trmq.wire.hand_over import OWN_LANGUAGE, NotTheMaster, not_master_answer, refusal_of
 from trmq.wire.repeat import ORIGINS_MAX, repeat_mark
+from trmq.wire.signature import NONCE
 
 from . import memberships
 from .frames import Frame, FrameCutter, decoded
@@ -35,6 +40,7 @@ from .treatments import (
     CONFIRMED,
     PLAIN_SENDS,
     POLLS,
+    POPS,
     SENDS,
     TREATMENTS,
     WRITES,
@@ -53,6 +59,7 @@ LOCK_GIVEN_UP_S = 0.9
 LOCK = int(RequestCode.LOCK_BATCH_MQ)
 USUAL = frozenset(code for code, treatment in TREATMENTS.items() if treatment is not Treatment.BIND) - memberships.CODES - {LOCK}
 """Such a request needs only its place among the open ones, unless it is one-way or fails."""
+USUAL_WITHOUT_POPS = USUAL - POPS
 FORGOTTEN_S = 120.0
 """A broker leaves some requests unanswered on purpose (`wire.misread`)."""
 REQUEST_BYTES = 300
@@ -61,13 +68,15 @@ STEP_REQUESTS, STEP_BYTES = 64, 64 << 10
 QUESTIONS_MAX = 4096
 NO_BROKER = f"the proxy has found no broker of this group within {GIVEN_UP_S:g} s: see `trmq ha status`"
 NO_LOCK = f"no broker has answered the proxy within {LOCK_GIVEN_UP_S:g} s"
+NO_POPS = "this broker is a slave that may skip popped messages, so pops wait for a master: see `trmq ha status`"
 BROKER_LOST = "the proxy has lost its connection to the broker"
 
 
 class Session:
     """After each call, the driver sends and empties `to_client` and `to_broker`. `RemoteProtocolError` must end the link."""
 
-    def __init__(self) -> None:
+    def __init__(self, leads_to_master: Callable[[], bool] = lambda: True) -> None:
+        self._leads_to_master = leads_to_master
         self.to_client: list[bytes] = []
         self.to_broker: list[bytes] = []
         self.size = 0
@@ -84,6 +93,9 @@ class Session:
         self._open: dict[int, Frame] = {}
         self._polls: dict[int, Frame] = {}
         """The open requests that a broker may hold for long. They are not in `_open`."""
+        self._probes: set[Frame] = set()
+        """The pops in `_polls` for which the broker got a probe."""
+        self._broker_is_trmq = False
         self._patient: list[Frame] = []
         """Old one-way sends. Nobody gives them up, so they wait beside the line."""
         self._greeting: deque[Frame] = deque()
@@ -155,8 +167,9 @@ class Session:
         self.line.extendleft(reversed(self._polls.values()))
         self.line.extendleft(reversed(self._open.values()))
         self._open, self._polls, self._questions = {}, {}, {}
+        self._probes.clear()
         self.to_broker.clear()
-        self.was_refused = False
+        self.was_refused = self._broker_is_trmq = False
 
     def end(self, cause: str) -> None:
         """No further broker will come. The next steps refuse all requests."""
@@ -171,7 +184,8 @@ class Session:
         passes, is_first = self._is_ready and not self.line, not self._count
         if kernel.compiled and passes and not (is_first or self._is_shadow or cutter.pending or cutter.failed):
             limits, tables = (cutter.frame_bytes_max, cutter.header_bytes_max), (self._open, self._polls)
-            end, count = kernel.native.open_requests(data, limits, (USUAL, POLLS), tables, Frame, self._count, now)
+            usual = USUAL if self._broker_is_trmq or self._leads_to_master() else USUAL_WITHOUT_POPS
+            end, count = kernel.native.open_requests(data, limits, (usual, POLLS), tables, Frame, self._count, now)
             if end:
                 self.to_broker.append(data[:end])
                 self._count += count
@@ -203,6 +217,9 @@ class Session:
             self._is_bound |= treatment_of(code) is Treatment.BIND
         if self._is_shadow and self._answers_for_shadow(request):
             return
+        if code in POPS and not (self._broker_is_trmq or self._leads_to_master()):
+            data = encode_command(replace(request.command(), code=int(RequestCode.TRMQ_NONCE)))  # it needs no valid signature
+            self._probes.add(request)
         is_kept = request.opaque not in table
         if request.flag & FLAG_ONEWAY:
             is_kept = is_kept and code in CONFIRMED and not self._is_own
@@ -307,6 +324,7 @@ class Session:
 
     def _release(self, request: Frame, answer_code: int | None = None) -> None:
         self.size -= len(request.data) + REQUEST_BYTES
+        self._probes.discard(request)
         if self.locks:
             self.locks.pop(request, None)
         if request.code in memberships.CODES and not self._is_own:
@@ -321,7 +339,7 @@ class Session:
 
     def from_broker(self, cutter: FrameCutter, data: bytes, *, expects_master: bool) -> None:
         """Take one read. The caller must then look at `cutter.failed`."""
-        if kernel.compiled and not (cutter.pending or cutter.failed):
+        if kernel.compiled and not (self._probes or cutter.pending or cutter.failed):
             limits, tables = (cutter.frame_bytes_max, cutter.header_bytes_max), (self._open, self._polls)
             end, freed_bytes, stored = kernel.native.close_requests(data, limits, (USUAL, PLAIN_SENDS), tables, REQUEST_BYTES)
             if end:
@@ -338,6 +356,8 @@ class Session:
             request = table.get(frame.opaque)
             if request is None:
                 self._take_other_answer(frame)
+            elif request in self._probes:
+                self._end_probe(request, frame)
             elif frame.code and expects_master and self._is_for_the_next_master(request, frame):
                 self.was_refused = request.was_refused = True
                 self.pause()
@@ -348,6 +368,14 @@ class Session:
                 if not request.flag & FLAG_ONEWAY:
                     self.to_client.append(frame.data)
                 self._release(request, frame.code)
+
+    def _end_probe(self, pop: Frame, told: Frame) -> None:
+        """After an empty answer the client pops again at once, and after a refusal it pauses."""
+        self._broker_is_trmq = NONCE in told.command().ext
+        command = pop.command()
+        answer = empty_answer(command) if self._broker_is_trmq else not_master_answer(command, ResponseCode.NO_PERMISSION, NO_POPS)
+        del self._polls[pop.opaque]
+        self._answer(pop, answer or b"")
 
     def _is_for_the_next_master(self, request: Frame, refusal: Frame) -> bool:
         if treatment_of(request.code) is Treatment.FAIL or not isinstance(refusal_of(refusal.command()), NotTheMaster):

@@ -46,6 +46,7 @@ SENDS = frozenset(code for code, treatment in TREATMENTS.items() if treatment is
 PLAIN_SENDS = SENDS - {RequestCode.SEND_REPLY_MESSAGE, RequestCode.SEND_REPLY_MESSAGE_V2}
 """The answer to a reply may name no record."""
 POLLS = frozenset(code for code, treatment in TREATMENTS.items() if treatment is Treatment.POLL)
+POPS = frozenset({int(RequestCode.POP_MESSAGE), int(RequestCode.POP_LITE_MESSAGE)})
 CONFIRMED = SENDS | {int(RequestCode.END_TRANSACTION)}
 """If such a request is one-way, the proxy asks the broker for an answer. Else it would not know whether to repeat it."""
 WRITES = CONFIRMED | {int(RequestCode.UPDATE_CONSUMER_OFFSET), int(RequestCode.UNLOCK_BATCH_MQ)}
@@ -62,7 +63,7 @@ def empty_answer(poll: Command) -> bytes | None:
     Raises `RemoteProtocolError`."""
     if poll.code == RequestCode.NOTIFICATION:
         return encode_response(poll, ResponseCode.SUCCESS, {"hasMsg": "false"})
-    if poll.code in (RequestCode.POP_MESSAGE, RequestCode.POP_LITE_MESSAGE):
+    if poll.code in POPS:
         return encode_response(poll, ResponseCode.POLLING_TIMEOUT, PopMessageResponse())
     pull = poll.header(PullMessage)
     if not pull.sys_flag & PULL_SUSPEND:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from simulated.broker.produce.marking import many
-from simulated.client.lab import NAMES
+from simulated.client.lab import NAMES, Scripted
 from simulated.failover.group import Group
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, answers, cluster, heartbeat, java, pull, raw, send
 from simulated.tls.certificates import Authority
@@ -21,6 +21,7 @@ from trmq.relay.session import Session
 from trmq.relay.watch import Watch
 from trmq.tls import client_host
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pop import PopMessage
 
 HELD = {"sys_flag": 6, "suspend_timeout_millis": 15_000, "queue_offset": 1}
 
@@ -274,3 +275,35 @@ async def test_a_stop_does_not_wait_for_a_producer_whose_sends_the_proxy_has_mov
             with trio.move_on_after(15) as waiting:
                 await drain(group[old])
     assert not waiting.cancelled_caught
+
+
+async def popped(stream, opaque):
+    """The response code."""
+    await stream.send_all(java(RequestCode.POP_MESSAGE, opaque, PopMessage("g", "T", -1, 32, 60_000, 0)))
+    return (await answers(stream, 1))[0].code
+
+
+async def test_a_slave_of_apache_gets_no_pop(autojump_clock):
+    async with cluster("a") as lab:
+        slave = Scripted(lab, "a", 1, lambda offset: (ResponseCode.PULL_NOT_FOUND, 0, offset))
+        await slave.start("T")
+        await lab.start_proxy()
+        lab.crash()
+        await trio.sleep(4)
+        stream = await raw(lab, heartbeat(1, "g"))
+        await answers(stream, 1)
+        assert [await popped(stream, opaque) for opaque in (2, 3)] == [ResponseCode.NO_PERMISSION] * 2
+        assert RequestCode.POP_MESSAGE not in slave.heard
+
+
+async def test_a_slave_of_trmq_gets_the_pops_after_the_first(autojump_clock):
+    async with cluster() as lab:
+        await lab.start_master()
+        await lab.start_slave()
+        await lab.start_proxy()
+        await trio.sleep(2)  # the slave has joined
+        stream = await served(lab)
+        await trio.sleep(15)  # it has the topic
+        lab.crash()
+        await trio.sleep(4)
+        assert [await popped(stream, opaque) for opaque in (2, 3)] == [ResponseCode.POLLING_TIMEOUT, ResponseCode.SUCCESS]

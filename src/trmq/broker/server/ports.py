@@ -23,10 +23,10 @@ from trmq.host import Address
 from trmq.message import encode_host
 from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Job, Service, close_by_turns, serve_remoting, server_budget
 from trmq.runtime.signals import paced
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import NeedsMaster
-from trmq.wire.signature import FOR_BROKER
+from trmq.wire.signature import FOR_BROKER, NONCE
 
 from .declined import not_supported
 from .gate import Gate, admin_codes
@@ -130,7 +130,9 @@ class AdminPort(MainPort):
 
 
 def _not_supported(command: Command) -> bytes:
-    return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=not_supported(command.code))
+    # Without authentication there is no nonce. The empty field still shows a proxy that this broker is not Apache's.
+    fields = {NONCE: ""} if command.code == RequestCode.TRMQ_NONCE else None
+    return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, fields, remark=not_supported(command.code))
 
 
 def _guarded(port: MainPort) -> Service:
