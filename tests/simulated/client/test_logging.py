@@ -70,3 +70,11 @@ async def test_a_missing_topic_is_told_once(autojump_clock: MockClock, caplog: p
         waits = "topic T does not exist (yet); the consumer of group g waits for it"
         assert told(caplog) == [f"WARNING {waits}"]
         assert len((await mq.health()).warnings) == 1
+
+
+@pytest.mark.parametrize("kind", ["consumer", "simple_consumer"])
+async def test_only_a_topic_that_stays_missing_is_told(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture, kind: str) -> None:
+    async with running() as lab, lab.connect() as mq, getattr(mq, kind)("Typo", group="h"), getattr(mq, kind)("T", group="g"):
+        await mq.admin.create_topic("T")
+        await trio.sleep(10)
+        assert [line.split()[2] for line in told(caplog) if "does not exist" in line] == ["Typo"]

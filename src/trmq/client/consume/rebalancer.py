@@ -16,6 +16,7 @@ from contextlib import suppress
 
 import trio
 
+from trmq.client.core.first_routes import NEW_TOPIC_S
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER, ask_each, ask_together, log_level
 from trmq.client.core.routes import TopicRoute
@@ -58,6 +59,7 @@ class Rebalancer:
         self._frozen = False
         self._missing: set[str] = set()
         """Topics without a route. The log names each once."""
+        self._first_missed: dict[str, float] = {}
         self._logged: dict[str, tuple[MessageQueue, ...]] = {}
         self.first_round = trio.Event()
         self.shared: set[str] = set()
@@ -153,6 +155,9 @@ class Rebalancer:
         if topic.startswith(RETRY_PREFIX):
             logger.debug("no queues of %s yet: %s", topic, error)
         elif isinstance(error, RouteNotFound) and topic not in self._missing:
+            now = trio.current_time()
+            if now < self._first_missed.setdefault(topic, now) + NEW_TOPIC_S:
+                return
             self._missing.add(topic)
             logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", topic, self._options.group)
         else:

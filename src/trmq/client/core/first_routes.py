@@ -22,6 +22,8 @@ logger = logging.getLogger("trmq.client")
 
 AGAIN = 1.0
 """Seconds between tries. A client is not notified when a name server or broker starts."""
+NEW_TOPIC_S = 2.0
+"""A consumer warns of a missing topic only after this time. A send that creates a topic is answered before the name servers know it."""
 NO_BROKER = "no broker is registered at the name server"
 
 

@@ -18,7 +18,7 @@ import attrs
 import trio
 
 from trmq.client.core.calls import API_TIMEOUT
-from trmq.client.core.first_routes import first_routes
+from trmq.client.core.first_routes import NEW_TOPIC_S, first_routes
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_each
 from trmq.client.fetch.membership import GroupMembership
@@ -195,12 +195,19 @@ class SimpleConsumer:
         self._membership.join()
         for one in self._subscriptions:
             if one.topic in instance.table.borrowed:
-                logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", one.topic, self.group)
+                nursery.start_soon(self._warn_if_missing, one.topic)
         self._buffer.routes_changed()
         nursery.start_soon(self._buffer.run)
         await instance.heartbeats.send()
         if self._reads_retries:
             nursery.start_soon(self._find_retries)
+
+    async def _warn_if_missing(self, topic: str) -> None:
+        await trio.sleep(NEW_TOPIC_S)
+        with suppress(TrmqError):
+            await self.instance.route(topic)
+        if topic in self.instance.table.borrowed:
+            logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", topic, self.group)
 
     async def _find_retries(self) -> None:
         """The first heartbeat of a group creates its retry topic, and the name server learns that later."""
