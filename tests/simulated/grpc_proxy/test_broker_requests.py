@@ -9,7 +9,7 @@ import trio
 from simulated.grpc_proxy.rig import consumer_settings, running
 from simulated.grpc_proxy.secured import ROOT, guarded
 from trmq.grpc import schema as pb
-from trmq.grpc.broker_requests import QUESTIONS_MAX
+from trmq.grpc.broker_requests import QUESTIONS_MAX, BrokerRequests
 from trmq.grpc.http2 import framed
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import decode_body
@@ -72,6 +72,23 @@ async def test_the_broker_finds_the_endpoint_that_has_the_telemetry_stream(autoj
         info = decode_body((await ask(INFO)).body, ConsumerRunningInfo)
         assert (info.properties["PROP_CONSUME_TYPE"], info.jstack[:6]) == ("CONSUME_PASSIVELY", "frame\n")
         assert (await ask(DIRECT)).code == ResponseCode.SUCCESS
+
+
+@pytest.mark.parametrize(("code", "result"), [(INFO, ResponseCode.SUCCESS), (DIRECT, ResponseCode.SYSTEM_ERROR)])
+async def test_only_a_question_goes_to_the_next_endpoint_if_the_first_one_ends(autojump_clock, seed, monkeypatch, code, result):
+    def first_one_ends(requests, conn, command):
+        if command.code == code and requests._session.telemetry is None:
+            return conn.close_soon("the endpoint restarts")
+        return answer(requests, conn, command)
+
+    answer = BrokerRequests.answer
+    monkeypatch.setattr(BrokerRequests, "answer", first_one_ends)
+    async with running(seed) as rig, operator(rig) as ask:
+        await rig.add_proxy("second")
+        await rig.client().receive("T", "g")
+        await trio.sleep(1)
+        rig.nursery.start_soon(answer_all, await joined(rig.client(at="second")), 20000, [])
+        assert (await ask(code)).code == result
 
 
 async def test_a_client_that_never_answers_still_has_a_state_and_leaves_nothing_behind(autojump_clock, seed):

@@ -131,7 +131,13 @@ def _relay(broker: BrokerState, command: Command, group: str, client_id: str, fi
         try:
             with broker.clients.asking(_size(fields) + len(body)):
                 for target in targets:
-                    answer = await target.request(command.code, dict(fields), body, timeout=max(0.0, deadline - trio.current_time()))
+                    try:
+                        answer = await target.request(command.code, dict(fields), body, timeout=max(0.0, deadline - trio.current_time()))
+                    except ConnectionLost as error:  # one of a gRPC client's endpoints restarts
+                        may_be_consumed = command.code == RequestCode.CONSUME_MESSAGE_DIRECTLY and not error.definite
+                        if may_be_consumed or target is targets[-1]:
+                            raise
+                        continue
                     if ASK_ANOTHER not in answer.ext:
                         break
         except RequestTimeout as error:
