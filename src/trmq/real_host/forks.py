@@ -6,13 +6,20 @@ A broker drops a member when its connection ends. A child's copy of the socket w
 from __future__ import annotations
 
 import os
+import socket
 import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from weakref import WeakSet
 
 import trio
 
 from .locks import forget_locks
 
+RECONNECTS_MAX = 3
+"""A process that forks without a pause must still get a connection."""
+_fork_events = 0
+"""Grows before and after each fork."""
 _sockets: WeakSet[trio.socket.SocketType] = WeakSet()
 _pid = os.getpid()
 """The process to which the state of this package belongs."""
@@ -33,9 +40,23 @@ def notice_fork() -> None:
         getattr(cache, "_idle_workers", {}).clear()
 
 
-def keep_from_children(stream: trio.SocketStream) -> trio.SocketStream:
-    _sockets.add(stream.socket)
-    return stream
+async def keep_from_children(connect: Callable[[], Awaitable[trio.SocketStream]]) -> trio.SocketStream:
+    """A socket is known only when it is connected. A child that was forked before keeps its copy, so that connection is replaced."""
+    reconnects = 0
+    while True:
+        before = _fork_events
+        stream = await connect()
+        _sockets.add(stream.socket)
+        if before == _fork_events or reconnects == RECONNECTS_MAX:
+            return stream
+        reconnects += 1
+        with stream.socket, suppress(OSError):
+            stream.socket.shutdown(socket.SHUT_RDWR)  # unlike `close`, this also ends the child's copy
+
+
+def _count_fork_event() -> None:
+    global _fork_events
+    _fork_events += 1
 
 
 def _let_go() -> None:
@@ -57,4 +78,4 @@ def _let_go() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_let_go)
+    os.register_at_fork(before=_count_fork_event, after_in_parent=_count_fork_event, after_in_child=_let_go)

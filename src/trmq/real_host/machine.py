@@ -68,7 +68,7 @@ class RealHost:
         notice_fork()
         try:
             with unless_no_thread():
-                return fast_stream(keep_from_children(await _open_stream(ip, port)))
+                return fast_stream(await keep_from_children(partial(_open_stream, ip, port)))
         except UnicodeError as error:
             raise OSError(f"{ip!r} is not a valid host name: {error}") from error
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")

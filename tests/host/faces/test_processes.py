@@ -58,6 +58,40 @@ def test_a_forked_child_leaves_the_parent_s_client_alone_and_opens_its_own(names
     assert run(FORKS, names) == ["0", *["True"] * 5, "0", "b'child' SEND_OK True"]
 
 
+FORKS_IN_A_CONNECT = """
+import os, socket, trio
+from trmq.real_host import machine
+
+async def connect_and_fork(*address):
+    machine._open_stream = open_stream
+    stream = await open_stream(*address)
+    if not os.fork():
+        os.close(alive)
+        os.read(parent_ends, 1)
+        os._exit(0)
+    return stream
+
+async def use(address):
+    stream = await machine.RealHost(".").connect(address)
+    await stream.send_all(b"used")
+    await stream.aclose()
+
+parent_ends, alive = os.pipe()
+open_stream, machine._open_stream = machine._open_stream, connect_and_fork
+with socket.create_server(("127.0.0.1", 0)) as server:
+    trio.run(use, server.getsockname())
+    for _ in range(2):
+        with server.accept()[0] as peer, peer.makefile("rb") as until_its_end:
+            peer.settimeout(30)
+            print(until_its_end.read())
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
+def test_a_child_that_is_forked_during_a_connect_keeps_no_connection_open() -> None:
+    assert run(FORKS_IN_A_CONNECT, "") == ["b''", "b'used'"]
+
+
 EXITS = """
 import threading, trmq.sync
 
