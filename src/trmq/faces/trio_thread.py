@@ -11,8 +11,8 @@ import os
 import threading
 import warnings
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from itertools import count
 from typing import Any
@@ -105,6 +105,8 @@ class TrioThread:
         self.loans = Loans(self.soon, self._tell_or_call)
         self._posted: set[object] = set()
         """A ticket for each function that Trio's thread has not called yet."""
+        self._relocked: list[trio.Event] = []
+        """Trio's thread waits for these before it ends; see `_letting_others_post`."""
         self._pid = os.getpid()
         self._opening = opening
         self._join = start_trio(self._main)
@@ -120,6 +122,8 @@ class TrioThread:
             trio.lowlevel.add_instrument(self.loans)
             ready.open()
             await trio.sleep_forever()
+        while self._relocked:
+            await self._relocked.pop().wait()
 
     @asynccontextmanager
     async def _client(self) -> AsyncIterator[Client]:
@@ -278,7 +282,7 @@ class TrioThread:
             self.soon(block.leave.set)  # closing waits for this handler
             return
         try:
-            with suppress(Closed):
+            with suppress(Closed), self._letting_others_post():
                 self.run(block.close)
         except BaseException:
             if block.leave.is_set():
@@ -290,6 +294,29 @@ class TrioThread:
         if block is self.root and (_interrupts_a_post() or not self._join()):  # else the exit waits for the log once more
             self._not_at_exit()
         block.raise_error()
+
+    @contextmanager
+    def _letting_others_post(self) -> Iterator[None]:
+        """In a signal handler, release the lock of the post that it has interrupted: closing waits for threads that need that lock.
+
+        Trio's thread must not end meanwhile, or the interrupted post would never be answered.
+        """
+        lock = getattr(getattr(self._token, "_reentry_queue", None), "lock", None)  # Trio has no public name for it
+        if lock is None or not _interrupts_a_post():
+            yield
+            return
+        relocked, released = trio.Event(), False
+        try:
+            self._relocked.append(relocked)
+            if not self.root.ended.is_set():  # else Trio's thread may be past its wait
+                with suppress(RuntimeError):  # the signal came just outside the lock
+                    lock.release()
+                    released = True
+            yield
+        finally:
+            if released:
+                lock.acquire()
+            self._tell(relocked.set)
 
     def close(self) -> None:
         self.release(self.root)

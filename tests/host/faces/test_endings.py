@@ -12,7 +12,8 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -65,13 +66,21 @@ def test_a_signal_handler_may_close_the_client_while_a_call_is_posted(monkeypatc
             producer.flush()
         ended.set()
 
-    client = trmq.sync.connect(NOWHERE)
+    @asynccontextmanager
+    async def needs_a_thread_to_close() -> AsyncIterator[None]:
+        yield
+        with trio.move_on_after(20):
+            heard.append(await trio.to_thread.run_sync(str, "from a thread", abandon_on_cancel=True))
+
+    client, heard = trmq.sync.connect(NOWHERE), list[str]()
+    client._thread.hold(needs_a_thread_to_close())
     producer, caller, ended = client.producer(), threading.Thread(target=call, daemon=True), threading.Event()
     wakeup = type(client._thread._token._reentry_queue.wakeup)
     wake = wakeup.wakeup_thread_and_signal_safe
     monkeypatch.setattr(wakeup, "wakeup_thread_and_signal_safe", signal_comes)
     caller.start()
     assert ended.wait(30)
+    assert heard == ["from a thread"]
     client.close()
 
 
