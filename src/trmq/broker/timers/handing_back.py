@@ -53,7 +53,9 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
                 await trio.lowlevel.checkpoint()
         for block in pending.unread.blocks():
             recalls = [(at_ms + SLOT_MS_MAX, offset) for at_ms, offset in block if _is_recall(queue, offset)]
-            current = [entry for entry in recalls if entry[0] > earliest_ms]
+            # A rolled timer may be due anywhere in the second after its recall, and Apache applies a recall only within its slot.
+            in_each_slot = ((at_ms + later_ms, offset) for at_ms, offset in recalls for later_ms in range(0, SLOT_MS_MAX, precision_ms))
+            current = [entry for entry in in_each_slot if entry[0] > earliest_ms]
             yield log.units(_entries(queue, current, precision_ms), DELETE | DEFAULT)
             await trio.lowlevel.checkpoint()
         for offset in pending.progress.owed:

@@ -299,6 +299,37 @@ async def test_a_clean_stop_leaves_apache_a_timer_log_of_the_pending(autojump_cl
     assert wheel.read_apache_progress(disk) is None
 
 
+async def roll_as_apache(lab: BrokerRig) -> None:
+    """Copy the first timer, and write no progress."""
+    await trio.sleep(5)
+    first = await lab.broker.timers._queue.read(0)
+    assert first is not None
+    lab.broker.put(PutRequest.copy_of(first, TIMER_TOPIC, 0, {**first.properties, "TIMER_ROLL_TIMES": "1"}))
+    await lab.broker.commit()
+
+
+def wheel_slots(world: World, kind: int) -> list[int]:
+    """The slot of each unit of this kind. The last unit is no timer."""
+    return [written + delay for _, _, magic, written, delay, *_ in wheel_units(world, 4096)[:-1] if magic == kind]
+
+
+async def test_apache_finds_a_recall_in_the_short_slot_of_a_rolled_timer(autojump_clock: MockClock) -> None:
+    async with running(world := World(7), mapped_file_size_timer_log=4096, timer_precision_ms=100) as lab:
+        client = await lab.client()
+        handle = await later(client, 1000)
+        await roll_as_apache(lab)
+        assert (await recall(client, handle)).code == 0
+    assert max(wheel_slots(world, wheel.DEFAULT)) in wheel_slots(world, wheel.DEFAULT | wheel.DELETE)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the timer log has a timer and the copy that replaces it")
+async def test_apache_gets_a_timer_back_once_that_it_has_rolled(autojump_clock: MockClock) -> None:
+    async with running(world := World(7), mapped_file_size_timer_log=4096) as lab:
+        await later(await lab.client(), 1000)
+        await roll_as_apache(lab)
+    assert len(wheel_slots(world, wheel.DEFAULT)) == 1
+
+
 async def test_a_timer_comes_once_although_the_log_has_no_room_for_its_progress(autojump_clock, monkeypatch):
     def no_next_file(_):
         raise DiskFull("too many open files")
