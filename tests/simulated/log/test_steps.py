@@ -273,3 +273,16 @@ async def test_more_keys_than_a_file_takes_may_come_when_one_is_just_full(autoju
             put(service, "T", 0, b"", KEYS=" ".join(map(str, range(count))))
             service.store.commit()
         assert len(service.store.query("T", "0", 9, 0, 1 << 60)[0]) == 2
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: all queues of a deleted topic are dropped in one step")
+async def test_a_deleted_topic_drops_a_few_queues_at_a_time(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    costly_items(monkeypatch, per_step=32)
+    async with serving(Machine(), WIDE) as service:
+        for queue_id in range(100):
+            put(service, "T", queue_id, b"x")
+        service.store.commit()
+        await service.flush()
+        rows = calls_in_a_step(monkeypatch, QueueIndex, "forget")
+        service.store.delete_topic("T")
+    assert rows.longest < 50

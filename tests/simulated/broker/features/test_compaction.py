@@ -10,7 +10,10 @@ from simulated.broker.features.compacting import SMALL, create, expire, fill, la
 from simulated.broker.harness import Client, running
 from simulated.broker.pair import pair
 from simulated.client.lab import take
+from simulated.log.step_sizes import calls_in_a_step
+from support.patching import costly_items
 from trmq.broker.compaction import writer
+from trmq.broker.compaction.snapshots import Snapshots
 from trmq.broker.service import Broker
 from trmq.log.check.check import check_store
 from trmq.message import COMPACTED_TOPIC, KEYS
@@ -209,3 +212,14 @@ async def test_a_consumer_steps_over_holes_and_retries_a_kept_message(autojump_c
                 await producer.send_batch("S", [producer.prepare("S", b"1", keys=["a"]), producer.prepare("S", b"2")])
         pop = PopMessage("p", "S", -1, 1, 1000, 0, 0, 0)
         assert "cannot be popped" in (await client.ask(RequestCode.POP_MESSAGE, pop)).remark
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a pull reads all unread seals in one step")
+async def test_a_pull_reads_a_few_seals_at_a_time(autojump_clock, monkeypatch):
+    async with running(**SMALL) as lab:
+        client, unread = await with_snapshot(lab), iter([True] * 100)
+        costly_items(monkeypatch, per_step=32)
+        monkeypatch.setattr(Snapshots, "read_seal", lambda _: next(unread, False))  # as at a slave that has just copied them
+        seals = calls_in_a_step(monkeypatch, Snapshots, "read_seal")
+        await client.pull("S", 0)
+    assert seals.longest < 50
