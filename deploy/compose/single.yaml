@@ -19,7 +19,7 @@ services:
       - 127.0.0.1:9908-9910:9908-9910  # the broker through the proxy
       - 127.0.0.1:8081:8081  # gRPC
       - 127.0.0.1:5557:5557  # metrics
-    volumes: [data:/var/lib/trmq]
+    volumes: [data:/var/lib/trmq, backups:/var/backups/trmq]
     restart: unless-stopped
     stop_grace_period: 60s
     ulimits: {nofile: 65536}
@@ -30,3 +30,4 @@ services:
 
 volumes:
   data:
+  backups:

@@ -12,14 +12,16 @@ FROM python AS build
 RUN apt-get update && apt-get install -y --no-install-recommends cargo-web gcc libc6-dev python3-pip
 COPY . /source
 ARG EXTRAS=all
+# With any SOURCE_DATE_EPOCH, bytecode is checked by a hash. A builder may round file times, and then each start would compile again.
 RUN python3 -m venv --without-pip /opt/trmq \
-    && TRMQ_BUILD_KERNEL=always pip --python /opt/trmq install --no-cache-dir "/source[$EXTRAS]" \
+    && SOURCE_DATE_EPOCH=1580601600 TRMQ_BUILD_KERNEL=always pip --python /opt/trmq install --no-cache-dir "/source[$EXTRAS]" \
     && install /source/deploy/container/trmq-ready /opt/trmq/bin
 
 FROM python
+# A new volume gets the owner of the folder that it covers.
 RUN groupadd --gid 10001 trmq \
     && useradd --uid 10001 --gid trmq --home-dir /var/lib/trmq --shell /usr/sbin/nologin trmq \
-    && install -d -o trmq -g trmq -m 750 /var/lib/trmq
+    && install -d -o trmq -g trmq -m 750 /var/lib/trmq /var/backups/trmq
 COPY --from=build /opt/trmq /opt/trmq
 # The default folder of each server is in HOME, the volume. The other variables override a configuration file: they let each server listen
 # on all addresses, and answer the health check.

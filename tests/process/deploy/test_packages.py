@@ -31,7 +31,8 @@ PROXY_BLOCK = set(range(9901, 10_000))
 
 def test_the_files_name_this_version_and_extras_that_exist() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    texts = [DOCKERFILE, *(path.read_text() for path in (*DEPLOY.glob("compose/*"), CHART / "Chart.yaml", ROOT / "docs" / "deploy.md"))]
+    files = (*DEPLOY.glob("compose/*.yaml"), CHART / "Chart.yaml", ROOT / "docs" / "deploy.md")
+    texts = [DOCKERFILE, *(path.read_text() for path in files)]
     assert set(re.findall(r"(?:/trmq:|appVersion: )([\d.]+)", "".join(texts))) == {VERSION}
     assert set(IMAGE["ARG"].removeprefix("EXTRAS=").split(",")) <= set(project["optional-dependencies"])
 
@@ -139,20 +140,27 @@ def test_haproxy_keeps_a_new_connection_until_there_is_a_master(tmp_path: Path) 
 @pytest.mark.parametrize(("file", "brokers"), [("single.yaml", 1), ("voters.yaml", 3)])
 def test_a_compose_file_runs_and_publishes_on_loopback_what_clients_need(file: str, brokers: int, tmp_path: Path) -> None:
     services = json.loads(output(need("docker-compose"), "-f", DEPLOY / "compose" / file, "config", "--format=json"))["services"]
-    ((owner, ports),) = [(name, service["ports"]) for name, service in services.items() if "ports" in service]
-    assert all((port["host_ip"], int(port["published"])) == ("127.0.0.1", port["target"]) for port in ports)
     nodes = []
     for name, service in services.items():
-        if not service.get("entrypoint"):
-            assert name == owner or service["network_mode"] == f"service:{owner}"
-            assert service["stop_grace_period"] == "1m0s"
-            port = int(service["healthcheck"]["test"][-1]) if "healthcheck" in service else 5557
-            nodes.append(Node(name, service.get("command") or json.loads(IMAGE["CMD"]), IMAGE_ENV | service.get("environment", {}), port))
-    volumes = [volume["source"] for service in services.values() for volume in service.get("volumes", ())]
-    assert len(volumes) == len(set(volumes)) >= brokers
+        assert "network_mode" not in service, "after a reboot, Docker may start it before the owner of that network"
+        assert (service["restart"], service["stop_grace_period"]) == ("unless-stopped", "1m0s")
+        # The rig forwards no ports, so its clients call the proxy by its name.
+        command = service.get("command") or json.loads(IMAGE["CMD"])
+        words = [word.replace("--advertise=127.0.0.1", f"--advertise={name}") for word in command]
+        nodes.append(Node(name, words, IMAGE_ENV | service.get("environment", {}), 5557, name if brokers > 1 else ""))
+    volumes = [volume for service in services.values() for volume in service.get("volumes", ())]
+    homes = [volume["source"] for volume in volumes if volume["target"] == IMAGE_ENV["HOME"]]
+    assert len(homes) == len(set(homes)) >= brokers
+    assert {volume["target"] for volume in volumes} <= set(IMAGE["RUN"].split()), "a volume at a new folder would belong to root"
 
-    found = deploy(nodes, "127.0.0.1:9876", tmp_path, "127.0.0.1:9876", "127.0.0.1:9900")
-    assert len(set(found["announced"]) & {f"127.0.0.1:{port['target']}" for port in ports}) == brokers
-    published, listening = {port["target"] for port in ports}, set(found["ports"][nodes[0].name])
-    assert published - PROXY_BLOCK <= listening
-    assert {9910} <= listening & PROXY_BLOCK <= published
+    namesrv, proxy = ("names0:9876", "proxy:9900") if brokers > 1 else ("127.0.0.1:9876", "127.0.0.1:9900")
+    found = deploy(nodes, namesrv, tmp_path, namesrv, proxy)
+    assert set(found["announced"]) == {f"{node.host or '127.0.0.1'}:10911" for node in nodes if node.arguments[0] == "serve"}
+    for name, service in services.items():
+        published, listening = {port["target"] for port in service["ports"]}, set(found["ports"][name])
+        assert published - PROXY_BLOCK <= listening
+        assert listening & PROXY_BLOCK <= published
+    ports = [port for service in services.values() for port in service["ports"]]
+    assert {port["host_ip"] for port in ports} == {"127.0.0.1"}
+    unmapped = {port["target"] for port in ports if int(port["published"]) == port["target"]}
+    assert ({9900, 9910} if brokers > 1 else {9876, 9900, 9910, 10911}) <= unmapped, "routes name the ports of the container"
