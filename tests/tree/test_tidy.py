@@ -91,6 +91,7 @@ SHELL_ROOMS |= {"testing", "tls", "grpc", "metrics", "survey", "console", "movin
 SHELL_MODULES = {
     "trio_asyncio.py",
     "controller/service.py",
+    "controller/settings.py",
     "controller/watch.py",
     "log/truncate.py",
     "log/durability/cleaner.py",
