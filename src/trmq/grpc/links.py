@@ -37,6 +37,7 @@ from trmq.wire.headers import Header
 from trmq.wire.names import TOOLS_GROUP
 
 from .flow import Flow, Tasks
+from .status import is_unknown_queue
 
 RETRY_PAUSE_S = 0.1
 """The pause before a retry. Flows that pause at the same time share one timer, so a pause may be shorter."""
@@ -88,7 +89,7 @@ class InternalCaller(NamedTuple):
 
 def is_transient(error: TrmqError) -> bool:
     """Whether a request that does no harm if it is executed twice may be sent again, to this master or the next."""
-    return isinstance(error, (NotTheMaster, *NO_ANSWER))
+    return isinstance(error, (NotTheMaster, *NO_ANSWER)) or is_unknown_queue(error)
 
 
 class Links:

@@ -58,6 +58,11 @@ def code_of(error: Exception) -> Code:
     return Code.PROXY_TIMEOUT if isinstance(error, RequestTimeout) else Code.INTERNAL_SERVER_ERROR
 
 
+def is_unknown_queue(error: Exception) -> bool:
+    """Whether a send has named a queue that its topic no longer has. This refusal has no code of its own."""
+    return isinstance(error, RemoteRefused) and (error.remark or "").startswith("request queueId[")
+
+
 def status_of(error: Exception) -> Status:
     return Status(code=code_of(error), message=str(error))
 

@@ -35,6 +35,17 @@ async def test_a_topic_is_found_as_soon_as_it_exists_and_until_it_is_deleted(aut
             await client.call("QueryRoute", topic="F")
 
 
+async def test_sends_go_on_when_their_topic_gets_fewer_queues(autojump_clock, seed):
+    async with running(seed) as rig:
+        await rig.admin.create_topic("Wide", queues=8)
+        client = rig.client()
+        await client.send("Wide", b"before")
+        await rig.admin.create_topic("Wide", queues=1, read_queues=1, shrink=True)
+        for _ in range(8):
+            await client.send("Wide", b"after")
+        assert bodies(await rig.stored("Wide")).count(b"after") == 8
+
+
 async def test_a_topic_that_is_created_on_first_use_is_on_all_groups(autojump_clock, seed):
     async with running(seed, groups=2, grpcAutoCreateTopic=True) as rig:
         await rig.client().send("New", b"first")

@@ -20,7 +20,7 @@ from trmq.grpc.messages import TRANSACTION, checked_id, properties_of, type_of, 
 from trmq.grpc.receipts import CHARS_MAX, TransactionId
 from trmq.grpc.schema import Code, TransactionResolution
 from trmq.grpc.session import Session
-from trmq.grpc.status import OK, Refused, check_count, status_of, summary
+from trmq.grpc.status import OK, Refused, check_count, is_unknown_queue, status_of, summary
 from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import FirstTry, SendName, may_be_stored
 from trmq.grpc.versions import knows
@@ -139,7 +139,11 @@ def _store(
         try:
             answer = yield from session.links.request(topic.name, broker, RequestCode.SEND_MESSAGE_V2, fields, body, mark)
         except TrmqError as error:
-            if first is None and may_be_stored(error):
+            if is_unknown_queue(error):  # the topic has got fewer queues, so the next attempt must choose again
+                first = call.on_end = None
+                unanswered.tries.pop(name, None)
+                yield from topics.get(topic.name, fresh=True, may_create=False)
+            elif first is None and may_be_stored(error):
                 first = unanswered.note(name, queue, fields.born_timestamp, call.number)
             elif first is not None and not is_transient(error):
                 unanswered.note_failed_repeat(name)
