@@ -47,7 +47,7 @@ from .http2 import STREAMS_MAX
 from .links import Caller, InternalCaller, Links
 from .receipts import Receipt
 from .schema import Code
-from .status import Refused, code_of
+from .status import ITEMS_MAX, Refused, code_of
 
 T = TypeVar("T")
 LEASE_MS = ALIVE_MS
@@ -142,6 +142,8 @@ class Leases:
         """The topics that the client may no longer read. It cannot acknowledge their messages, so these are not renewed."""
         self._last_receives: dict[tuple[str, str, int], PushReceive] = {}
         """The latest receive of each queue, by topic, broker group and queue id. The oldest entry is first."""
+        self._forwarded: dict[tuple[str, str], None] = {}
+        """The group and the client's receipt of its latest dead letters, oldest first."""
 
     def alive_ms(self) -> int:
         return max(0, int((self.alive_until - trio.current_time()) * 1000))
@@ -251,8 +253,11 @@ class Leases:
         """Make a message visible at once, without counting this delivery. If that fails, it comes again when its lease ends."""
         return ignoring_errors(self.change(InternalCaller(), 0, True, lease))
 
-    def dead_letter(self, caller: Caller, message_id: str, lease: Lease) -> Flow[None]:
-        """Copy the message to the group's dead-letter topic, then acknowledge it. A crash in between repeats it, and loses nothing."""
+    def dead_letter(self, caller: Caller, message_id: str, lease: Lease, *, asked_with: str = "") -> Flow[None]:
+        """Copy the message to the group's dead-letter topic, then acknowledge it. A crash in between repeats it, and loses nothing.
+
+        `asked_with` is the receipt in the client's call, if there is one.
+        """
         if not (yield from self._is_stored(caller, message_id, lease)):
             raise Refused(Code.INVALID_RECEIPT_HANDLE, f"the receipt handle is not that of message {message_id[:80]}: receive it again")
         # The request for the copy carries no receipt. So a client whose lease has ended could make a dead letter of a message that
@@ -260,7 +265,13 @@ class Leases:
         yield from self.change(caller, LEASE_MS, False, lease)
         # The delay level -1 means the dead-letter topic.
         fields = ConsumerSendMsgBack(lease.receipt.phy_offset, lease.group, -1, message_id, lease.topic, False, 0)
-        yield from self._request(caller, lease, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
+        # A client repeats a slow call, and Apache's broker accepts a receipt that was used already.
+        if (lease.group, asked_with) not in self._forwarded:
+            yield from self._request(caller, lease, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
+        if asked_with:
+            self._forwarded[lease.group, asked_with] = None
+            if len(self._forwarded) > ITEMS_MAX:
+                del self._forwarded[next(iter(self._forwarded))]
         yield from self.ack(caller, lease)
 
     def _is_stored(self, caller: Caller, message_id: str, lease: Lease) -> Flow[bool]:

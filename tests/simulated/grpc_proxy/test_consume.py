@@ -13,6 +13,7 @@ from trmq.common.record import HEAD_V4, encode_record
 from trmq.errors import RequestTimeout, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import Call
+from trmq.grpc.leases import Leases
 from trmq.wire.codes import RequestCode
 
 
@@ -131,6 +132,24 @@ async def test_a_receipt_with_another_log_offset_makes_no_dead_letter(autojump_c
         await forward(client, message, f"{message.system_properties.receipt_handle.rpartition(' ')[0]} {secret.phy_offset}")
         assert await rig.admin.dead_letters("g") == 0
         assert bodies(await client.receive("T", "g", wait=15)) == [b"T"]
+
+
+async def test_a_repeated_call_asks_for_one_dead_letter_although_the_broker_takes_used_receipts(autojump_clock, seed, monkeypatch):
+    def noted(leases, caller, lease, code, fields):
+        codes.append(code)
+        return request(leases, caller, lease, code, fields)
+
+    codes, request = [], Leases._request
+    monkeypatch.setattr(Leases, "_request", noted)
+    for always_succeeds in "change", "ack":
+        monkeypatch.setattr(Leases, always_succeeds, lambda *_: iter(()))
+    async with running(seed) as rig:
+        client = rig.client()
+        for body in b"one", b"two":
+            await client.send("T", body)
+        for message in 2 * await client.receive("T", "g", invisible=None):
+            await forward(client, message)
+        assert codes.count(RequestCode.CONSUMER_SEND_MSG_BACK) == 2
 
 
 async def test_an_orderly_group_ends_with_a_dead_letter_and_goes_on(autojump_clock, seed):

@@ -79,7 +79,7 @@ def forward_to_dead_letters(
     session: Session, call: Call, topic: Topic, request: pb.ForwardMessageToDeadLetterQueueRequest
 ) -> Flow[pb.Response]:
     """Move a message to the group's dead-letter topic. An orderly push consumer asks for this after its last attempt."""
-    forward = partial(session.leases.dead_letter, call, request.message_id)
+    forward = partial(session.leases.dead_letter, call, request.message_id, asked_with=request.receipt_handle)
     try:
         yield from session.leases.settle(request.group.name, topic.name, request.receipt_handle, forward)
     except Refused as error:
