@@ -64,6 +64,7 @@ class Hub:
         self._begun: defaultdict[int, trio.CapacityLimiter] = defaultdict(lambda: trio.CapacityLimiter(BEGUN_MAX))
         self._large = trio.Lock()  # for large frames that are complete
         self._line = trio.Lock()  # for large frames that wait for memory
+        self._in_line: set[Connection] = set()
 
     def connection(self, stream: trio.abc.Stream, local: Address, peer: Address) -> Connection:
         """A connection that shares this hub. A `ConnectionReader` must run for it."""
@@ -146,6 +147,16 @@ class Hub:
         if budget.may_read(conn, to_come, trio.current_time()):
             return
         conn.partial_since = 0.0
+        self._in_line.add(conn)
+        try:
+            await self._wait_for_memory(conn, to_come)
+        finally:
+            self._in_line.remove(conn)
+        conn.partial_since = trio.current_time()
+        conn.used = True
+
+    async def _wait_for_memory(self, conn: Connection, to_come: int) -> None:
+        budget = self.budget
         async with self._line:
             budget.firsts[conn] = to_come
             budget.serve_firsts(trio.current_time())
@@ -155,8 +166,6 @@ class Hub:
                 with trio.move_on_after(TURN_S):
                     await released.wait()
                 budget.serve_firsts(trio.current_time())
-        conn.partial_since = trio.current_time()
-        conn.used = True
 
     def keep_waiting(self, conn: Connection, size: int) -> None:
         """Count requests of `size` bytes in the budget while they wait for a turn or for the disk. Small ones are not counted."""
@@ -196,7 +205,8 @@ class Hub:
                 if ended == ENDS_AT_ONCE:  # ten thousand connections may time out together
                     ended = 0
                     await trio.lowlevel.checkpoint()
-                if conn.used:
+                # The server reads nothing while a request waits for its turn, so that silence is not the peer's.
+                if conn.used or conn.steps or conn in self._in_line:
                     conn.used = False
                     conn.idle_since = now
                 elif now - conn.idle_since >= limits.idle_timeout:

@@ -135,6 +135,22 @@ async def test_idle_connections_end_and_used_ones_stay(autojump_clock: MockClock
         assert trio.current_time() == start
 
 
+@pytest.mark.parametrize(("code", "size"), [(11, 0), (10, 1 << 20)], ids=["for a step", "for memory"])
+async def test_a_request_that_waits_for_its_turn_is_not_idle(autojump_clock: MockClock, monkeypatch, code: int, size: int) -> None:
+    def in_steps(conn, command):
+        yield lambda: trio.sleep_until(turn_at)
+        return encode_response(command, 0)
+
+    turn_at = trio.current_time() + 200
+    monkeypatch.setattr(Budget, "may_read", lambda budget, conn, to_come, now: now >= turn_at)
+    async with serving(Echo(code11=in_steps)) as bench:
+        raw = await bench.dial()
+        await raw.send(request(1, bytes(size), code))
+        assert [answer.code for answer in await raw.answers(1)] == [0]
+        await raw.until_closed()
+        assert bench.service.ended == ["idle for 120 s"]
+
+
 async def test_a_peer_that_never_reads_blocks_only_itself(autojump_clock: MockClock) -> None:
     limits = Limits(batch_bytes_max=1000)
     async with serving(Echo(), limits) as bench:
