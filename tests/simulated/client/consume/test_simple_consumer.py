@@ -215,6 +215,7 @@ async def test_a_mistyped_topic_and_a_refusal_show_in_the_log_and_the_health(
     async with running() as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)
         async with mq.simple_consumer("Typo", group="waits"), mq.simple_consumer("T", group="g") as consumer:
+            await trio.sleep(3)
             assert "topic Typo does not exist" in caplog.text
             assert await mq.health() == trmq.Health(True, (), ("topic Typo does not exist yet; the consumer of group waits waits for it",))
             for allowed in False, True:
