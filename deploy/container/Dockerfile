@@ -1,4 +1,4 @@
-# In a clone: docker build -f deploy/container/Dockerfile -t localhost/trmq:0.2.0 .
+# In a clone: docker build -f deploy/container/Dockerfile -t localhost/trmq:0.3.0 .
 # Podman and Buildah keep the health check only with `--format docker`.
 
 # Debian builds its Python with PGO.
