@@ -60,13 +60,18 @@ class InThreads:
         return await begin()
 
     async def _run_worker(
-        self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: object, *lines: object
+        self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: object, *by_key: object
     ) -> None:
-        """With a loan, the worker itself moves into the thread, and stays while it finds messages. The lines of keys cannot move."""
+        """Run one worker of `serve`, with few changes of threads.
+
+        If the consumer lends its cached messages to other threads (see `Loan`), the worker's loop runs in the handler's thread until
+        they are used up. With `ordered_by`, `by_key` holds the messages that wait for each key. All workers share it, so their loops
+        stay in Trio's thread.
+        """
         self._drain_timeout = consumer.options.drain_timeout
-        loan = None if lines else self._thread.loans.of(consumer)
+        loan = None if by_key else self._thread.loans.of(consumer)
         if loan is None:
-            return await work(consumer, handler, *lines)
+            return await work(consumer, handler, *by_key)
         async for message in consumer:
             run = _Run(self._thread, consumer, loan, message)
             try:

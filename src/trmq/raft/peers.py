@@ -68,7 +68,8 @@ class Peers:
         self.use(group, changed=False)
         self.undecided = False
         """The list's change may not be committed. A member that it removes can still be elected, and then undoes the change."""
-        self._stranger: dict[str, Address] = {}  # at most one member that this member's log does not have yet
+        self._other_addresses: dict[str, Address] = {}
+        """For members that `group` lacks. A controller keeps at most one, which its log does not have yet. A voter keeps its view's."""
         limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
         self._client = RemotingClient(
             host, nursery, on_closed=self._link_closed, connect_timeout=CONNECT_SECONDS, limits=limits, credentials=credentials
@@ -111,7 +112,7 @@ class Peers:
         With `only`, a message counts only if that user has signed it.
         """
         service: Service = self if only is None else OneUser(self._host, self, only)
-        ip, port = self.group.addresses.get(self.group.me) or self._stranger[self.group.me]
+        ip, port = self.group.addresses.get(self.group.me) or self._other_addresses[self.group.me]
         await serve_remoting(self._host, service, (bind or ip, port), key=f"{self.group.keys}Peers", task_status=task_status)
 
     # --- sending
@@ -121,7 +122,7 @@ class Peers:
         now = trio.current_time()
         for message in messages:
             member = message.to
-            if (address := self.group.addresses.get(member) or self._stranger.get(member)) is None:
+            if (address := self.group.addresses.get(member) or self._other_addresses.get(member)) is None:
                 continue  # it has just been removed
             if now - self._unanswered_since.setdefault(member, now) > SILENCE_SECONDS and member not in self._backlogs:
                 self._unanswered_since[member] = now
@@ -207,9 +208,9 @@ class Peers:
         if header.changed or is_new_node or (self.undecided and not isinstance(message, Survey)):
             with suppress(ConfigError, KeyError):
                 address = group.with_peers(header.peers[:LIST_MAX]).addresses[sender]
-                for former in self._stranger.keys() - {sender}:
+                for former in self._other_addresses.keys() - {sender}:
                     self._unanswered_since.pop(former, None)
-                self._stranger = {sender: address}
+                self._other_addresses = {sender: address}
                 return True
         return False
 

@@ -33,9 +33,10 @@ class VoterPeers(Peers):
             self.announced = view
             self.use(view.group(self.group), changed=False)
             self._header = RaftMessage(self.group.name, self.group.peers, self.group.me, view=msgspec.json.encode(view).decode())
-            self._stranger = {member: seat.address for member, seat in view.seats.items()}
+            self._other_addresses = {member: seat.address for member, seat in view.seats.items()}
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
+        """None accepts the message. A text drops it, and is logged as the reason. An empty text drops it without a log line."""
         group, roster = self.group, self.voters.roster
         if header.view is None and roster.version:
             return "its version of trmq cannot follow a change of the voters: upgrade it"
@@ -50,6 +51,7 @@ class VoterPeers(Peers):
             return f"it has {group.keys}Peers={header.peers[:500]}, not {group.peers}: give all members the same ids"
         if verdict is Verdict.HEARD:
             return None
+        # The sender's view is outdated, which is no mistake of the operator. Any message of ours brings it the current one.
         is_notice = isinstance(message, SurveyAnswer) and not message.token  # two outdated voters must not answer each other for ever
         if not is_notice and NOTICES not in self._backlogs:
             self._send(NOTICES, view.seats[header.sender].address, SurveyAnswer(group.me, header.sender, 0, 0, Position(0, 0)))

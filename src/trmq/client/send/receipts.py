@@ -14,11 +14,13 @@ import trio
 
 @attrs.frozen
 class Receipt:
-    """`error` tells of `failures`, which are a part of `unseen`."""
+    """An error on its way to the application. Signing marks the failed sends that it reports as seen."""
 
     error: Exception
     unseen: dict[Any, Exception]
+    """The outbox's own table of all failed sends that the application has not seen yet."""
     failures: dict[Any, Exception]
+    """The entries of `unseen` that `error` reports."""
 
     def sign(self) -> None:
         """Call this just before `error` is raised to the application. Any thread may do so."""

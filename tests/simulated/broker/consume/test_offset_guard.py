@@ -318,7 +318,7 @@ async def test_a_consumer_that_had_read_what_went_with_the_disk_gets_what_takes_
         assert len(bodies(await client.pull(offset=0, **WAITS))) == 5
 
 
-async def test_who_began_after_the_broker_is_believed_by_one_that_began_empty(autojump_clock: MockClock) -> None:
+async def test_a_broker_that_started_empty_trusts_the_offset_of_a_consumer_that_started_later(autojump_clock: MockClock) -> None:
     """Most empty brokers are simply new. A restart must not rewind their consumers, and a program may start at any offset."""
     async with pair(slaves=0) as one:
         client = await one.client()

@@ -166,12 +166,13 @@ def _next_part(broker: BrokerState, last: StoredMessage | None, request: PutRequ
 
 
 def _can_go_on(broker: BrokerState, last: StoredMessage, asked_queue: int) -> bool:
-    """Whether the next messages of the queue may complete the batch. Only a sure cut sends new messages to another queue than was asked."""
+    """Whether the rest of a partly stored batch may be appended to the queue of `last`, its last stored message."""
     config = broker.topics.get(last.topic)
     if config is None or last.queue_id >= config.read_queue_nums or last.sys_flag & TRANSACTION_MASK:
         return False
     if (mapping := broker.topics.mappings.get(last.topic)) is not None and last.queue_id not in mapping.led().values():
         return False  # the queue has moved, and consumers may have left this part
+    # A retry may name another queue than the first try. Overrule it only if an election has cut the batch just after `last`.
     if last.queue_id != asked_queue and not _ends_epoch(broker, last):
         return False
     end = broker.store.open_queue_nowait(last.topic, last.queue_id).next_offset
