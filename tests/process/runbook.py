@@ -13,7 +13,7 @@ from itertools import count
 import trio
 
 import trmq
-from process.rig.ports import free_ports
+from process.rig.ports import free_port, free_ports
 from process.server import Command
 from support.manual_pages import DOCS
 from support.waiting import COMMAND_PAUSE_S, wait_until
@@ -26,9 +26,9 @@ KEYS = {"mappedFileSizeCommitLog": 1 << 20, "flushConsumerOffsetInterval": 200, 
 
 
 class Site:
-    """Group "a", with the brokers n0, n1 and so on. `mode` is vote, controller or manual."""
+    """Group "a", with the brokers n0, n1 and so on. `mode` is vote, controller or manual. Applications connect to `entrance`."""
 
-    def __init__(self, folder, mode):
+    def __init__(self, folder, mode, *, proxy=False):
         self.folder, self.running, self.boot_lines = folder, {}, {}
         self.brokers = ["n0", "n1", "n2"][: 3 if mode == "vote" else 2]
         ports = free_ports(8)
@@ -45,12 +45,18 @@ class Site:
             }[mode]
             ports = "--listen-port", self.ports[name], "--set", f"haListenPort={self.ports[name] + 1}"
             self.words[name] = ["serve", "--broker-name", "a", "-n", self.namesrv, *ports, *role]
+        self.entrance = self.namesrv
+        if proxy:
+            port = free_port(above=30)  # for the group's block of ports
+            self.words["proxy"] = ["proxy", "--namesrv", self.namesrv, "--remoting-port", port]
+            self.entrance = f"127.0.0.1:{port}"
 
     def start(self, *names, source=None):
         """`source` is the folder with the package of another release."""
         env = SMALL_STORE_ENV | {f"TRMQ_{key}": str(value) for key, value in KEYS.items()}
         for name in names:
-            self.running[name] = server = Command(self.folder / "logs" / name, *self.words[name], "--store", self.folder / name, env=env)
+            store = [] if name == "proxy" else ["--store", self.folder / name]
+            self.running[name] = server = Command(self.folder / "logs" / name, *self.words[name], *store, env=env)
             if source:
                 server.use_checkout(source)
             server.start()
@@ -90,6 +96,15 @@ class Site:
         """Waits until the group is whole."""
         (group,) = json.loads(self.repeat("Back up", 1, "--check", "-o", "json").out)
         return next(name for name in self.brokers if self.address(name) == group["members"][0]["address"])
+
+    def wait_for_version(self, version):
+        """Wait until an application reaches all brokers, and each has this version."""
+
+        def all_have_it():
+            listed = command("cluster", "list", "-n", self.entrance, "-o", "json").out
+            return listed.count(f'"trmq {version}"') == len(self.brokers)
+
+        wait_until(all_have_it, f"all brokers run {version}", WAIT_S, pause=COMMAND_PAUSE_S)
 
     def address(self, name):
         return f"127.0.0.1:{self.ports[name]}"

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import shutil
 import signal
 import subprocess
 import tarfile
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -16,13 +18,17 @@ import trmq
 from process.runbook import BusyShop, Shop, Site
 from support.source_tree import ROOT
 from trmq import kernel
+from trmq.common.installation import VERSION
 
 RELEASE, LAST_RELEASE = "d9cb8449", "d965ec71"
+LAST_VERSION = "0.2.0"
 
 
 @pytest.fixture
 def old_source(request, tmp_path):
     release = getattr(request, "param", RELEASE)
+    if release == LAST_RELEASE and (checkout := os.environ.get("TRMQTEST_LAST_RELEASE")):
+        return Path(checkout, "src").resolve(strict=True)  # unlike git's archive, a checkout can have its kernel
     done = shutil.which("git") and subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True)
     if not done or done.returncode:
         pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {release} in git's history")
@@ -53,19 +59,30 @@ def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
 
 
 @pytest.mark.parametrize("old_source", [LAST_RELEASE], indirect=True)
-@pytest.mark.parametrize("mode", ["manual", "vote"])
-@pytest.mark.parametrize("first", ["slaves", pytest.param("master", marks=pytest.mark.long)])
-def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_source, mode, first):
-    with closing(Site(tmp_path, mode)) as site:
+@pytest.mark.parametrize(
+    ("first", "mode", "route"),
+    [
+        *(("slaves", mode, "direct") for mode in ("manual", "vote")),
+        *(pytest.param("master", mode, "direct", marks=pytest.mark.long) for mode in ("manual", "vote")),
+        *(pytest.param("slaves", mode, "proxy", marks=pytest.mark.long) for mode in ("manual", "vote", "controller")),
+    ],
+)
+def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_source, mode, first, route):
+    with closing(Site(tmp_path, mode, proxy=route == "proxy")) as site:
         site.start(*site.words, source=old_source)
         master = site.master()
-        with BusyShop(site.namesrv).running() as shop:
+        site.wait_for_version(LAST_VERSION)
+        print("before the upgrade:", site.boot_lines[master])
+        order = sorted(site.words, key=lambda name: name == master, reverse=first == "master")
+        order.sort(key=lambda name: name == "proxy")  # the changelog asks for the brokers first
+        with BusyShop(site.entrance).running() as shop:
             shop.sells()
-            for name in sorted(site.words, key=lambda name: name == master, reverse=first == "master"):
+            for name in order:
                 site.stop(name, how=signal.SIGTERM)
                 site.start(name)
                 site.repeat("Upgrade without a gap", 1)
                 shop.sells()
+            site.wait_for_version(VERSION)
             site.stop(site.master(), how=signal.SIGTERM)
             if mode == "manual":
                 with trmq.sync.connect(site.namesrv) as mq:
