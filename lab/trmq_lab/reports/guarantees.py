@@ -179,9 +179,11 @@ def whole_runs(runs: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     yield "| level | seeds | from | events | simulated | wall | violations | version |"
     yield "| --- | ---: | ---: | ---: | ---: | ---: | ---: | --- |"
     for run in runs:
+        events = f"{run['events']:,}" if run.get("events") else "not recorded"
+        simulated = f"{run['simulated_s']:,.0f} s" if run.get("simulated_s") else "not recorded"
         yield (
             f"| {SEARCHES[run['level']]} {run.get('profile', '')} | {run.get('seeds', 0):,} | {run.get('first_seed', '')} "
-            f"| {run.get('events', 0):,} | {run.get('simulated_s', 0):,.0f} s | {run.get('wall_s', 0):,.0f} s "
+            f"| {events} | {simulated} | {run.get('wall_s', 0):,.0f} s "
             f"| {len(run.get('violations', []))} "
             f"| {run.get('commit', '')} |"
         )
