@@ -11,16 +11,20 @@ from trmq.common.plain_text import amount
 HOLDERS_NAMED = 3
 NEAR_PERCENT = 5
 """A disk is a problem from this many percent below the limit at which the broker deletes unexpired files or refuses sends."""
+DEFAULT_LIMITS = {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85"}
+"""Apache 4.9 has these only as properties of its JVM, and does not report them."""
 
 
 def disk_problem(runtime: Mapping[str, str], config: Mapping[str, str]) -> str:
-    """From keys that Apache's broker has too. Empty if the disk has room, or if a key is missing."""
+    """From keys that Apache's broker has too. Empty if the disk has room, or if the broker has not told its use or its configuration."""
+    if not config:
+        return ""
     with suppress(KeyError, ValueError):
         used = 100 * float(runtime["commitLogDiskRatio"])
         limits = {"diskSpaceWarningLevelRatio": "sends are refused"}
         if config.get("cleanFileForciblyEnable") != "false":
             limits["diskSpaceCleanForciblyRatio"] = "a master deletes messages before they expire"
-        limit, key = min((float(config[key]), key) for key in limits)
+        limit, key = min((float(config.get(key, DEFAULT_LIMITS[key])), key) for key in limits)
         if used > limit - NEAR_PERCENT:
             return f"its disk is {used:.0f}% full, and above {limit:g}% ({key}) {limits[key]}: free some space{_holders(runtime)}"
     return ""

@@ -118,6 +118,6 @@ def traffic(runtime: Mapping[str, str]) -> dict[str, Any]:
         "version": runtime.get("brokerVersionDesc", ""),
         "release": release(runtime),
         "in_per_s": _latest_rate(runtime.get("putTps", "")),
-        "out_per_s": _latest_rate(runtime.get("getTransferredTps", "")),
+        "out_per_s": _latest_rate(runtime.get("getTransferredTps") or runtime.get("getTransferedTps", "")),  # sic, in Apache 4.9
         "delay_ms": runtime.get("eventLoopDelay999", ""),
     }

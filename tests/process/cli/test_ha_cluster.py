@@ -150,3 +150,7 @@ def test_without_forced_deletion_the_limit_of_a_disk_is_the_one_for_sends():
     config = {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85", "cleanFileForciblyEnable": "false"}
     assert disk_problem({"commitLogDiskRatio": "0.84"}, config) == ""
     assert "sends are refused" in disk_problem({"commitLogDiskRatio": "0.86"}, config)
+
+
+def test_the_full_disk_of_apache_4_is_judged_by_the_default_limits():
+    assert "above 85%" in disk_problem({"commitLogDiskRatio": "0.84"}, {"cleanFileForciblyEnable": "true"})
