@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from difflib import get_close_matches
 from pathlib import Path
@@ -52,6 +52,11 @@ class Document:
             first, self._lines[place] = self._lines.get(place), line
             if first is not None:
                 raise self.error(place, f"{str(place[-1])[:128]!r} is given twice, first in line {first}: remove one")
+
+    def rewrite(self, data: Any, origins: Mapping[Place, Place]) -> None:
+        """Replaces the data with a translation. `origins` leads from its places to those in the file, for the lines of errors."""
+        self.data = data
+        self._lines |= {place: self._lines[origin] for place, origin in origins.items()}
 
     def error(self, place: Place, text: str) -> ConfigError:
         """With the line of `place`, or else that of the nearest value around it."""

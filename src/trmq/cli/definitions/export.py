@@ -5,17 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
 from trmq.common.plain_text import inert
 from trmq.errors import RemoteRefused
-from trmq.message import SENDS_STATE, WRITE
-from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
 from .file import encode_definitions
 from .masters import Master
-from .settings import GROUP, TOPIC, Config, Settings, settings_of
+from .settings import GROUP, TOPIC, Settings, as_it_will_be, settings_of
 from .user_file import Users
 from .user_plan import merged, users_of
 
@@ -26,18 +22,11 @@ async def exported(masters: Sequence[Master]) -> str:
     for kind in TOPIC, GROUP:
         for master in masters:
             for name, config in master.sections[kind.section].items():
-                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, _as_it_will_be(config))
+                found[kind.section].setdefault(name, {})[master.name] = settings_of(kind, as_it_will_be(config))
     if static := sorted({topic for master in masters for topic in master.static_topics}):
         print(inert(f"static topics are left out: {', '.join(static)}"), file=sys.stderr)
     users = merged({master.name: await _users(master) for master in masters})
     return encode_definitions(found, [master.name for master in masters], users)
-
-
-def _as_it_will_be(config: Config) -> Config:
-    """`trmq cluster add` and `drain` keep a topic read-only for a while."""
-    if isinstance(config, TopicConfig) and SENDS_STATE in config.attributes:
-        return replace(config, perm=config.perm | WRITE)
-    return config
 
 
 async def _users(master: Master) -> Users:

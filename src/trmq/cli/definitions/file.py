@@ -9,12 +9,13 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from trmq.client.admin.admin import DELAY_S_MAX
-from trmq.client.admin.tables import STATE_PREFIX, is_users_topic
+from trmq.client.admin.tables import STATE_PREFIX
 from trmq.errors import ConfigError
-from trmq.wire.names import check_group, check_topic, is_system_group
+from trmq.wire.names import check_group, check_topic
 from trmq.wire.retry_policy import check_policy
 
 from .document import Document, Place
+from .metadata import OF_CLUSTER, is_metadata, translate
 from .settings import GROUP, TOPIC, Kind, Settings
 from .user_file import Users, users_in, written_users
 
@@ -37,25 +38,33 @@ class Definitions(NamedTuple):
     sections: dict[str, dict[str, Definition]]
     """"topics" and "groups", if the file has them."""
     users: Users
+    has_sums: bool
+    """Its queue counts are those of all broker groups together: see `queue_sums`."""
 
 
-def read_definitions(path: Path) -> Definitions:
-    """Checks all that does not depend on the brokers. Raises `ConfigError`."""
-    document = Document(path)
+def read_definitions(path: Path, *, whole_cluster: bool = False) -> Definitions:
+    """Checks all that does not depend on the brokers. Raises `ConfigError`. `whole_cluster`: the caller knows all broker groups."""
+    document, has_sums = Document(path), False
+    if is_metadata(document):
+        has_sums = OF_CLUSTER in document.data
+        translate(document)
+    if has_sums and not whole_cluster:
+        remedy = "give it to `trmq cluster apply` without --broker, or export one broker with `mqadmin exportMetadata -b ADDRESS -t` and -g"
+        raise ConfigError(f"{document.name} counts the queues of all broker groups together: {remedy}")
     present = document.members((), (TOPIC.section, GROUP.section, "users"))
     sections = {
         kind.section: {name: _definition(document, kind, name) for name in document.read((kind.section,), dict[str, Any])}
         for kind in (TOPIC, GROUP)
         if kind.section in present
     }
-    return Definitions(document, sections, users_in(document) if "users" in present else {})
+    return Definitions(document, sections, users_in(document) if "users" in present else {}, has_sums)
 
 
 def _definition(document: Document, kind: Kind, name: str) -> Definition:
     place = kind.section, name
     if (complaint := check_topic(name) if kind is TOPIC else check_group(name)) is not None:
         raise document.error(place, complaint)
-    if not is_users_topic(name, "", "") if kind is TOPIC else is_system_group(name):
+    if kind.is_made_by_brokers(name):
         raise belongs_to_brokers(document, kind, name)
     settings = _settings(document, kind, place, ONLY_ON, PER_BROKER)
     only_on = document.read((*place, ONLY_ON), list[str]) if settings.pop(ONLY_ON, None) is not None else None

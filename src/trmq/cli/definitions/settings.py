@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from trmq.broker.handlers.admin.topic import PERM_MAX, QUEUES_MAX
 from trmq.client.admin.admin import NEW_TOPIC_QUEUES
-from trmq.client.admin.tables import definition
+from trmq.client.admin.tables import definition, is_users_topic
+from trmq.message import SENDS_STATE, WRITE
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.bodies.route import TopicConfig
+from trmq.wire.names import is_system_group
 from trmq.wire.retry_policy import UNUSED, listed_policy
 
 Settings = dict[str, Any]
@@ -35,6 +37,9 @@ class Kind(NamedTuple):
     @property
     def section(self) -> str:
         return f"{self.word}s"
+
+    def is_made_by_brokers(self, name: str) -> bool:
+        return not is_users_topic(name, "", "") if self.config is TopicConfig else is_system_group(name)
 
 
 TOPIC = Kind(
@@ -70,6 +75,13 @@ GROUP = Kind(
         "attributes": Setting("attributes", dict[str, str | float | bool], since_5=True),
     },
 )
+
+
+def as_it_will_be(config: Config) -> Config:
+    """`trmq cluster add` and `drain` keep a topic read-only for a while."""
+    if isinstance(config, TopicConfig) and SENDS_STATE in config.attributes:
+        return replace(config, perm=config.perm | WRITE)
+    return config
 
 
 def settings_of(kind: Kind, config: Config, *, defaults: bool = False) -> Settings:

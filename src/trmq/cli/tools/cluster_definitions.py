@@ -17,7 +17,8 @@ from trmq.errors import ConfigError
 
 from .user import BrokerGroup
 
-File = Annotated[Path, Parameter(allow_leading_hyphen=True, help="JSON as `trmq cluster export` prints it, or - for standard input.")]
+FILE_HELP = "JSON from `trmq cluster export` or `mqadmin exportMetadata`, or - for standard input."
+File = Annotated[Path, Parameter(allow_leading_hyphen=True, help=FILE_HELP)]
 
 
 def export_cluster(*, broker: BrokerGroup = None, cluster: str | None = None, namesrv: NameServer = None) -> int:
@@ -92,16 +93,18 @@ def _run(
     from trmq.cli.definitions.file import read_definitions
     from trmq.cli.definitions.masters import read_masters
     from trmq.cli.definitions.plan import Plan
+    from trmq.cli.definitions.queue_sums import divided
     from trmq.cli.definitions.user_file import read_passwords
     from trmq.cli.definitions.user_plan import run_steps
 
     if delete and broker is not None:
         raise ConfigError("--delete removes topics from all broker groups, because name servers forget them whole: leave --broker out")
-    file = read_definitions(path)
+    file = read_definitions(path, whole_cluster=broker is None)
     secrets = read_passwords(passwords) if passwords else dict.fromkeys(file.users if dry_run else (), "")
 
     async def work(mq: Client) -> int:
-        plan = Plan(mq, file, await read_masters(mq, cluster, broker))
+        masters = await read_masters(mq, cluster, broker)
+        plan = Plan(mq, divided(file, {one.name: one.sections for one in masters}) if file.has_sums else file, masters)
         if broker is None:
             plan.check_broker_names()
         await plan.add_changes(secrets)
