@@ -29,6 +29,9 @@ LIBRARY = CACHE / f"lib-{VERSION}"
 MISSING = "Java 11+ and Maven are needed for the interop tests"
 QUICK = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
 """Options for a JVM that runs only for seconds."""
+OPENS = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.nio", "sun.nio.ch")]
+"""Old clients need these options on Java 17."""
+MAVEN = "mvn", "-q", "-B", "--global-settings", str(HERE / "maven-settings.xml")
 QUICK_MAVEN = {"MAVEN_OPTS": os.environ.get("MAVEN_OPTS") or " ".join(QUICK)}
 
 
@@ -68,9 +71,8 @@ def driver(subject: str, home: Path, *options: str, older: bool = False) -> list
 
 def oldest_driver(subject: str, home: Path, *options: str) -> list[str]:
     """As `driver`, with the client 4.4. The classes are those for 4.9, so the subject must leave out the calls that 4.4 lacks."""
-    opens = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.nio", "sun.nio.ch")]
     class_path = f"{_jars_of_4(OLDEST)}:{classes(older=True)}"
-    return ["java", *QUICK, *opens, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
+    return ["java", *QUICK, *OPENS, f"-Duser.home={home}", *options, "-cp", class_path, "Driver", subject]
 
 
 def _driver(subject: str, home: Path, *options: str, older: bool = False) -> list[str]:
@@ -150,9 +152,13 @@ def grpc_driver(subject: str, home: Path, version: str = GRPC) -> list[str]:
 
 def spring_class_path() -> str:
     """The application of `grpc_clients/spring/`, and the Spring Boot starter for the gRPC client."""
-    project = HERE / "grpc_clients" / "spring"
-    library = _resolved(project, SPRING, CACHE / f"spring-{SPRING}")
-    compiled = _compiled(project, SPRING, f"{library}/*", CACHE / f"spring-classes-{SPRING}")
+    return application_class_path(HERE / "grpc_clients" / "spring", SPRING)
+
+
+def application_class_path(project: Path, version: str) -> str:
+    """The classes of a folder, and that release of the framework in its `pom.xml`."""
+    library = _resolved(project, version, CACHE / f"{project.name}-{version}")
+    compiled = _compiled(project, version, f"{library}/*", CACHE / f"{project.name}-classes-{version}")
     return f"{compiled}:{library}/*"
 
 
@@ -166,7 +172,7 @@ def _resolved(project: Path, version: str, library: Path, *options: str) -> Path
         if not done.exists():
             library.mkdir(parents=True, exist_ok=True)
             copy = "dependency:copy-dependencies", f"-DoutputDirectory={library}", "-DincludeScope=runtime"
-            run("mvn", "-q", "-B", "-f", str(project / "pom.xml"), *copy, f"-Drocketmq.version={version}", *options, **QUICK_MAVEN)
+            run(*MAVEN, "-f", str(project / "pom.xml"), *copy, f"-Drocketmq.version={version}", *options, **QUICK_MAVEN)
             done.touch()
     return library
 
