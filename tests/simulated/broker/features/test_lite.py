@@ -307,3 +307,9 @@ async def test_a_client_without_times_repairs_a_lost_subscription_by_its_next_li
 async def test_a_list_with_too_few_times_is_refused(autojump_clock):
     async with running() as lab:
         assert await control(await prepared(await lab.client()), "a", "b", trmqSinceMs=[1]) == INVALID
+
+
+async def test_a_notification_for_a_lite_consumer_is_refused(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client())
+        assert (await ask(client, RequestCode.NOTIFICATION, queueId=-1, bornTime=0, isLiteConsumer="true")).code == INVALID

@@ -85,6 +85,8 @@ def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def notification(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    if command.ext.get("isLiteConsumer") == "true":  # the answer would be about the parent topic's queues
+        raise _invalid("a lite consumer cannot ask for a notification: let its pop wait instead")
     header = command.header(Notification)
     wish = header.exp_type, header.exp, header.order, header.attempt_id
     asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, header.poll_time, 0, FROM_LAST, *wish)
