@@ -76,6 +76,7 @@ from .cluster.routes import Routes
 from .compaction.service import Compaction
 from .dedup.duplicates import Duplicates
 from .dedup.first_copies import FirstCopies
+from .dedup.origins import Origins
 from .delay.service import DelayService
 from .feature import Features
 from .fitness.check import FitnessCheck
@@ -210,6 +211,7 @@ class BrokerState:
         self.send_limits = SendLimits(self.topics, self.users, self.guard)
         self.holders = Holders()
         self.housekeeping = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
+        self.send_origins = Origins()
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
         self.long_work = trio.Lock()  # held by jobs that read or write large data in steps
         self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step

@@ -84,12 +84,14 @@ class MainPort:
         if self.runs is not None:
             conn.decoder.cut_run, conn.take_run = self.runs.cut, self.runs.take
         conn.born_host = encode_host(conn.peer)
+        self.broker.send_origins.opened(conn)
         conn.states[ConnectionHistory] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
 
     def closed(self, conn: Connection) -> None:
         self.broker.replication.joined.pop(conn, None)
         self.broker.rounds.senders.pop(conn, None)
         self.broker.rounds.forwarded.pop(conn, None)
+        self.broker.send_origins.closed(conn)
         self.broker.housekeeping.ended(conn)
 
 

@@ -68,6 +68,9 @@ class SendRuns:
         # sends of this connection are forwarded, a send that is stored here would overtake them.
         if broker.rounds.between or conn in broker.rounds.forwarded:
             return None
+        # A proxy has repeated this connection's sends on another one. Only the handler looks for their records.
+        if conn in broker.send_origins.overtaken:
+            return None
         # Too few replicas are in sync, or this master is losing its role. Then a send that waits for replicas is refused before it is
         # stored. A commit always waits for them.
         policy = broker.replication.policy

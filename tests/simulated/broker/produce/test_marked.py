@@ -281,10 +281,22 @@ async def test_a_send_waits_a_while_for_a_new_master_to_check_its_static_topic(a
         assert answer.code == code
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a send that its repeat has overtaken is stored again")
-async def test_a_send_that_is_handled_after_its_repeat_is_stored_once(autojump_clock):
+@pytest.mark.parametrize("kind", ["plain", "without an id", "batch", "Go's batch"])
+async def test_a_send_that_is_handled_after_its_repeat_is_stored_once(autojump_clock, kind):
+    async with running() as lab:
+        broken, following, request = await lab.client(), await lab.client(), KINDS[kind]
+        await ask(broken, one("before"))
+        mark = repeat_mark("", [origin(broken)])
+        repeats = await ask(following, request, mark=mark)
+        first, second = offsets(await ask(broken, request, request))  # the program has sent it twice
+        repeats += await ask(following, request, mark=mark)
+        assert offsets(repeats) == [first, second]
+        assert first < second
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a repeat that names no connection can overtake its send")
+async def test_a_send_that_is_handled_after_a_repeat_without_its_origin_is_stored_once(autojump_clock):
     async with running() as lab:
         broken, following = await lab.client(), await lab.client()
-        mark = repeat_mark("", [encode_host(broken.conn.local).hex()])
-        answers = await ask(following, one(), mark=mark) + await ask(broken, one())
+        answers = await ask(following, one(), mark=UNIQUE_MARK) + await ask(broken, one())
     assert offsets(answers) == [0, 0]

@@ -5,6 +5,7 @@ So a first copy lies behind the record that the mark names, and each record stan
 Neither is needed with `UNIQUE_MARK`.
 
 A send that a former master forwards was not stored there. So only a record of a repeat that has overtaken it can be its first copy.
+The same holds for a late send on a connection that a proxy has left (`dedup.origins`).
 
 A failover may leave only the first messages of a batch. The others are then stored as a batch of their own.
 
@@ -42,7 +43,7 @@ from trmq.wire.command import Command
 from trmq.wire.hand_over import FORWARDED_FROM
 from trmq.wire.headers.send import SendMessage
 from trmq.wire.names import INNER_PRODUCER_GROUP
-from trmq.wire.repeat import REPEATED, UNIQUE_MARK, read_repeat_mark
+from trmq.wire.repeat import FORWARDED_MARK, MARKS, REPEATED, UNIQUE_MARK, read_repeat_mark
 from trmq.wire.transaction import RELEASED, TRANSACTION_ID, renamed
 
 FRESH_S = 0.1
@@ -61,6 +62,12 @@ class Repeater:
 
     fresh_until: float = -math.inf
     last_opaque: int = -1
+    has_overtaken: bool = False
+
+
+def as_overtaken(broker: BrokerState, conn: Connection, command: Command) -> Command:
+    broker.send_origins.expire(conn, trio.current_time())
+    return command if (command.remark or "").startswith(MARKS) else replace(command, remark=FORWARDED_MARK)
 
 
 class MarkedSend:
@@ -70,7 +77,7 @@ class MarkedSend:
         self, broker: BrokerState, conn: Connection, command: Command, header: SendMessage, check_replicas: Callable[[], None]
     ) -> None:
         self._broker, self._command, self._header, self._check_replicas = broker, command, header, check_replicas
-        self._index = broker.first_copies
+        self._conn, self._index = conn, broker.first_copies
         self._repeater = conn.state_of(Repeater)
         self._sender = self._repeater, hash(command.ext.get(FORWARDED_FROM))
         self._is_repeat = (command.remark or "").startswith(REPEATED)
@@ -81,6 +88,8 @@ class MarkedSend:
         """The store host and the log offset in the mark."""
         self._origins = {hash(command.ext[FORWARDED_FROM])} if FORWARDED_FROM in command.ext else set()
         """Hashes, because a client chooses the texts."""
+        if not self._is_repeat and not self._origins and conn in broker.send_origins.overtaken:
+            self._origins.add(hash(conn.born_host.hex()))
 
     def steps(self, records: Iterator[PutRequest], store: Store) -> HandlerSteps:
         """`store` handles a send without a mark."""
@@ -125,11 +134,27 @@ class MarkedSend:
     def _read_mark(self) -> None:
         after, origins = read_repeat_mark(self._command.remark or "")
         self._origins.update(map(hash, origins))
+        if not self._repeater.has_overtaken and FORWARDED_FROM not in self._command.ext:
+            self._overtake(origins)
         with suppress(MessageIllegal):  # it names no record
             self._after = store_host, phy = names.decode_message_id(after)
             # If a failover has lost that record, its offset says nothing about the records of later masters.
             if self._index.store_host(phy) == store_host:
                 self._start = phy + 1
+
+    def _overtake(self, origins: list[str]) -> None:
+        """All repeats of a link's connection name the same origins. Raises `WouldBlock`."""
+        self._repeater.has_overtaken = True
+        overtaken = self._broker.send_origins.overtake(origins, self._conn, trio.current_time())
+        # A large batch that has begun its steps there looks for no repeat, so it goes first.
+        begun = [conn.steps for conn in overtaken if conn.steps]
+
+        async def ended() -> None:
+            for steps in begun:
+                await steps.fewer_than(1)
+
+        if begun:
+            raise WouldBlock(ended)
 
     def _wait_for_index(self) -> None:
         repeater, now = self._repeater, trio.current_time()

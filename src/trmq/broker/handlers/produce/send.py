@@ -39,7 +39,7 @@ import msgspec
 from trmq.broker.compaction.writer import check_fits_a_snapshot
 from trmq.broker.dedup.recent_keys import has_window, key_hash
 from trmq.broker.handlers.produce.fast_paths import FastPath, fast_path_for
-from trmq.broker.handlers.produce.marked import MarkedSend
+from trmq.broker.handlers.produce.marked import MarkedSend, as_overtaken
 from trmq.broker.handlers.produce.moved_timers import check_sent_recall
 from trmq.broker.handlers.produce.repeats import answer_fields, first_key, repeated, repeated_batch
 from trmq.broker.handlers.produce.static_send import send_logical
@@ -210,6 +210,8 @@ def _summarise(text: str, hooks: PutHooks) -> PropertySummary:
 def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
     """The queue id of a static topic is logical. `send_logical` maps it, and calls this again with `physical`."""
     topic = header.topic
+    if conn in broker.send_origins.overtaken and not physical:
+        command = as_overtaken(broker, conn, command)
     if topic in broker.topics.mappings and not physical:
         return send_logical(broker, header, partial(_send, broker, conn, command, physical=True))
     if command.remark and command.remark.startswith(MARKS):
