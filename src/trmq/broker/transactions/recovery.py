@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import partial
 
 import trio
+from msgspec.structs import replace
 
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import must_read
@@ -96,6 +97,43 @@ async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterato
         yield await must_read(store.disk, partial(half.read, store, queue, offset))
 
 
+class Results:
+    """Finds what a commit, a check or a discard has stored, with the key index.
+
+    Without that index, it reads the topic's records after the last op record. A crash or a failover that parts a result from its op record
+    leaves it there, because the next master ends no transaction before it has written the lacking op record.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._after_ops: dict[str, dict[int, list[StoredMessage]]] = {}  # by topic and identity
+
+    async def of(self, topic: str, message: StoredMessage) -> Iterable[StoredMessage]:
+        if self._store.index is not None:
+            return _of_transaction(await _searched(self._store, topic, message), message)
+        if topic not in self._after_ops:
+            self._after_ops[topic] = await self._read(topic)
+        return self._after_ops[topic].get(half.identity(message), ())
+
+    async def _read(self, topic: str) -> dict[int, list[StoredMessage]]:
+        store, found = self._store, dict[int, list[StoredMessage]]()
+        start = await must_read(store.disk, self._start)
+        async for _, queue_id in paced(store.indexes.of_topic(topic)):
+            if (queue := await must_read(store.disk, partial(store.queue, topic, queue_id))) is None:
+                continue
+            async for one in _messages(store, queue, await must_read(store.disk, partial(queue.find, start))):
+                if one is not None and (_is_commit(one) or half.is_copy(one)):
+                    found.setdefault(half.identity(one), []).append(replace(one, body=b""))
+        return found
+
+    def _start(self) -> int:
+        """The log offset of the last op record, or else of the first half message."""
+        ops, halves = self._store.queue(OP_HALF_TOPIC, 0), self._store.queue(HALF_TOPIC, 0)
+        if ops is not None and ops.min_offset < ops.max_offset:
+            return unit_at(ops, ops.max_offset - 1).phy
+        return self._store.max_phy if halves is None or halves.min_offset == halves.max_offset else unit_at(halves, halves.min_offset).phy
+
+
 async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     """Returns the ledger, and the half messages that have ended but lack their op record. Raises one of `UNUSABLE`."""
     halves = await must_read(store.disk, partial(store.queue, HALF_TOPIC, 0))
@@ -108,12 +146,12 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
             for offset in () if op is None else half.named_by(op):
                 if offset < ledger.end:
                     ledger.mark(offset, State.ENDED)
-    offset = start - 1
+    offset, results = start - 1, Results(store)
     while (offset := ledger.next_open(offset + 1)) < ledger.end:
         await trio.lowlevel.checkpoint()
         if (message := await must_read(store.disk, partial(half.read, store, halves, offset))) is None:
             continue
-        if (state := await _state(store, message)) != State.OPEN:
+        if (state := await _state(results, message)) != State.OPEN:
             ledger.mark(offset, state)
             lacking.append(offset)
         elif half.is_copy(message):
@@ -121,14 +159,13 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     return ledger, lacking
 
 
-async def _state(store: Store, message: StoredMessage) -> State:
-    """The state of a half message without an op record. The key index finds what a commit, a check or a discard has stored.
+async def _state(results: Results, message: StoredMessage) -> State:
+    """The state of a half message without an op record.
 
     Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
     """
     for topic in *_committed_into(message), HALF_TOPIC, CHECK_MAX_TOPIC:
-        search = await _searched(store, topic, message)
-        for found in _of_transaction(search, message):
+        for found in await results.of(topic, message):
             is_later = found.phy_offset > message.phy_offset
             if _is_commit(found) and (is_later or half.is_copy(message)):
                 return State.COMMITTED

@@ -448,7 +448,6 @@ async def test_a_resume_is_refused_while_the_commit_waits_for_the_disk(autojump_
         assert (await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)).code == ResponseCode.SYSTEM_BUSY
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index finds an earlier commit")
 async def test_a_commit_without_its_op_record_is_found_without_the_key_index(autojump_clock, monkeypatch) -> None:
     world, op_record = World(1), half.op_record
     monkeypatch.setattr(half, "op_record", lambda *args: replace(op_record(*args), topic="elsewhere"))
@@ -460,3 +459,33 @@ async def test_a_commit_without_its_op_record_is_found_without_the_key_index(aut
         await end(await producer(lab), sent)
         delivered = bodies(lab)
     assert delivered == [b"K"]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index finds a commit before the last op record")
+async def test_a_commit_whose_op_record_was_refused_is_found_without_the_key_index(autojump_clock, monkeypatch) -> None:
+    world, op_record = World(1), half.op_record
+    monkeypatch.setattr(half, "op_record", lambda at, *args: op_record(at, *args) if at else replace(op_record(at, *args), topic="other"))
+    monkeypatch.setattr(service, "SAVE_S", 1000)
+    async with running(world, message_index_enable=False) as lab:
+        sent = await begin(client := await producer(lab))
+        await end(client, sent)
+        await end(client, await begin(client, "L"))
+    async with running(world, message_index_enable=False) as lab:
+        await end(await producer(lab), sent)
+        delivered = bodies(lab)
+    assert delivered == [b"K", b"L"]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index shows that a resumed one has committed")
+async def test_a_resume_after_the_commit_is_refused_without_the_key_index(autojump_clock: MockClock) -> None:
+    async with running(transaction_check_max=1, message_index_enable=False) as lab:
+        await begin(client := await producer(lab))
+        await trio.sleep(40)
+        (discarded,) = stored(lab, CHECK_MAX_TOPIC)
+        header = ResumeCheckHalfMessage("T", message_id(encode_host(discarded.store_host), discarded.phy_offset))
+        await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)
+        await trio.sleep(7)
+        await end(client, client.told[1])
+        await trio.sleep(2)
+        again = await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)
+    assert again.code == ResponseCode.TRANSACTION_FAILED
