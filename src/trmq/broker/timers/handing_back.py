@@ -14,11 +14,13 @@ from trmq.log import StoreService
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.timer_code import CODE_MIN, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import TIMER_DEL_UNIQKEY
+from trmq.runtime.signals import paced
 
 from .admission import slot_ms
 from .heap import BLOCK, Entry
+from .pending import Pending
 from .queue import TimerQueue
-from .wheel import DEFAULT, DELETE, TimerLog, WheelEntry, write_files
+from .wheel import DEFAULT, DELETE, TimerLog, WheelEntry, read_apache_progress, write_files
 
 logger = logging.getLogger("trmq.broker")
 
@@ -42,6 +44,8 @@ async def hand_back(service: StoreService, config: BrokerConfig) -> None:
 async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue) -> None:
     await service.flush()
     pending, _ = await queue.load(service.clock)
+    apache = read_apache_progress(service.store.disk)
+    replaced = await _rolled_by_apache(queue, pending, 0 if apache is None else apache.queue_offset)
     now_ms, precision_ms = service.clock.now_ms(), config.timer_slot_ms
     earliest_ms = slot_ms(int(min(pending.earliest_ms, now_ms)), precision_ms)
     log = TimerLog(config.mapped_file_size_timer_log, precision_ms, now_ms, earliest_ms)
@@ -49,7 +53,7 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
     async def pieces() -> AsyncGenerator[bytes, None]:
         for agenda in pending.timers.values():
             for block in agenda.blocks():
-                yield log.units(_entries(queue, block, precision_ms))
+                yield log.units(_entries(queue, [entry for entry in block if entry[1] not in replaced], precision_ms))
                 await trio.lowlevel.checkpoint()
         for block in pending.unread.blocks():
             recalls = [(at_ms + SLOT_MS_MAX, offset) for at_ms, offset in block if _is_recall(queue, offset)]
@@ -66,6 +70,27 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
 
     async with aclosing(pieces()) as units:
         await write_files(service.store.disk, log, units, pending.scanned)
+
+
+async def _rolled_by_apache(queue: TimerQueue, pending: Pending, end: int) -> set[int]:
+    """The offsets of the pending timers that a copy replaces. Apache's progress does not name them, and its broker would deliver both.
+
+    That broker has read the queue up to `end`. trmq's progress covers its own rolls, so this costs nothing once it has passed `end`."""
+    replaced = set[int]()
+    if pending.floor() >= end:
+        return replaced
+    for block in pending.unread.blocks():
+        async for entry in paced(block):
+            if (copy := queue.message(entry[1])) is not None and TIMER_DEL_UNIQKEY not in copy.properties:
+                pending.note_cancel(entry, copy)
+    if not pending.has_cancels:
+        return replaced
+    for agenda in pending.timers.values():
+        for block in agenda.blocks():
+            async for _, offset in paced(block):
+                if offset < end and (timer := queue.message(offset)) is not None and pending.is_cancelled(timer):
+                    replaced.add(offset)
+    return replaced
 
 
 def _entries(queue: TimerQueue, block: list[Entry], precision_ms: int) -> list[WheelEntry]:

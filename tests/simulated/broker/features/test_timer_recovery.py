@@ -322,12 +322,13 @@ async def test_apache_finds_a_recall_in_the_short_slot_of_a_rolled_timer(autojum
     assert max(wheel_slots(world, wheel.DEFAULT)) in wheel_slots(world, wheel.DEFAULT | wheel.DELETE)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the timer log has a timer and the copy that replaces it")
 async def test_apache_gets_a_timer_back_once_that_it_has_rolled(autojump_clock: MockClock) -> None:
     async with running(world := World(7), mapped_file_size_timer_log=4096) as lab:
-        await later(await lab.client(), 1000)
+        for seconds in 1000, 2000:
+            await later(await lab.client(), seconds)
         await roll_as_apache(lab)
-    assert len(wheel_slots(world, wheel.DEFAULT)) == 1
+        await wheel.save_apache_progress(lab.disk, Checkpoint(lab.broker.now_ms(), 2))
+    assert len(wheel_slots(world, wheel.DEFAULT)) == 2
 
 
 async def test_a_timer_comes_once_although_the_log_has_no_room_for_its_progress(autojump_clock, monkeypatch):
