@@ -14,6 +14,7 @@ from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.version import next_version
 from trmq.broker.cluster.cluster_lookup import refuse_duplicate_broker
 from trmq.broker.state import BrokerState
+from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.common.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
 from trmq.errors import ConfigError
@@ -41,6 +42,9 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
                 "master's store is lost, start this broker with brokerId=0 and a master's brokerRole"
             )
         await _check_ha_port(broker)
+    total, free = broker.host.disk.space("")
+    if total and free < ELECTION_BYTES:  # a restart would bring the old role back, and leave the group with two masters or none
+        raise ConfigError("the disk has no room to save a new role: free some space, or stop this broker and set the role in its file")
     broker.rounds.change_role(change)
 
 

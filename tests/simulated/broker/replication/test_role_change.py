@@ -358,13 +358,24 @@ async def test_a_refused_write_of_a_former_master_hides_no_copied_record(autojum
         assert await stored(two, "a") == [b"first"]
 
 
+async def test_a_role_that_a_full_disk_cannot_save_is_refused(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0) as two:
+        broker, disk = two.lab.brokers["a"], two.lab.world.host("broker-a").disk
+        disk.capacity = disk.used
+        with pytest.raises(ConfigError, match="no room"):
+            await broker.change_role("SLAVE", 1)
+        assert not broker.is_slave
+
+
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a manual group reserves no space for a new role")
-async def test_a_role_that_changed_on_a_full_disk_outlasts_a_restart(autojump_clock: MockClock) -> None:
+async def test_a_role_outlasts_a_restart_although_the_disk_fills_during_the_change(autojump_clock: MockClock) -> None:
     async with pair(slaves=0) as two:
         await trio.sleep(30)
         disk = two.lab.world.host("broker-a").disk
-        disk.capacity = disk.used
-        await two.lab.brokers["a"].change_role("SLAVE", 1)
-        two.lab.crash("a")
+        two.lab.brokers["a"].rounds.change_role(change := RoleChange("SLAVE", 1))
+        disk.capacity = disk.used // 2  # the files that the broker deletes make no room either
+        await change.done.wait()
         disk.capacity = None
-        assert (await two.master()).is_slave
+        two.lab.crash("a")
+        restarted = await two.master()
+    assert restarted.is_slave
