@@ -79,17 +79,13 @@ async def _rolled_by_apache(queue: TimerQueue, pending: Pending, end: int) -> se
     replaced = set[int]()
     if pending.floor() >= end:
         return replaced
-    for block in pending.unread.blocks():
-        async for entry in paced(block):
-            if (copy := queue.message(entry[1])) is not None and TIMER_DEL_UNIQKEY not in copy.properties:
-                pending.note_cancel(entry, copy)
-    if not pending.has_cancels:
-        return replaced
-    for agenda in pending.timers.values():
-        for block in agenda.blocks():
-            async for _, offset in paced(block):
-                if offset < end and (timer := queue.message(offset)) is not None and pending.is_cancelled(timer):
-                    replaced.add(offset)
+    async for entry in paced(one for block in pending.unread.blocks() for one in block):
+        if (copy := queue.message(entry[1])) is not None and TIMER_DEL_UNIQKEY not in copy.properties:
+            pending.note_cancel(entry, copy)
+    if pending.has_cancels:
+        async for _, offset in paced(one for agenda in pending.timers.values() for block in agenda.blocks() for one in block):
+            if offset < end and (timer := queue.message(offset)) is not None and pending.is_cancelled(timer):
+                replaced.add(offset)
     return replaced
 
 
