@@ -42,4 +42,5 @@ async def test_a_broker_that_wipe_write_perm_has_closed_is_read_only(autojump_cl
         mqadmin = RemotingClient(lab.world.host("admin"), lab.nursery)
         await mqadmin.request(f"{NAMES}:9876", RequestCode.WIPE_WRITE_PERM_OF_BROKER, {"brokerName": "a"})
         (info,) = await mq.admin.cluster()
-        assert describe_member(await ask(mq, info), None, 0)["read_only"]
+        member = describe_member(await ask(mq, info), None, 0)
+    assert member["read_only"]

@@ -321,7 +321,8 @@ async def test_a_member_that_hangs_with_a_full_cache_is_named_after_a_restart_of
         broker = await lab.start_broker()
         await report()
         await trio.sleep(LONG_ENOUGH_S)
-        assert await scraped(broker, STUCK) == {("g", "member_stuck"): 1}
+        stuck = await scraped(broker, STUCK)
+    assert stuck == {("g", "member_stuck"): 1}
 
 
 async def test_a_refusal_explains_only_its_own_queues(autojump_clock):

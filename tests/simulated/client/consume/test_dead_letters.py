@@ -224,4 +224,5 @@ async def test_a_broker_without_a_key_index_gets_no_second_copy(autojump_clock: 
         lab.crash("a")
         await lab.start_broker("a", message_index_enable=False)
         await bury(mq, 1)
-        assert [await outcomes(mq), await outcomes(mq)] == [[Outcome.RESENT], [Outcome.ALREADY_RESENT]]
+        both = [await outcomes(mq), await outcomes(mq)]
+    assert both == [[Outcome.RESENT], [Outcome.ALREADY_RESENT]]
