@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from simulated.broker import harness, lite_helpers, popping
+from simulated.broker.pair import Pair
 from simulated.client import lab, static_rig
 from simulated.grpc_proxy.rig import running
 from simulated.rates.rig import KINDS, Members, backlog, fill, shares
@@ -256,3 +257,24 @@ async def test_a_broker_refuses_a_rate_that_is_none(autojump_clock, rate):
     async with harness.running() as rig:
         answer = await limit(await rig.client(), rate=rate)
         assert (answer.code, "a number from 1 to" in answer.remark) == (ResponseCode.INVALID_PARAMETER, True)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: master and slave each give a group its rate")
+async def test_master_and_slave_share_the_rate_of_a_group(autojump_clock):
+    async def read(client):
+        with trio.move_on_after(10):
+            while True:
+                got.extend(harness.bodies(await client.pull()))
+                await trio.sleep(0.05)
+
+    got = []
+    async with lab.pair(slave_read_enable=True) as rig, rig.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("g")
+        await fill(mq, 32)
+        await mq.admin.limit_group("g", 10)
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            for name in "a", "a1":
+                nursery.start_soon(read, await Pair(rig).client(name))
+    assert len(got) <= 11 * (10 + 2)  # the rate and a tenth, with a burst of 2 s

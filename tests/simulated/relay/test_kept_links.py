@@ -307,3 +307,18 @@ async def test_a_slave_of_trmq_gets_the_pops_after_the_first(autojump_clock):
         lab.crash()
         await trio.sleep(4)
         assert [await popped(stream, opaque) for opaque in (2, 3)] == [ResponseCode.POLLING_TIMEOUT, ResponseCode.SUCCESS]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a silent link does not notice its master's reboot")
+async def test_a_send_is_answered_although_the_masters_machine_reboots(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        stream, machine = await served(lab), lab.world.host("broker-a")
+        machine.pause()
+        await stream.send_all(send(2))
+        await trio.sleep(0.1)
+        machine.crash("power")
+        await lab.start_broker()
+        with trio.move_on_after(1.5) as waiting:
+            await answers(stream, 1)
+    assert not waiting.cancelled_caught

@@ -313,3 +313,15 @@ async def test_a_notification_for_a_lite_consumer_is_refused(autojump_clock: Moc
     async with running() as lab:
         client = await prepared(await lab.client())
         assert (await ask(client, RequestCode.NOTIFICATION, queueId=-1, bornTime=0, isLiteConsumer="true")).code == INVALID
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the expiry of a lite topic leaves no record")
+async def test_a_longer_expiration_brings_no_lite_topic_back(autojump_clock: MockClock) -> None:
+    async with running(min_lite_ttl=60_000) as lab:
+        client = await prepared(await lab.client(), "+lite.topic.expiration=1")
+        await send(client, "a0")
+        await trio.sleep(70)
+        assert (await create_topic(client, "+lite.topic.expiration=10")).code == 0
+        await control(client, "a")
+        delivered = await drain(client)
+    assert delivered == []

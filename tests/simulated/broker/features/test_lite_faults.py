@@ -353,3 +353,17 @@ async def test_no_send_passes_the_disk_limit_in_the_commit_of_an_ack(autojump_cl
         with pytest.raises(DiskFull):
             lab.broker.put(PutRequest("T", 0, b"x", {}))
         await lab.broker.commit()
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: an ack beyond a group's position is only in memory")
+async def test_an_ack_out_of_order_outlasts_a_restart(autojump_clock: MockClock) -> None:
+    async with running(world := World(1)) as lab:
+        client = await prepared(await lab.client())
+        await send(client, "a0", "a1")
+        await control(client, "a")
+        _, second = await pop(client)
+        assert await ack(client, second) == 0
+    async with running(world) as lab:
+        await control(client := await lab.client(), "a")
+        delivered = await drain(client)
+    assert delivered == ["a0"]

@@ -148,3 +148,23 @@ async def test_a_slave_has_its_window_before_it_can_be_promoted(autojump_clock: 
         slave = await two.slave(**ON)
         assert slave.duplicates is not None
         assert len(slave.duplicates.window) == 100
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: keys that a truncated tail has pushed out do not return")
+async def test_a_truncated_tail_pushes_no_key_out_of_the_window(autojump_clock: MockClock) -> None:
+    async with pair(slave=ON, duplicate_window_keys=2) as two:
+        (old, new), client = members(two), await two.client()
+        await put(client, "kept", b"kept")
+        two.lab.world.net.cut("broker-a", "broker-a1")
+        for key in "c1", "c2", "c3":
+            await put(client, key, b"cut")
+        await switch(old, new)
+        two.lab.world.net.reset("broker-a", "broker-a1")
+        two.lab.world.net.heal()
+        await put(await two.client("a1"), "o1", b"new")
+        await trio.sleep(30)
+        await switch(new, old)
+        await trio.sleep(3)
+        await put(client := await two.client(), "kept", b"kept")
+        stored = bodies(await client.pull())
+    assert stored == [b"kept", b"new"]

@@ -9,10 +9,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from simulated.broker.harness import bodies, running
+from simulated.broker.harness import CONFIG, bodies, running
 from simulated.broker.pair import pair
 from simulated.broker.produce.batching import create
+from trmq.broker.roles import loading
+from trmq.broker.service import Broker
 from trmq.broker.tables.topics import CHANGES_PATH, PATH, queues
+from trmq.config import BrokerConfig
 from trmq.log.base.config_file import persist
 from trmq.log.check.check import check_store
 from trmq.sim.world import World
@@ -122,3 +125,20 @@ async def test_a_change_that_a_hung_disk_lacks_is_no_success_also_when_it_is_rep
         codes = [(await create(client, "+reserve.time=500")).code for _ in range(2)]
         lab.disk.latency = 0
         assert codes == [ResponseCode.SYSTEM_ERROR] * 2
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a stop waits until a log of format 1 is read")
+async def test_a_stop_ends_the_reading_of_a_log_of_format_1(autojump_clock, monkeypatch):
+    def stop_within_a_long_log(*_):
+        broker.stop()
+        while unread:
+            yield unread.pop()
+        return []
+
+    async with running(world := World(7)) as lab:
+        await (await lab.client()).send("T")
+    await persist(world.host("broker").disk, "trmq/role.json", b'{"role":"ASYNC_MASTER"}')
+    monkeypatch.setattr(loading, "unnoted_deletions", stop_within_a_long_log)
+    broker, unread = Broker(world.host("broker"), BrokerConfig(**CONFIG)), [None] * 100
+    await broker.run()
+    assert unread
