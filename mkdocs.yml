@@ -76,7 +76,6 @@ nav:
       - internals/security.md
       - internals/limits.md
       - internals/benchmarks.md
-      - internals/defects.md
   - Apache RocketMQ:
       - reference/README.md
       - reference/protocol.md
