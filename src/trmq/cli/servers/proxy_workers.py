@@ -6,8 +6,6 @@ passes through it. The workers share no state, like proxies behind a balancer.
 
 from __future__ import annotations
 
-import logging
-import signal
 import sys
 from argparse import Namespace
 from functools import partial
@@ -15,7 +13,6 @@ from pathlib import Path
 
 import trio
 
-from trmq.cli.base.exit_codes import EXIT_FAILED, fail
 from trmq.client.core.master_check import MasterCheck
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
@@ -26,14 +23,12 @@ from trmq.tls import server_host
 from .garbage import settle_memory
 from .monitoring import Monitoring
 from .nodes import NodePlan
+from .outcome import Outcome
 from .running import run_until_signal
-from .supervisor import BOOTED, NodeProcess, Supervisor, first_of, relay_log
+from .supervisor import BOOTED, NodeProcess, Supervisor, first_of
 from .worker_reports import REPORT, WorkersSource
 
-logger = logging.getLogger("trmq.cli")
-
 WORKERS_MAX = 64
-SENTENCE = "trmq: "
 
 
 def worker_count(word: str) -> int:
@@ -51,7 +46,7 @@ def run_workers(config: BrokerConfig, options: Namespace, count: int) -> int:
         raise ConfigError(f"each worker of --workers reads {file} at its start, so it must be a regular file: save it as one")
     workers = Workers(config, options, count)
     code = run_until_signal(workers.run, options)
-    return code if workers.failure is None else fail(*workers.failure)
+    return workers.outcome.finish(code)
 
 
 def plan_workers(config: BrokerConfig, options: Namespace, count: int, descriptor: int) -> list[NodePlan]:
@@ -68,16 +63,13 @@ def plan_workers(config: BrokerConfig, options: Namespace, count: int, descripto
 
 
 class Workers:
-    """One run of the command, and the `Listener` of its supervisor. `failure` is the sentence and the exit code, if a worker failed."""
+    """One run of the command, and the `Listener` of its supervisor."""
 
     def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
-        self.failure: tuple[str, int] | None = None
+        self.outcome = Outcome("worker", "the proxy's")
         self._config, self._options, self._count = config, options, count
-        self._failed = trio.Event()
-        self._has_started = False
         self._boot_lines: dict[str, None] = {}
         """All workers print the same ones."""
-        self._sentences: dict[str, str] = {}
         self._source: WorkersSource
 
     async def run(self, stop: trio.Event) -> None:
@@ -95,7 +87,7 @@ class Workers:
             if monitoring.wanted:
                 await monitoring.start(nursery, (config.bind_address, nodes[0].port), self._source)
             async with supervisor.open():
-                await first_of(stop.wait, self._failed.wait, partial(self._serve, supervisor, monitoring, check))
+                await first_of(stop.wait, self.outcome.failed.wait, partial(self._serve, supervisor, monitoring, check))
                 self._source.is_stopping = True
                 ports.close()
             nursery.cancel_scope.cancel()
@@ -103,7 +95,7 @@ class Workers:
     async def _serve(self, supervisor: Supervisor, monitoring: Monitoring, check: MasterCheck) -> None:
         members = supervisor.begin(0)
         await supervisor.until(lambda: all(member.state == "up" for member in members))
-        self._has_started = True
+        self.outcome.has_started = True
         print("\n".join(self._boot_lines), flush=True)
         monitoring.started()
         settle_memory()
@@ -112,24 +104,9 @@ class Workers:
         await trio.sleep_forever()
 
     def _changed(self, member: NodeProcess) -> None:
-        name, code = member.node.name, member.process and member.process.returncode
-        if member.state == "up":
-            logger.info("the worker is up, process %s", member.pid, extra={"group": name})
-        if code is None or member.state not in ("down", "stopped"):
-            return
-        self._source.forget(name)
-        cause = self._sentences.pop(name, member.ended)
-        if member.state == "stopped":
-            if member.came_up and code not in (0, -signal.SIGTERM):
-                self._fail(f"{name} did not stop cleanly: {cause}", code)
-        elif code > 0 and not member.came_up and not self._has_started:  # later, the other workers go on serving
-            self._fail(f"the proxy cannot start: {cause}", code)
-        else:
-            logger.warning("the worker has ended (%s) and is started again", cause, extra={"group": name})
-
-    def _fail(self, sentence: str, code: int) -> None:
-        self.failure = self.failure or (sentence, code if code > 0 else EXIT_FAILED)
-        self._failed.set()
+        self.outcome.changed(member)
+        if member.state in ("down", "stopped"):
+            self._source.forget(member.node.name)
 
     def output(self, member: NodeProcess, line: str) -> None:
         if line.startswith(REPORT):
@@ -138,7 +115,4 @@ class Workers:
             self._boot_lines[line] = None
 
     def error(self, member: NodeProcess, line: str) -> None:
-        if line.startswith(SENTENCE):
-            self._sentences[member.node.name] = line.removeprefix(SENTENCE)
-        else:
-            relay_log(member.node.name, line)
+        self.outcome.error(member, line)

@@ -8,7 +8,6 @@ In a replicated mode, each machine runs the command, and has one broker of each 
 from __future__ import annotations
 
 import logging
-import signal
 import sys
 from argparse import Namespace
 from functools import partial
@@ -16,7 +15,6 @@ from functools import partial
 import attrs
 import trio
 
-from trmq.cli.base.exit_codes import EXIT_FAILED, fail
 from trmq.cli.base.group_stores import GROUPS, log_inside, log_of, refuse_to_hide_groups, store_of, stored_groups
 from trmq.config import BrokerConfig, Loaded
 from trmq.errors import ConfigError
@@ -28,6 +26,7 @@ from .broker_settings import broker_settings
 from .garbage import settle_memory
 from .group_keys import group_keys, name_of, ports_of, refuse_port_conflicts
 from .nodes import NodePlan
+from .outcome import Outcome
 from .own_console import OwnConsole, own_console, run_console
 from .own_definitions import own_definitions
 from .own_namesrv import own_name_server, start_name_server
@@ -36,14 +35,13 @@ from .running import report_keys, run_until_signal
 from .server_options import WITH_NAMESRV, WITHOUT_NAMESRV
 from .siblings import CREATED
 from .spread import spread_settings
-from .supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of, relay_log
+from .supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of
 
 logger = logging.getLogger("trmq.cli")
 
 GROUPS_MAX = 64
 GRPC_DRAIN_S = 10.0
 """A broker that is to stop first lets its gRPC endpoint finish, within this time."""
-SENTENCE = "trmq: "
 GRPC, RELAY = "gRPC proxy", "remoting proxy"
 """Keys of their boot lines. No broker's name has a space."""
 
@@ -60,7 +58,7 @@ def serve_groups(options: Namespace) -> int:
     report_keys(loaded)
     groups = Groups(loaded.config, options, count)
     code = run_until_signal(partial(groups.run, namesrv_port, console), options)
-    return code if groups.failure is None else fail(*groups.failure)
+    return groups.outcome.finish(code)
 
 
 def group_count(word: str, config: BrokerConfig) -> int:
@@ -108,15 +106,13 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
 
 
 class Groups:
-    """One run of the command, and the `Listener` of its supervisor. `failure` is the sentence and the exit code, if a broker failed."""
+    """One run of the command, and the `Listener` of its supervisor."""
 
     def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
-        self.failure: tuple[str, int] | None = None
+        self.outcome = Outcome("broker", "group")
         self._config, self._options, self._count = config, options, count
-        self._failed = trio.Event()
         self._boot_lines: dict[str, str] | None = {}
         """None once they are printed."""
-        self._sentences: dict[str, str] = {}
         self._supervisor: Supervisor
 
     async def run(self, namesrv_port: int | None, console: OwnConsole | None, stop: trio.Event) -> None:
@@ -130,10 +126,11 @@ class Groups:
             named = attrs.evolve(config, namesrv_addr=own_namesrv or config.namesrv_addr)
             if (relay := own_relay(RealHost(folder), named, budget, with_own_name_server=own_namesrv is not None)) is not None:
                 self._boot_lines = {RELAY: relay_line(await nursery.start(relay.run))}
-            self._supervisor = Supervisor(plan_groups(config, self._options, self._count, own_namesrv), folder, True, self._changed, self)
+            nodes = plan_groups(config, self._options, self._count, own_namesrv)
+            self._supervisor = Supervisor(nodes, folder, True, self.outcome.changed, self)
             hand_over_s = config.hand_over_drain_ms / 1000 if config.elects else 0
             async with self._supervisor.open(grace_s=GRPC_DRAIN_S + hand_over_s + STOP_GRACE_S, stop_together=config.elects):
-                await first_of(stop.wait, self._failed.wait, partial(self._start, own_namesrv or config.namesrv_addr, console))
+                await first_of(stop.wait, self.outcome.failed.wait, partial(self._start, own_namesrv or config.namesrv_addr, console))
                 if relay is not None:  # its requests need the brokers
                     await relay.drain()
             nursery.cancel_scope.cancel()
@@ -144,6 +141,7 @@ class Groups:
         for rank in sorted({member.node.rank for member in supervisor.members.values()}):
             await supervisor.until(partial(_all_up, supervisor.begin(rank)))
         lines, self._boot_lines = self._boot_lines or {}, None
+        self.outcome.has_started = True
         print("\n".join(lines[name] for name in (*supervisor.members, GRPC, RELAY) if name in lines), flush=True)
         if sys.stdout.isatty():
             print(f"Clients connect to {namesrv}. Stop with Ctrl-C.", flush=True)
@@ -152,25 +150,6 @@ class Groups:
         if console is not None:
             await run_console(console, self._config, namesrv, not self._config.namesrv_addr)
         await trio.sleep_forever()
-
-    def _changed(self, member: NodeProcess) -> None:
-        name, code = member.node.name, member.process and member.process.returncode
-        if member.state == "up":
-            logger.info("the broker is up, process %s", member.pid, extra={"group": name})
-        if code is None or member.state not in ("down", "stopped"):
-            return
-        sentence = self._sentences.pop(name, "")
-        if member.state == "stopped":
-            if member.came_up and code not in (0, -signal.SIGTERM):
-                self._fail(f"group {name} did not stop cleanly: {sentence or member.ended}", code)
-        elif code > 0 and not member.came_up and self._boot_lines is not None:  # later, the other groups go on serving
-            self._fail(f"group {name} cannot start: {sentence or member.ended}", code)
-        else:
-            logger.warning("the broker has ended (%s) and is started again", sentence or member.ended, extra={"group": name})
-
-    def _fail(self, sentence: str, code: int) -> None:
-        self.failure = self.failure or (sentence, code if code > 0 else EXIT_FAILED)
-        self._failed.set()
 
     def output(self, member: NodeProcess, line: str) -> None:
         if line.startswith(CREATED):
@@ -183,11 +162,7 @@ class Groups:
             logger.info("%s", line, extra={"group": member.node.name})
 
     def error(self, member: NodeProcess, line: str) -> None:
-        name = member.node.name
-        if line.startswith(SENTENCE):
-            self._sentences[name] = line.removeprefix(SENTENCE)
-        else:
-            relay_log(name, line)
+        self.outcome.error(member, line)
 
 
 def _all_up(members: list[NodeProcess]) -> bool:

@@ -1,0 +1,57 @@
+"""`Outcome`: logs the starts and ends of the processes of `--groups` and `--workers`, and decides which end fails the command."""
+
+from __future__ import annotations
+
+import logging
+import signal
+
+import trio
+
+from trmq.cli.base.exit_codes import EXIT_FAILED, fail
+
+from .supervisor import NodeProcess, relay_log
+
+logger = logging.getLogger("trmq.cli")
+
+SENTENCE = "trmq: "
+
+
+class Outcome:
+    """The log calls a process a `kind`. The command's error message puts `title` before its name."""
+
+    def __init__(self, kind: str, title: str) -> None:
+        self.failed = trio.Event()
+        self.has_started = False
+        """From then on, a process that cannot start is tried again, while the others serve."""
+        self._kind, self._title = kind, title
+        self._failure: tuple[str, int] | None = None
+        self._sentences: dict[str, str] = {}
+
+    def finish(self, own_code: int) -> int:
+        """Print the first failure, if there was one. Returns the command's exit code."""
+        return own_code if self._failure is None else fail(*self._failure)
+
+    def error(self, member: NodeProcess, line: str) -> None:
+        if line.startswith(SENTENCE):
+            self._sentences[member.node.name] = line.removeprefix(SENTENCE)
+        else:
+            relay_log(member.node.name, line)
+
+    def changed(self, member: NodeProcess) -> None:
+        name, code = member.node.name, member.process and member.process.returncode
+        if member.state == "up":
+            logger.info("the %s is up, process %s", self._kind, member.pid, extra={"group": name})
+        if code is None or member.state not in ("down", "stopped"):
+            return
+        cause = self._sentences.pop(name, member.ended)
+        if member.state == "stopped":
+            if member.came_up and code not in (0, -signal.SIGTERM):
+                self._fail(f"{self._title} {name} did not stop cleanly: {cause}", code)
+        elif code > 0 and not member.came_up and not self.has_started:
+            self._fail(f"{self._title} {name} cannot start: {cause}", code)
+        else:
+            logger.warning("the %s has ended (%s) and is started again", self._kind, cause, extra={"group": name})
+
+    def _fail(self, sentence: str, code: int) -> None:
+        self._failure = self._failure or (sentence, code if code > 0 else EXIT_FAILED)
+        self.failed.set()
