@@ -79,7 +79,7 @@ async def _serve(config: BrokerConfig, shared_ports: int | None, stop: trio.Even
             monitoring.started()
             if config.namesrv_addresses:
                 nursery.start_soon(check.run)
-        elif monitoring.wanted:
+        else:
             nursery.start_soon(keep_reporting, problem, *counts)
         settle_memory()
         await stop.wait()

@@ -26,7 +26,7 @@ from .nodes import NodePlan
 from .outcome import Outcome
 from .running import run_until_signal
 from .supervisor import BOOTED, NodeProcess, Supervisor, first_of
-from .worker_reports import REPORT, WorkersSource
+from .worker_reports import REPORT, Watchdog, WorkersSource
 
 WORKERS_MAX = 64
 
@@ -70,6 +70,7 @@ class Workers:
         self._config, self._options, self._count = config, options, count
         self._boot_lines: dict[str, None] = {}
         """All workers print the same ones."""
+        self._watchdog = Watchdog()
         self._source: WorkersSource
 
     async def run(self, stop: trio.Event) -> None:
@@ -87,7 +88,8 @@ class Workers:
             if monitoring.wanted:
                 await monitoring.start(nursery, (config.bind_address, nodes[0].port), self._source)
             async with supervisor.open():
-                await first_of(stop.wait, self.outcome.failed.wait, partial(self._serve, supervisor, monitoring, check))
+                watch = partial(self._watchdog.run, lambda name: supervisor.members[name].kill())
+                await first_of(stop.wait, self.outcome.failed.wait, watch, partial(self._serve, supervisor, monitoring, check))
                 self._source.is_stopping = True
                 ports.close()
             nursery.cancel_scope.cancel()
@@ -107,8 +109,10 @@ class Workers:
         self.outcome.changed(member)
         if member.state in ("down", "stopped"):
             self._source.forget(member.node.name)
+            self._watchdog.forget(member.node.name)
 
     def output(self, member: NodeProcess, line: str) -> None:
+        self._watchdog.heard(member.node.name)
         if line.startswith(REPORT):
             self._source.note(member.node.name, line)
         elif BOOTED in line:

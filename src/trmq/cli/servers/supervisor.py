@@ -63,6 +63,10 @@ class NodeProcess:
         self.unsent += f"{line}\n".encode()
         self.told.set()
 
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
+
     @property
     def settled(self) -> bool:
         return self.state in ("up", "down", "stopped")

@@ -1,8 +1,9 @@
 """The metrics and the readiness of `trmq proxy --workers`. Each worker writes reports to its standard output, and the supervisor adds
-them up. So the command has one metrics port, with any number of workers."""
+them up. So the command has one metrics port, with any number of workers. A worker whose reports stop is replaced."""
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 from collections import Counter
@@ -16,8 +17,12 @@ from trmq.metrics.family import Family, Points
 from trmq.metrics.proxy import ProxySource
 from trmq.real_host.usage import process_usage
 
+logger = logging.getLogger("trmq.cli")
+
 REPORT = "report "
 REPORT_S = 1.0
+MISSED_REPORTS_MAX = 10
+"""A worker that is only busy must stay well below it, because a kill ends its open requests."""
 PIPE_BYTES = 512
 """A writable pipe takes this much without blocking."""
 READY = Family("gauge", "trmq_proxy_workers_ready", "Workers that can serve")
@@ -44,6 +49,29 @@ async def keep_reporting(problem: Callable[[], str], requests: Mapping[str, int]
                 await trio.lowlevel.wait_writable(sys.stdout.fileno())
                 line = line[os.write(sys.stdout.fileno(), line[:PIPE_BYTES]) :]
             await trio.sleep(REPORT_S)
+
+
+class Watchdog:
+    """Kills a worker that hangs. Its clients would keep their connections, and new ones would join them."""
+
+    def __init__(self) -> None:
+        self._missed: dict[str, int] = {}
+
+    def heard(self, worker: str) -> None:
+        self._missed[worker] = 0
+
+    def forget(self, worker: str) -> None:
+        self._missed.pop(worker, None)
+
+    async def run(self, kill: Callable[[str], None]) -> None:
+        """It counts its own rounds, not the time. After a pause of the supervisor or of the machine, all workers would seem silent."""
+        while True:
+            await trio.sleep(REPORT_S)
+            for worker in self._missed:
+                self._missed[worker] += 1
+                if self._missed[worker] == MISSED_REPORTS_MAX:
+                    logger.error("the worker has hung for %g s, so it is killed", MISSED_REPORTS_MAX * REPORT_S, extra={"group": worker})
+                    kill(worker)
 
 
 class WorkersSource(ProxySource):

@@ -10,12 +10,13 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import trio
 
 from process.metrics.scraping import Scrape, get
 from process.rig.ports import free_port
 from process.server import BROKER_RUNTIME, Command, Peer, Server, trmq
 from support.waiting import wait_until
-from trmq.cli.servers.worker_reports import REPORT, WorkersSource
+from trmq.cli.servers.worker_reports import MISSED_REPORTS_MAX, REPORT, REPORT_S, Watchdog, WorkersSource
 from trmq.metrics.proxy import REQUESTS
 from trmq.relay.ports import FIRST_MASTER
 from trmq.wire.codes import RequestCode
@@ -70,6 +71,37 @@ def test_a_dead_worker_takes_only_its_share_of_the_connections_and_comes_back(br
         assert proxy.end() == 0
     assert proxy.output().count("boot success") == 1
     assert "Traceback" not in proxy.errors()
+
+
+@pytest.mark.long
+def test_a_hung_worker_is_replaced_also_without_metrics(broker: Server, tmp_path: Path) -> None:
+    port = free_port(above=FIRST_MASTER)
+    with Command(tmp_path, *two_workers(broker, port)).start() as proxy:
+        proxy.line("boot success")
+        os.kill(pid_of(proxy, 2), signal.SIGSTOP)
+        try:
+            with Peer(port, timeout=60) as one, Peer(port, timeout=60) as other:
+                assert is_served(one) != is_served(other)
+            pid_of(proxy, 2, start=2)
+        finally:
+            proxy.end()  # a paused orphan would stay
+    assert proxy.errors().count("the worker has hung") == 1
+
+
+async def test_only_a_silent_worker_is_killed_and_a_pause_of_the_machine_does_not_count(autojump_clock) -> None:
+    watchdog, killed = Watchdog(), list[str]()
+    for worker in ("sound", "hung", "starting again"):
+        watchdog.heard(worker)
+    watchdog.forget("starting again")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watchdog.run, killed.append)
+        await trio.sleep(REPORT_S)
+        autojump_clock.jump(3600)
+        for _ in range(2 * MISSED_REPORTS_MAX):
+            await trio.sleep(REPORT_S)
+            watchdog.heard("sound")
+        nursery.cancel_scope.cancel()
+    assert killed == ["hung"]
 
 
 def test_the_port_belongs_to_one_command_and_the_workers_end_with_it(broker: Server, tmp_path: Path) -> None:
