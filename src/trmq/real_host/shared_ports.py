@@ -7,6 +7,8 @@ All workers inherit one Unix datagram socket. To listen, a worker sends a reques
                     then one byte for each connection, with its descriptor
 
 A port is open while a worker has a channel for it. So a client can use a port at once that only one worker knows yet.
+The channels number ports times workers. When half of the descriptors are in use, a port gets only its first one. Without a free descriptor,
+no port could accept a connection, and no worker could be started again.
 
 Rejected: SO_REUSEPORT. A second proxy would silently share the ports, perhaps for another broker group. Also, only some systems balance
 with it, and by a hash, which spreads a few connections badly.
@@ -15,6 +17,7 @@ with it, and by a hash, which spreads a few connections badly.
 from __future__ import annotations
 
 import json
+import logging
 import socket
 from collections import deque
 from contextlib import suppress
@@ -24,7 +27,10 @@ import trio
 from trmq.errors import ConfigError
 from trmq.host import Address
 
+from .limits import open_files_max
 from .machine import BACKLOG, RealHost
+
+logger = logging.getLogger("trmq")
 
 REQUEST_BYTES_MAX = 2048
 GATHER_S = 1.0
@@ -39,6 +45,7 @@ class SharedPorts:
         self._host, self._worker_count = host, worker_count
         self._requests, self._workers_end = socket.socketpair(type=socket.SOCK_DGRAM)
         self.descriptor = self._workers_end.fileno()
+        self._has_warned = False
         self._ports: dict[tuple[Address, str], _Port] = {}
         """By the requested address and the key. Closed ones stay, so that port 0 gets the same number after the death of all workers."""
 
@@ -71,7 +78,12 @@ class SharedPorts:
                 return
             _answer(channel, port.address)
             task_status.started()
-            await port.serve(channel)
+            has_room = channel.fileno() < open_files_max() // 2  # the system assigns the lowest free number
+            if has_room or not port.has_worker:
+                await port.serve(channel)
+            elif not self._has_warned:
+                self._has_warned = True
+                logger.warning("file descriptors are short, so some ports get only one worker: raise the limit (ulimit -n)")
 
     async def _open(self, address: Address, key: str, nursery: trio.Nursery) -> _Port:
         port = self._ports.get((address, key))
@@ -90,6 +102,10 @@ class _Port:
         self.is_closed = False
         self._channels: deque[socket.socket] = deque()
         self._has_all_workers = trio.Event()
+
+    @property
+    def has_worker(self) -> bool:
+        return bool(self._channels)
 
     async def serve(self, channel: socket.socket) -> None:
         """Give this worker its share of the connections, until it closes the channel or dies."""
@@ -114,8 +130,8 @@ class _Port:
                 await trio.sleep(RETRY_S)
                 continue
             with connection:
-                while self._channels and not self._hand_over(connection):  # a flood of connections has filled all channels
-                    await trio.sleep(RETRY_S)
+                while self._channels and not self._hand_over(connection):  # noqa: ASYNC110
+                    await trio.sleep(RETRY_S)  # too many descriptors are under way; no event reports the end of that
 
     def close(self) -> None:
         self.is_closed = True

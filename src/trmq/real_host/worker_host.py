@@ -73,7 +73,7 @@ class _WorkerListener(RealListener):
                 return self._next_nowait()
             except BlockingIOError:
                 continue
-            except ConnectionResetError:  # the supervisor was killed, so this worker is about to stop
+            except ConnectionResetError:  # the supervisor leaves this port to other workers, or it was killed
                 await trio.sleep_forever()
 
     def _next_nowait(self) -> trio.SocketStream:

@@ -18,6 +18,8 @@ from process.server import BROKER_RUNTIME, Command, Peer, Server, trmq
 from support.waiting import wait_until
 from trmq.cli.servers.worker_reports import MISSED_REPORTS_MAX, REPORT, REPORT_S, Watchdog, WorkersSource
 from trmq.metrics.proxy import REQUESTS
+from trmq.real_host import RealHost, shared_ports
+from trmq.real_host.worker_host import WorkerHost
 from trmq.relay.ports import FIRST_MASTER
 from trmq.wire.codes import RequestCode
 
@@ -102,6 +104,23 @@ async def test_only_a_silent_worker_is_killed_and_a_pause_of_the_machine_does_no
             watchdog.heard("sound")
         nursery.cancel_scope.cancel()
     assert killed == ["hung"]
+
+
+async def test_a_supervisor_that_is_short_of_descriptors_keeps_one_worker_for_each_port(monkeypatch) -> None:
+    monkeypatch.setattr(shared_ports, "open_files_max", lambda: 0)
+    monkeypatch.setattr(shared_ports, "GATHER_S", 0)
+    ports = shared_ports.SharedPorts(RealHost("."), 2)
+    host = WorkerHost(os.dup(ports.descriptor))
+    with host._requests, trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ports.run)
+            (first,), (second,) = [await host.listen(("127.0.0.1", 0)) for _ in range(2)]
+            async with first, second:
+                assert await second.socket.recv(1) == b""
+                for _ in range(2):
+                    async with await trio.open_tcp_stream(*host.bound(second)):
+                        await trio.aclose_forcefully(await first.accept())
+            nursery.cancel_scope.cancel()
 
 
 def test_the_port_belongs_to_one_command_and_the_workers_end_with_it(broker: Server, tmp_path: Path) -> None:
