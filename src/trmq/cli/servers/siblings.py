@@ -24,6 +24,7 @@ from trmq.remoting import RemotingClient, parse_address
 from trmq.runtime.signals import Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.headers.admin import IF_ABSENT
 from trmq.wire.signature import referral
 
 if TYPE_CHECKING:
@@ -126,13 +127,13 @@ def _master_of(broker: BrokerState) -> str:
 
 
 async def _create_at(client: RemotingClient, master: str, topic: NewTopic) -> Command:
-    """The slave's table may be behind, and the request to create a topic would also change one. So this asks first."""
+    """The slave's table may be behind, and a master that ignores `IF_ABSENT` would change a topic that it has. So this asks first."""
     known = await _ask(client, master, RequestCode.GET_TOPIC_CONFIG, {"topic": topic.name})
     if known.code != ResponseCode.TOPIC_NOT_EXIST:
         return known
     fields = {"topic": topic.name, "defaultTopic": AUTO_CREATE_TOPIC, "topicFilterType": "SINGLE_TAG", "order": "false"}
     fields |= {"readQueueNums": str(topic.queue_count), "writeQueueNums": str(topic.queue_count)}
-    fields |= {"perm": str(topic.perm), "topicSysFlag": str(topic.sys_flag)}
+    fields |= {"perm": str(topic.perm), "topicSysFlag": str(topic.sys_flag), IF_ABSENT: "true"}
     return await _ask(client, master, RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
 
 

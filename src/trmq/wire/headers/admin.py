@@ -9,6 +9,8 @@ from .base import Header, Int32, Int64
 
 ONLY_GROUP = "trmqOnlyGroup"
 """A field of 201: return only this group. Apache's broker returns all. Request 352 is no alternative, because it creates the group."""
+IF_ABSENT = "trmqIfAbsent"
+"""A field of 17: a topic that exists stays as it is. Apache's broker and earlier releases ignore the field."""
 
 
 class CreateTopic(Header):

@@ -38,6 +38,7 @@ from trmq.wire.bodies.route import (
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import (
+    IF_ABSENT,
     CreateTopic,
     DeleteTopic,
     GetAllTopicConfig,
@@ -59,6 +60,8 @@ DELETIONS_MAX = 10_000
 def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(CreateTopic)
     known = broker.topics.get(header.topic)
+    if known is not None and IF_ABSENT in command.ext:
+        return encode_response(command, ResponseCode.SUCCESS)
     config = TopicConfig(
         topic_name=header.topic,
         read_queue_nums=header.read_queue_nums,
