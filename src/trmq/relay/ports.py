@@ -38,6 +38,12 @@ def own_number(name: str) -> int | None:
     return ord(found["letter"]) - ord("a") if found["letter"] else int(found["digits"])
 
 
+def _sibling_number(name: str) -> int | None:
+    """1 for `a-g2`, the second group of `trmq serve --groups`. These groups appear in the random order of their elections."""
+    found = re.fullmatch(r".*-g([1-9][0-9]?)", name)
+    return None if found is None else int(found[1]) - 1
+
+
 def recorded_numbers(records: Iterable[Mapping[str, str]]) -> dict[str, int]:
     """One table from those of several name servers. They differ if two proxies wrote at once; each proxy then picks the same entries."""
     entries = {(int(text), name) for record in records for name, text in record.items() if re.fullmatch("[0-9]{1,4}", text)}
@@ -60,7 +66,7 @@ def assign(names: Collection[str], recorded: Mapping[str, int], in_use: Mapping[
             numbers[name] = number
             taken.add(number)
 
-    for choice in (in_use.get, own_number):
+    for choice in (in_use.get, own_number, _sibling_number):
         for name in sorted(names):
             give(name, choice(name))
     for name in sorted(names):

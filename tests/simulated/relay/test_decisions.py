@@ -60,6 +60,11 @@ def test_the_numbers_in_use_outlast_the_loss_of_all_records(names, added) -> Non
     assert assign({*names, *added}, {}, in_use).items() >= in_use.items()
 
 
+def test_the_groups_of_one_command_get_the_same_numbers_while_some_are_down() -> None:
+    assert assign(["a-g3", "a-g10"], {}, {}) == {"a-g3": 2, "a-g10": 9}
+    assert assign(["a", "a-g2", "b"], {}, {}) == {"a": 0, "a-g2": 2, "b": 1}
+
+
 def test_a_usual_name_gets_its_own_number_before_others_get_theirs() -> None:
     assert assign(["audit", "broker-a", "broker-c"], {}, {}) == {"audit": 1, "broker-a": 0, "broker-c": 2}
 
