@@ -103,6 +103,10 @@ class RecentWrites:
 
     def clear(self) -> None: ...
     def get(self, start: int, size: int) -> bytes | None: ...
+    def read(self, index: _Index, offset: int, messages: int, bytes: int, min_phy: int) -> tuple[list[int], bytes] | None:
+        """The queue offsets and the records of `Store.pull` without a filter. `offset` must not be below the queue's `min_offset`.
+
+        None without room, for an inner batch, and if a unit or a record is not in memory."""
 
 class _Index(Protocol):
     min_offset: int

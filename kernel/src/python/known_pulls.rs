@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 
 use pyo3::prelude::*;
-use pyo3::types::{PyByteArray, PyBytes, PyDict, PyList, PySlice, PyString};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use pyo3::{PyTraverseError, PyVisit, intern};
 
-use super::pulls::{Pulls, RecentWrites};
+use super::pulls::{Pulls, RecentWrites, units_in_memory};
 use crate::answer::{self, Offsets};
 use crate::holds::{Hold, HoldId, Holds, QueueKey};
 use crate::pulls::{Found, Wish};
-use crate::select::{Room, UNIT_SIZE};
+use crate::select::Room;
 use crate::tallies::Tallies;
 
 type Bytes<'py> = Bound<'py, PyBytes>;
@@ -101,18 +101,10 @@ impl Decision {
         let py = moment.facts.py();
         let min = self.index.bind(py).getattr(intern!(py, "min_offset"))?.extract()?;
         let Some(recent) = moment.recent.as_ref().filter(|_| (min..max).contains(&offset)) else { return Ok(None) };
-        let units = self.units(py, usize::try_from(max - offset).unwrap_or(usize::MAX))?;
+        let units = units_in_memory(self.index.bind(py), usize::try_from(max - offset).unwrap_or(usize::MAX), self.units_max)?;
         let Some(found) = recent.0.find(&units, offset, moment.min_phy, &self.wish) else { return Ok(None) };
         let next = found.next_offset;
         Ok(Some((found, Offsets { next, min, max })))
-    }
-
-    /// `QueueIndex.units_in_memory`, from `behind` units before the queue's end. This saves a call into Python for each answer.
-    fn units(&self, py: Python, behind: usize) -> PyResult<Vec<u8>> {
-        let tail: Bound<PyByteArray> = self.index.bind(py).getattr(intern!(py, "_tail"))?.cast_into()?;
-        let Some(start) = tail.len().checked_sub(behind.saturating_mul(UNIT_SIZE)) else { return Ok(Vec::new()) };
-        let end = start + behind.min(self.units_max) * UNIT_SIZE;
-        Ok(tail.get_item(PySlice::new(py, start as isize, end as isize, 1))?.cast_into::<PyByteArray>()?.to_vec())
     }
 
     fn count(&self, py: Python, found: &Found, tallies: &mut Tallies<Py<PyAny>>) {
