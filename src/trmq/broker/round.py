@@ -230,6 +230,7 @@ class Rounds:
         if broker.rounds.closes_store:
             await write_last_entry(broker)
             await broker.registration.unregister()
+        broker.pops.stop_deferring()
         await role.hand_over()
 
 

@@ -51,9 +51,12 @@ class Holders:
 
     def lent(self, group: str, holder: int, now: float) -> None:
         """A pop has made leases for it."""
-        _forget_old(self._lent_at, now)
-        self._lent_at[group, holder] = now
-        self._lent_at.move_to_end((group, holder))
+        table, key = self._lent_at, (group, holder)
+        if key in table:
+            table.move_to_end(key)
+        else:
+            _forget_old(table, now)
+        table[key] = now
 
     def heard(self, group: str, holder: int, now: float, alive_ms: int) -> None:
         """Another endpoint may have heard from it later than this one."""

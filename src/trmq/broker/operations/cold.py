@@ -41,13 +41,18 @@ def waits_for_the_disk(handler: Handler) -> Handler:
             first = missing
         finally:
             disk.memory_only = False
-        job = Job(lambda: _load_and_run(handler, broker, conn, command, first))
-        if len(conn.jobs) >= WAITING_MAX:
-            raise Crowded(conn, job)
-        command.body = b""  # the body is not needed, and the wait may be long
-        return job
+        return after_load(handler, broker, conn, command, first)
 
     return run
+
+
+def after_load(handler: Handler, broker: BrokerState, conn: Connection, command: Command, missing: NotInMemory) -> Job:
+    """The job that runs the handler again. Raises `Crowded`."""
+    job = Job(lambda: _load_and_run(handler, broker, conn, command, missing))
+    if len(conn.jobs) >= WAITING_MAX:
+        raise Crowded(conn, job)
+    command.body = b""  # the body is not needed, and the wait may be long
+    return job
 
 
 def waits_in_order(handler: Handler) -> Handler:

@@ -3,6 +3,7 @@
     progress      what one group has been given of one queue; plain code
     journal       the changes of all `Progress`, as records of the log
     service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
+    decisions     what a master remembers of a pop that is repeated; plain code
     search        one request's look through the queues of a topic
     retries       where a group's retries are, and its policy; plain code
     resends, stranded   copies into the retry topic that a group's members read

@@ -4,6 +4,9 @@ A record is a JSON list of `Span`s. Each states the present value of some offset
 a reader ignores a span that would leave a gap, so the offsets in the gap are delivered again. The journal is therefore written where
 possible, and consumers go on when the disk is full.
 
+A push consumer usually acks within milliseconds. So the spans of its pops may be *deferred*: they go in front of those of the next record.
+A deferred span finishes no message, and an ack never overtakes it.
+
 The records are in a queue of Apache's revive topic that neither Apache's broker nor a client uses. From time to time the master states
 everything again. The consumer offset of `READER` says where the last complete snapshot begins.
 
@@ -80,6 +83,7 @@ class Span(msgspec.Struct, array_like=True, gc=False):
     anew: bool = False
 
 
+_encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(list[Span]).decode
 
 
@@ -120,6 +124,7 @@ class Journal:
         """The queue offset after the last appended record."""
         self.gaps = 0
         """How many records were found missing since the last snapshot began."""
+        self.deferred: list[Span] = []
         self._store, self._now_ms = store, now_ms
 
     async def open(self) -> None:
@@ -131,8 +136,9 @@ class Journal:
 
     def append(self, spans: list[Span]) -> int:
         """Append one record, and return its end in the log. Raises `WouldBlock` or one of `UNWRITABLE`."""
-        store, body = self._store, msgspec.json.encode(spans)
+        store, body = self._store, _encode(self.deferred + spans)
         put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
+        self.deferred.clear()
         self.gaps += put.queue_offset != self.end  # a full disk has refused a commit
         self.end = put.queue_offset + 1
         return put.phy_offset + put.size
@@ -143,6 +149,7 @@ class Journal:
             return self.append(spans)
         except (WouldBlock, *UNWRITABLE):
             self.gaps += 1
+            self.deferred.clear()
             return None
 
 

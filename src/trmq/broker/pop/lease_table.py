@@ -25,25 +25,26 @@ class LeaseTable(dict[Place, Progress]):
 
     def add(self, progress: Progress) -> None:
         self.drop(progress.place)
-        self[progress.place] = progress
+        self[progress.place], progress.dropped = progress, False
         self.leased += len(progress.leases)
         self.wake_at(progress, progress.deadline)
 
     def drop(self, place: Place) -> None:
         if (progress := self.pop(place, None)) is not None:
+            progress.dropped = True
             self.leased -= len(progress.leases)
 
     def lend(self, progress: Progress, offsets: Iterable[int], lease: Lease) -> None:
-        self.leased -= len(progress.leases)
+        before = len(progress.leases)
         progress.lend(offsets, lease)
-        self.leased += len(progress.leases)
-        self.wake_at(progress, progress.deadline)
+        self.leased += len(progress.leases) - before
+        if lease.until < progress.wake_at:
+            self.wake_at(progress, progress.deadline)
 
     def finish(self, progress: Progress, offsets: Iterable[int]) -> None:
-        self.leased -= len(progress.leases)
-        for offset in offsets:
-            progress.finish(offset)
-        self.leased += len(progress.leases)
+        before = len(progress.leases)
+        progress.finish(offsets)
+        self.leased += len(progress.leases) - before
 
     def wake_at(self, progress: Progress, at: float) -> None:
         """Have `next_due` return it at this Trio time, unless it has an earlier one."""

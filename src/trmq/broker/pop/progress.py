@@ -20,6 +20,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from trmq.wire.pop import flag_of
+
 
 class Place(NamedTuple):
     group: str
@@ -63,12 +65,33 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
 
 class Progress:
-    __slots__ = ("_deadlines", "committed", "due", "leases", "name", "next", "number", "place", "stated", "used", "wake_at")
+    __slots__ = (
+        "_deadlines",
+        "committed",
+        "dropped",
+        "due",
+        "found_at",
+        "label",
+        "leases",
+        "name",
+        "next",
+        "number",
+        "place",
+        "stated",
+        "used",
+        "wake_at",
+    )
 
     def __init__(self, place: Place, start: int, number: int = 0) -> None:
         self.place = place
         self.name = f"{place.topic}@{place.group}"
         """Its key in the table of offsets."""
+        self.label = f"{flag_of(place.topic)} {place.queue_id} "
+        """How its entries in the lists of an answer begin."""
+        self.dropped = False
+        """It has left its table."""
+        self.found_at = -1
+        """The value of `Store.queues_dropped` when its queue was last found."""
         self.number = number
         """The `Queue.number` of its queue. A topic that is created again has other numbers."""
         self.next = start
@@ -120,19 +143,24 @@ class Progress:
 
     def lend(self, offsets: Iterable[int], lease: Lease) -> None:
         """Each offset has a lease already, or is above all that have one."""
-        leases, deadlines = self.leases, self._deadlines
+        leases, due, deadlines = self.leases, self.due, self._deadlines
         for offset in offsets:
             leases[offset] = lease
-            self.due.pop(offset, None)
+            if offset in due:
+                del due[offset]
             heapq.heappush(deadlines, (lease.until, offset))
         if len(deadlines) > 2 * len(leases) + 64:  # most entries are of acknowledged messages
             deadlines[:] = {(until, offset) for until, offset in deadlines if offset in leases and leases[offset].until == until}
             heapq.heapify(deadlines)
 
-    def finish(self, offset: int) -> None:
-        self.leases.pop(offset, None)
-        self.due.pop(offset, None)
-        if not self.leases:
+    def finish(self, offsets: Iterable[int]) -> None:
+        leases, due = self.leases, self.due
+        for offset in offsets:
+            if offset in leases:
+                del leases[offset]
+            if offset in due:
+                del due[offset]
+        if not leases:
             self._deadlines.clear()
 
     def expire(self, now: float, times_max: int, count_max: int, kept_until: Callable[[int, int], float]) -> list[int]:

@@ -71,6 +71,10 @@ class GroupRetries:
                 places += [Place(group, name, queue_id) for queue_id in islice(self._offsets.queues_of(group, name), QUEUES_MAX)]
         return places
 
+    def has_pop_topic(self, group: str, topic: str) -> bool:
+        """Without one, `pop_queues` is empty until the topics change."""
+        return real_topic(topic, group, RETRY_V1) in self._topics.table or real_topic(topic, group, RETRY_V2) in self._topics.table
+
     def is_own_topic(self, name: str) -> bool:
         """Whether this is the own retry topic of some group."""
         return name.removeprefix(RETRY_PREFIX) in self._groups.table

@@ -3,6 +3,9 @@
 In each queue the messages that are visible again come first, then new ones. An orderly search gets nothing from a locked queue, unless it
 repeats the attempt that locked it (ref:features#3.4). A search reads a queue before it changes anything there, so it can be repeated after
 `NotInMemory`.
+
+A consumer that keeps up has nothing to get from most queues, and its `Cursor`s show that without a lookup. The kernel takes its new
+messages from the newest writes of the log. `_read` does the same for all cases.
 """
 
 from __future__ import annotations
@@ -12,11 +15,9 @@ from collections.abc import Iterator, Sequence
 from operator import lt
 
 import msgspec
-import trio
 
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.write.put_hooks import RECONSUME_TIMES_MAX
-from trmq.common.message_filter import Filter
 from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, NotInMemory, WouldBlock
@@ -26,6 +27,7 @@ from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 from trmq.wire.pop import SPREAD_MAX
 
+from .decisions import Cursor, Terms
 from .journal import InFlight, Span, record_at, span
 from .progress import Lease, Place, Progress
 from .service import Pops
@@ -39,23 +41,8 @@ YOUNG_BYTES = 4 << 30
 _FRONT = struct.Struct(">I16xq")
 
 
-class Terms(msgspec.Struct, frozen=True, gc=False):
-    """What a request asks for, within the broker's limits. Without `invisible_ms` it only looks."""
-
-    count: int
-    size: int
-    filter: Filter | None
-    leases_max: int
-    """Of one group in one queue."""
-    invisible_ms: int | None = None
-    from_first: bool = False
-    orderly: bool = False
-    attempt: str = ""
-    holder: int = 0
-
-
 class Taken(msgspec.Struct, gc=False):
-    """The messages from one queue. `before` has the number of earlier deliveries of each."""
+    """The messages from one queue. Those that come again are first, and `before` has the number of their earlier deliveries."""
 
     progress: Progress
     offsets: list[int]
@@ -81,27 +68,57 @@ class Search:
         self._misses = 0.0
         self._decoded_max = pops.store.unpacker.decoded + DECODED_A_STEP
 
-    def run(self, places: Sequence[Place]) -> None:
-        """Read the queues in this order. If none gives a message, the error of a queue is raised."""
+    def run(self, name: str, cursors: list[Cursor], holder: int) -> None:
+        """Read the queues in this order. If none gives a message, the error of a queue is raised.
+
+        `name` is the `topic@group` of all cursors that are filled in."""
+        pops, terms, log = self._pops, self._terms, self._store.log
         failure: Exception | None = None
-        if self._terms.attempt:
-            places = sorted(places, key=lambda place: not self._repeated(self._pops.table.get(place)))
-        else:
-            places = self._pops.with_news(places)
-        for place in places:
+        if terms.attempt:
+            cursors = self._repeated_first(cursors)
+        stored: dict[int, int] = {} if terms.attempt or name in pops.offsets.resets else pops.offsets.table.get(name) or {}
+        recent = log.blocks.recent if terms.filter is None and not terms.orderly and pops.table.leased < LEASES_MAX else None
+        for cursor in cursors:
+            progress, index, place = cursor.progress, cursor.index, cursor.place
+            if progress is None or index is None or progress.dropped:
+                progress = None
+            elif not progress.due and stored.get(place.queue_id) == progress.committed:
+                if not (behind := index.max_offset - progress.next):
+                    continue
+                if (
+                    recent is not None
+                    and len(progress.leases) < terms.leases_max
+                    and progress.committed >= index.min_offset
+                    and (found := recent.read(index, progress.next, terms.count - self.count, terms.size - self.size, log.min_phy))
+                ):
+                    offsets, records = found
+                    self.taken.append(Taken(progress, offsets, [], offsets[-1] + 1))
+                    self.records.append(records)
+                    self.count += len(offsets)
+                    self.size += len(records)
+                    self.rest += behind - len(offsets)
+                    continue
             try:
-                if (queue := self._store.find_queue(place.topic, place.queue_id)) is not None:
-                    self._read(place, queue)
+                if (queue := self._store.find_queue(place.topic, place.queue_id)) is None:
+                    continue
+                self._read(place, queue)
             except (CorruptRecord, *UNUSABLE) as error:
                 failure = error
             except (NotInMemory, WouldBlock, DiskFull, RemoteProtocolError):
                 if not self.count:
                     raise
                 break
-        if self.count and self._terms.invisible_ms is not None:
-            self._lend(self._terms.invisible_ms)
+            if progress is None and place in pops.table:
+                pops.locate(cursor)
+            if recent is not None and (self._misses or self._full):
+                recent = None
+        if self.count and terms.invisible_ms is not None:
+            self._lend(terms.invisible_ms, holder)
         elif not self.count and failure is not None:
             raise failure
+
+    def _repeated_first(self, cursors: list[Cursor]) -> list[Cursor]:
+        return sorted(cursors, key=lambda cursor: not self._repeated(self._pops.table.get(cursor.place)))
 
     def _repeated(self, progress: Progress | None) -> list[int]:
         terms = self._terms
@@ -157,7 +174,8 @@ class Search:
         lease = progress.leases[offset]
         before = lease.counted if counts else lease.times - 1
         self.pop_ms = max(self.pop_ms, lease.pop_ms + 1)  # the former handle must become stale
-        self._add(found, [offset], before, [with_reconsume_times(record, before)], len(record))
+        self._add(found, [offset], [with_reconsume_times(record, before)], len(record))
+        found.before.append(before)
 
     def _read_new(self, found: Taken, end: int) -> None:
         progress, terms = found.progress, self._terms
@@ -176,7 +194,7 @@ class Search:
                 offsets = list(range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices))
                 if len(offsets) != pull.count or not all(map(lt, [start - 1, *offsets], [*offsets, at])):
                     raise Unreadable(f"queue {queue_id} of {topic} has a damaged record from offset {start} on: run `trmq store check`")
-                self._add(found, offsets, 0, pull.slices, pull.size)
+                self._add(found, offsets, pull.slices, pull.size)
                 continue
             self._misses += 1
             if terms.invisible_ms is not None:
@@ -184,39 +202,51 @@ class Search:
                 self._pops.moved(progress)
         found.end = at
 
-    def _add(self, found: Taken, offsets: list[int], before: int, records: Sequence[Buffer], size: int) -> None:
+    def _add(self, found: Taken, offsets: list[int], records: Sequence[Buffer], size: int) -> None:
         if not found.offsets:
             self.taken.append(found)
         found.offsets += offsets
-        found.before += [before] * len(offsets)
         self.records += records
         self.count += len(offsets)
         self.size += size
 
-    def _lend(self, invisible_ms: int) -> None:
-        pops, now, spans = self._pops, trio.current_time(), list[Span]()
-        attempt = self._terms.attempt if self._terms.orderly else None
-        first = Lease(self.pop_ms, now + invisible_ms / 1000, 1, attempt, holder=self._terms.holder, lender=pops.lender)
-        if first.holder:
-            pops.broker.holders.lent(self.taken[0].progress.place.group, first.holder, now)
+    def _lend(self, invisible_ms: int, holder: int) -> None:
+        pops, pop_ms = self._pops, self.pop_ms
+        now, attempt = pops.batcher.now(), self._terms.attempt if self._terms.orderly else None
+        first = Lease(pop_ms, now + invisible_ms / 1000, 1, attempt, holder=holder, lender=pops.lender)
+        if holder:
+            pops.broker.holders.lent(self.taken[0].progress.place.group, holder, now)
+        may_defer = pops.defers and holder != 0 and attempt is None
+        spans: list[Span] = []
         for found in self.taken:
-            progress, new = found.progress, []
-            for offset, before in zip(found.offsets, found.before, strict=True):
-                if offset >= progress.next:
-                    new.append(offset)
-                    continue
-                lease = msgspec.structs.replace(first, times=before + 1)
-                if before:
-                    pops.broker.stats.popped_again(progress.name)
-                pops.table.lend(progress, (offset,), lease)
-                spans.append(span(progress.place, offset, offset + 1, [(offset, lease)], now))
+            progress, new = found.progress, found.offsets
+            if found.before:
+                spans += self._lend_again(found, first, now)
+                new, may_defer = new[len(found.before) :], False
             if new:
+                if found.end - progress.stated != len(new):  # the span also finishes messages, such as those that the filter rejects
+                    may_defer = False
                 pops.table.lend(progress, new, first)
-                spans.append(Span(progress.place, progress.stated, found.end, [InFlight.of(new, first, now)]))
+                lent = InFlight(new, pop_ms, invisible_ms + 1, 1, attempt, False, holder)
+                spans.append(Span(progress.place, progress.stated, found.end, [lent]))
                 progress.stated = progress.next = found.end
                 pops.offsets.commit_pull(progress.name, progress.place.queue_id, found.end)
-            pops.moved(progress)
-        pops.note(spans)
+            if not (may_defer and progress.used):  # else neither the group's offset nor the journal has moved
+                pops.moved(progress)
+        if may_defer:
+            pops.defer(spans)
+        else:
+            pops.note(spans)
+
+    def _lend_again(self, found: Taken, first: Lease, now: float) -> list[Span]:
+        pops, progress, spans = self._pops, found.progress, []
+        for offset, before in zip(found.offsets, found.before, strict=False):
+            lease = msgspec.structs.replace(first, times=before + 1)
+            if before:
+                pops.broker.stats.popped_again(progress.name)
+            pops.table.lend(progress, (offset,), lease)
+            spans.append(span(progress.place, offset, offset + 1, [(offset, lease)], now))
+        return spans
 
 
 def _offsets_in(slices: Sequence[memoryview]) -> Iterator[int]:

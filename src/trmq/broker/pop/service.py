@@ -41,6 +41,7 @@ from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.pop import OF_A_SLAVE, asked_topic
 from trmq.wire.retry_policy import with_reason
 
+from .decisions import Cursor, Decisions
 from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, InFlight, Journal, Replay, Span, record_at, restated
 from .lease_table import LeaseTable
 from .progress import Lease, Place, Progress
@@ -57,6 +58,8 @@ HAND_BACK_S = 2.0
 """A slave finds its returned master within a second, and then hands its commits back. An earlier pop would repeat all the slave's work."""
 SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
 """A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
+DEFERRED_S, DEFERRED_SPANS_MAX = 0.05, 32
+"""Deferred spans get a record of their own after this time, or when they are so many."""
 EXPIRED_A_STEP = 1_000
 SLAVE_IDS = 1 << 30
 """A broker id has 64 bits, and a `revive_qid` 32."""
@@ -81,6 +84,10 @@ class Pops(Feature):
         self.journal = Journal(self.store, self.topic, self.now_ms)
         self.table = LeaseTable()
         """The queues that have leases, or were used lately."""
+        self.decisions = Decisions()
+        self.defers = False
+        """Whether `defer` may be called. Not under elections: a transfer pauses the log at any moment, and must pass all leases on."""
+        self._deferred = Signal()
         self.attempts: WeakValueDictionary[object, Any] = WeakValueDictionary()
         """The newest orderly pop of each group, queue and attempt id, while it is held."""
         self.dry: set[object] = set()
@@ -150,24 +157,26 @@ class Pops(Feature):
             return False
         return (stored := offsets.table.get(known.name)) is not None and stored.get(queue_id) == known.committed
 
-    def with_news(self, places: Iterable[Place]) -> list[Place]:
-        """Those in which a search may find something. A consumer that keeps up has nothing to get from most of its queues."""
-        table, opened_queue, is_unmoved = self.table, self.store.opened_queue, self.is_unmoved
-        return [
-            place
-            for place in places
-            if (known := table.get(place)) is None
-            or known.due
-            or (queue := opened_queue(place[1:])) is None
-            or known.next != queue.index.max_offset
-            or not is_unmoved(known, queue)
-        ]
+    def locate(self, cursor: Cursor) -> Cursor:
+        """Fill in the cursor, if the group has a `Progress` in its queue. It is valid until that or a queue is dropped."""
+        known, queue = self.table.get(cursor.place), self.store.opened_queue(cursor.place[1:])
+        if known is not None and queue is not None and known.number == queue.number:
+            cursor.progress, cursor.index = known, queue.index
+        return cursor
+
+    def unchanged(self, place: tuple[str, str, int]) -> Progress | None:
+        """What `progress` would return, if that is known without the queue."""
+        offsets, known = self.offsets, self.table.get(place)  # type: ignore[arg-type]  # an equal tuple is much cheaper than a `Place`
+        if known is None or known.found_at != self.store.queues_dropped or known.name in offsets.resets:
+            return None
+        return known if (stored := offsets.table.get(known.name)) is not None and stored.get(place[2]) == known.committed else None
 
     def progress(self, place: Place, queue: Queue) -> Progress | None:
         """None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record that it was
         moved."""
         offsets, known = self.offsets, self.table.get(place)
         if known is not None and self.is_unmoved(known, queue):
+            known.found_at = self.store.queues_dropped
             return known
         stored, reset = offsets.query(*place), offsets.reset_pending(*place)
         if stored is None:
@@ -210,13 +219,14 @@ class Pops(Feature):
 
     def moved(self, progress: Progress) -> None:
         """Call this after each change."""
-        floor, offsets, (group, topic, queue_id) = progress.floor, self.offsets, progress.place
-        if floor != progress.committed == offsets.query(group, topic, queue_id) and offsets.commit(
-            group, topic, queue_id, floor, key=progress.name
-        ):
-            progress.committed = floor
-        progress.used = True
-        self._changed.set()
+        if (floor := progress.floor) != progress.committed:
+            offsets, (group, topic, queue_id) = self.offsets, progress.place
+            is_unmoved = (stored := offsets.table.get(progress.name)) is not None and stored.get(queue_id) == progress.committed
+            if is_unmoved and offsets.commit(group, topic, queue_id, floor, key=progress.name):  # a pending reset refuses the commit
+                progress.committed = floor
+        if not progress.used:  # else a snapshot is due already
+            progress.used = True
+            self._changed.set()
         if self.journal.end >= self._snapshot_at or self.journal.gaps:
             self._urgent.set()
 
@@ -224,6 +234,24 @@ class Pops(Feature):
         """Write a record for which no answer waits."""
         if not self.broker.is_slave and self.journal.note(spans) is not None:
             self.batcher.commit_soon()
+
+    def defer(self, spans: list[Span]) -> None:
+        """Let these spans, which finish no message, wait for the next record."""
+        deferred = self.journal.deferred
+        if not deferred:
+            self._deferred.set()
+        deferred += spans
+        if len(deferred) >= DEFERRED_SPANS_MAX:
+            self.note([])
+
+    def stop_deferring(self) -> None:
+        """This master is about to leave, and the next one shall know all leases."""
+        self.defers = False
+        self._write_deferred()
+
+    def _write_deferred(self) -> None:
+        if self._serving and self.journal.deferred:
+            self.note([])
 
     def commit_soon(self) -> None:
         if not self.broker.is_slave:
@@ -263,6 +291,7 @@ class Pops(Feature):
 
     def _add(self, progress: Progress) -> Progress:
         self.table.add(progress)
+        self._changed.set()
         self.moved(progress)
         return progress
 
@@ -280,6 +309,7 @@ class Pops(Feature):
 
     async def run(self) -> None:
         self._hold_requests()
+        self.defers = not self.broker.config.elects
         if self._slave_may_have_served:
             self.hand_back_until = trio.current_time() + HAND_BACK_S
         try:
@@ -288,6 +318,10 @@ class Pops(Feature):
                 for task in (self.expire, self._write_dead_letters, self._take_snapshots, self._revival.run, self.resends.run):
                     nursery.start_soon(task)
                 nursery.start_soon(self.stranded.run)
+                while True:
+                    await self._deferred.wait()
+                    await trio.sleep(DEFERRED_S)
+                    self._write_deferred()
         finally:
             self._forget()
 
@@ -302,12 +336,12 @@ class Pops(Feature):
         self._loaded.set()
 
     def _hold_requests(self) -> None:
-        self.journal = Journal(self.store, self.topic, self.now_ms)
+        self.journal, self.decisions = Journal(self.store, self.topic, self.now_ms), Decisions()
         self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
 
     def _forget(self) -> None:
         self._refuse_requests()
-        self.table, self._spent = LeaseTable(), deque()
+        self.table, self.decisions, self._spent, self.defers = LeaseTable(), Decisions(), deque(), False
 
     def stop(self) -> None:
         self._refuse_requests()
@@ -474,6 +508,7 @@ class Pops(Feature):
                 self.journal.append([one])
                 if not part % 16:
                     await self._commit()
+        self.decisions = Decisions()  # their consumers may be gone, and their cursors keep dropped leases in memory
         await self._commit()
 
     async def _commit(self) -> None:

@@ -88,7 +88,7 @@ class StrandedRetries:
         self._look_at(group)
 
     def popped(self, group: str, *, orderly: bool) -> None:
-        readers = self._readers_of(group)
+        readers = self._readers.get(group) or self._readers_of(group)
         if readers.pop_since is None:
             self._look_at(group)
         if readers.pop_since is None or readers.orderly != orderly:

@@ -6,8 +6,10 @@ import base64
 import json
 from typing import Any
 
+import attrs
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from simulated.broker.harness import Client, bodies, running
@@ -377,3 +379,24 @@ async def test_of_two_held_pops_with_one_attempt_id_only_the_later_gets_the_mess
                 await trio.sleep(1)
             await fill(client, 1)
         assert found == {"abandoned": 0, "later": 1}
+
+
+CHANGES = {
+    "group": (lambda broker: broker.groups.forbid_reading("g", "T", True), 16),
+    "topic": (lambda broker: broker.topics.update(replace(broker.topics.table["T"], perm=2)), 16),
+    "broker": (lambda broker: broker.use_config(attrs.evolve(broker.config, broker_permission=2)), 16),
+    "reset": (lambda broker: broker.offsets.reset("g", "T", 0, 1), 0),
+    "commit": (lambda broker: broker.offsets.commit("g", "T", 0, 0), 0),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+async def test_a_repeated_pop_obeys_a_change_at_once(autojump_clock: MockClock, name: str) -> None:
+    make_change, code = CHANGES[name]
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 2)
+        assert await ack(client, (await pop(client))[0]) == 0
+        assert [await pop(client) for _ in range(3)] == [[]] * 3
+        make_change(lab.broker)
+        assert (await ask(client)).code == code

@@ -270,3 +270,29 @@ async def test_a_damaged_log_offset_in_a_spent_message_does_not_stop_the_broker(
         lab.broker.store.log.blocks.clear()
         await trio.sleep(2)
         assert (await client.pull("%DLQ%g")).ext["maxOffset"] == "1"
+
+
+@pytest.mark.parametrize("end", ["ack", "time", "stop"])
+async def test_the_deferred_pop_of_a_push_consumer_reaches_the_next_master(autojump_clock: MockClock, monkeypatch, end: str) -> None:
+    monkeypatch.setattr("trmq.broker.pop.service.DEFERRED_S", 3)
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 3)
+        await ack(client, (await pop(client, maxMsgNums=1))[0])
+        await trio.sleep(1)
+        before = lab.broker.pops.journal.end
+        popped = await pop(client, trmqHolder=7, invisibleTime=60_000)
+        assert lab.broker.pops.journal.end == before
+        if end == "ack":
+            assert await ack(client, popped[1]) == 0
+        elif end == "time":
+            await trio.sleep(4)
+        if end != "stop":
+            assert lab.broker.pops.journal.end == before + 1
+            world.host("broker").crash("kill")
+    async with running(world) as lab:
+        client = await lab.client()
+        assert await pop(client) == []
+        await trio.sleep(65)
+        assert seen(await pop(client)) == ([(1, 1)] if end == "ack" else [(1, 1), (2, 1)])

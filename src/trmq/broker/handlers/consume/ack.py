@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 from functools import partial
 from itertools import islice
+from typing import TypeAlias
 
 import trio
 from msgspec.structs import replace
@@ -29,9 +30,9 @@ from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, encode_response, plain_ok
+from trmq.wire.command import Command, LocalCommand, encode_response, plain_ok
 from trmq.wire.headers.pop import AckMessage, ChangeInvisibleTime, ChangeInvisibleTimeResponse, PoppedMessage
-from trmq.wire.pop import MESSAGES_MAX, OF_A_SLAVE, ORDERLY, BatchAck, BatchAckBody, Handle, real_topic
+from trmq.wire.pop import MESSAGES_MAX, OF_A_SLAVE, ORDERLY, PLAIN, BatchAck, BatchAckBody, Handle, real_topic
 from trmq.wire.retry_policy import as_reason
 
 from .lite import ack_lite, change_lite
@@ -39,7 +40,13 @@ from .pop import changed_invisible_ms, check_invisible_time, leases_max
 
 OFFSETS_A_RECORD = 32
 """A record of the journal takes no further entry of a batch when it has this many offsets."""
+UNPACED_ENTRIES = 8
+"""A batch of up to so many entries is one step, and does not read the clock."""
 _NOT_ZERO = re.compile(rb"[^\0]")
+_SET_BITS = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
+
+Acked: TypeAlias = tuple[Progress, list[int], int]
+"""Offsets in one queue, and the `revive_qid` of their handle."""
 
 
 def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -60,8 +67,9 @@ def ack_message(broker: BrokerState, conn: Connection, command: Command) -> Answ
             broker.pops.table.lend(progress, (offset,), replace(lease, until=trio.current_time(), acked=True))  # it locks the queue no more
             return plain_ok(command)
     offsets = progress.with_acked(offset) if handle.revive_qid == ORDERLY else [offset]
-    end = _record(broker, _finished(progress.place, offsets))
-    _finish(broker, progress, offsets, handle.revive_qid)
+    entries = [(progress, offsets, handle.revive_qid)]
+    end = _record(broker, _finished(entries))
+    _finish(broker, entries)
     return _answer(broker, command, plain_ok(command), end)
 
 
@@ -92,22 +100,28 @@ def change_invisible_time(broker: BrokerState, conn: Connection, command: Comman
 
 def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Valid acks take effect also if others are stale."""
-    acks = (yield from decode_in_steps(command.body, BatchAckBody)).acks
-    if not acks:
+    body = command.content if type(command) is LocalCommand else (yield from decode_in_steps(command.body, BatchAckBody))
+    assert isinstance(body, BatchAckBody)
+    if not body.acks:
         raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
-    gathered, stale, pace = GatheredAcks(broker), 0, Pace()
-    for one in acks:
-        if pace.due():
+    pops, gathered, stale = broker.pops, GatheredAcks(broker), 0
+    pace = Pace() if len(body.acks) > UNPACED_ENTRIES else None
+    _check_state(broker)
+    for one in body.acks:
+        if pace is not None and pace.due():
             gathered.apply()
-            broker.pops.commit_soon()
+            pops.commit_soon()
             yield
-        place = Place(one.group, real_topic(one.topic, one.group, one.flag), one.queue_id)
+            _check_state(broker)
+        topic = one.topic if one.flag == PLAIN else real_topic(one.topic, one.group, one.flag)
         try:
-            _check_unordered(broker, one.revive_qid)
-            offsets, progress = _offsets(one), current_progress(broker, place)
+            if broker.is_slave:
+                _check_unordered(broker, one.revive_qid)
+            offsets, place = _offsets(one), (one.group, topic, one.queue_id)
+            progress = (pops.unchanged(place) or _find_progress(broker, Place(*place))) if topic in broker.topics.table else None
         except Exception:
             gathered.apply()
-            broker.pops.commit_soon()  # a refusal does not commit the records of the earlier entries
+            pops.commit_soon()  # a refusal does not commit the records of the earlier entries
             raise
         valid = [] if progress is None else gathered.add(progress, offsets, one)
         stale += len(offsets) - len(valid)
@@ -117,7 +131,7 @@ def batch_ack(broker: BrokerState, conn: Connection, command: Command) -> Handle
     gathered.apply()
     end = gathered.end
     remark = f"{stale} handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
-    frame = encode_response(command, ResponseCode.NO_MESSAGE if stale else ResponseCode.SUCCESS, remark=remark)
+    frame = encode_response(command, ResponseCode.NO_MESSAGE, remark=remark) if stale else plain_ok(command)
     return frame if end == 0 else _answer(broker, command, frame, end)
 
 
@@ -128,8 +142,8 @@ class GatheredAcks:
 
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
-        self.entries: list[tuple[Progress, list[int], int]] = []
-        """Not yet applied: the offsets in one queue, and the `revive_qid` of their handle."""
+        self.entries: list[Acked] = []
+        """Not yet applied."""
         self._offset_count = 0
         self.end: int | None = 0
         """Of the last record. 0 before the first, and None if one was not written."""
@@ -151,16 +165,20 @@ class GatheredAcks:
         """Raises `WouldBlock`, and has then changed nothing."""
         if not self.entries:
             return
-        written = _record(self._broker, [one for progress, offsets, _ in self.entries for one in _finished(progress.place, offsets)])
+        written = _record(self._broker, _finished(self.entries))
         self.end = None if self.end is None else written
-        for entry in self.entries:
-            _finish(self._broker, *entry)
+        _finish(self._broker, self.entries)
         self.entries, self._offset_count = [], 0
 
 
 def _offsets(ack: BatchAck) -> list[int]:
-    found = islice(_NOT_ZERO.finditer(ack.bits), MESSAGES_MAX + 1)
-    offsets = [ack.start_offset + 8 * byte.start() + bit for byte in found for bit in range(8) if byte[0][0] >> bit & 1]
+    if len(ack.bits) == 1:
+        offsets = []
+        for bit in _SET_BITS[ack.bits[0]]:
+            offsets.append(ack.start_offset + bit)
+    else:
+        found = islice(_NOT_ZERO.finditer(ack.bits), MESSAGES_MAX + 1)
+        offsets = [ack.start_offset + 8 * byte.start() + bit for byte in found for bit in _SET_BITS[byte[0][0]]]
     if len(offsets) > MESSAGES_MAX or ack.start_offset < 0:
         complaint = f"an entry of acks names up to {MESSAGES_MAX} offsets of one pop: send one entry for each pop"
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
@@ -168,31 +186,44 @@ def _offsets(ack: BatchAck) -> list[int]:
 
 
 def _valid(progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
-    valid = [at for at in offsets if progress.is_finished(at) or _is_lent(progress, at, ack)]
-    if ack.trmq_strict is not True:
-        return valid
-    leases, due = progress.leases, progress.due
-    return [at for at in valid if (lease := leases.get(at)) is None or lease.holder or (at not in due and lease.attempt is None)]
+    """Those that are finished, or lent under this handle."""
+    valid, lender = [], ack.revive_qid if ack.revive_qid >= OF_A_SLAVE else 0
+    for at in offsets:
+        if (lease := progress.leases.get(at)) is None:
+            if at < progress.next:
+                valid.append(at)
+        elif lease.pop_ms == ack.pop_ms and lease.lender == lender:
+            is_strict = ack.trmq_strict is True and not lease.holder
+            if not is_strict or (at not in progress.due and lease.attempt is None):
+                valid.append(at)
+    return valid
 
 
-def _finished(place: Place, offsets: list[int]) -> list[Span]:
+def _finished(entries: list[Acked]) -> list[Span]:
     spans: list[Span] = []
-    for offset in offsets:
-        if spans and spans[-1].end == offset:
-            spans[-1].end += 1
-        else:
-            spans.append(Span(place, offset, offset + 1))
+    for progress, offsets, _ in entries:
+        last: Span | None = None
+        for offset in offsets:
+            if last is not None and last.end == offset:
+                last.end += 1
+            else:
+                spans.append(last := Span(progress.place, offset, offset + 1))
     return spans
 
 
 def current_progress(broker: BrokerState, place: Place) -> Progress | None:
-    pops = broker.pops
-    pops.check()
-    broker.check_committed()
-    _, topic, queue_id = place
-    if topic not in broker.topics.table:
-        return None
-    find = broker.store.find_queue
+    _check_state(broker)
+    return (broker.pops.unchanged(place) or _find_progress(broker, place)) if place.topic in broker.topics.table else None
+
+
+def _check_state(broker: BrokerState) -> None:
+    broker.pops.check()
+    if broker.failover is not None:
+        broker.check_committed()
+
+
+def _find_progress(broker: BrokerState, place: Place) -> Progress | None:
+    pops, find, (_, topic, queue_id) = broker.pops, broker.store.find_queue, place
     queue = find(topic, queue_id) if place in pops.table else read_nowait(broker.host.disk, partial(find, topic, queue_id))
     return None if queue is None else pops.progress(place, queue)
 
@@ -220,7 +251,7 @@ def _check_unordered(broker: BrokerState, revive_qid: int) -> None:
         broker.pops.check_master("orderly groups")
 
 
-def _is_lent(progress: Progress, offset: int, handle: Handle | BatchAck) -> bool:
+def _is_lent(progress: Progress, offset: int, handle: Handle) -> bool:
     lender = handle.revive_qid if handle.revive_qid >= OF_A_SLAVE else 0
     return (lease := progress.leases.get(offset)) is not None and lease.pop_ms == handle.pop_ms and lease.lender == lender
 
@@ -243,11 +274,13 @@ def _record(broker: BrokerState, spans: list[Span]) -> int | None:
         return None
 
 
-def _finish(broker: BrokerState, progress: Progress, offsets: list[int], revive_qid: int) -> None:
-    was_full = len(progress.leases) >= leases_max(broker)
-    broker.pops.finish(progress, offsets)
-    if was_full or (revive_qid == ORDERLY and not progress.locked):
-        broker.pops.wake(progress.place)
+def _finish(broker: BrokerState, entries: list[Acked]) -> None:
+    pops, most = broker.pops, leases_max(broker)
+    for progress, offsets, revive_qid in entries:
+        was_full = len(progress.leases) >= most
+        pops.finish(progress, offsets)
+        if was_full or (revive_qid == ORDERLY and not progress.locked):
+            pops.wake(progress.place)
 
 
 def _answer(broker: BrokerState, command: Command, frame: bytes, end: int | None) -> bytes | Stored:

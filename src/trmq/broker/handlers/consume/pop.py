@@ -8,28 +8,29 @@ Source: ref:features#3.1, #3.5; `PopMessageProcessor`, `NotificationProcessor`, 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
 from functools import lru_cache, partial
+from operator import attrgetter
 
 import attrs
 import trio
 from msgspec.structs import replace
 
 from trmq.broker.clients.holds import ANY_QUEUE, Hold
-from trmq.broker.clients.subscription import parse
+from trmq.broker.clients.subscription import REMEMBERED_CHARS_MAX, parse
 from trmq.broker.clients.throttles import Throttle
-from trmq.broker.operations.cold import waits_for_the_disk
+from trmq.broker.operations.cold import after_load
+from trmq.broker.pop.decisions import Cursor, Decision, Decisions, Terms
 from trmq.broker.pop.progress import Lease, Place
-from trmq.broker.pop.search import Search, Terms
+from trmq.broker.pop.search import Search, Taken
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
 from trmq.errors import DiskFailed, RemoteProtocolError
-from trmq.host import WouldBlock
+from trmq.host import NotInMemory, WouldBlock
 from trmq.log.base.cold_reads import LOADS_MAX, loaded, read_nowait
 from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
-from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command, encode_response
+from trmq.wire.command import Command, LocalCommand, encode_response
 from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.headers.pop import (
     FROM_FIRST,
@@ -58,11 +59,12 @@ QUEUE_LEASES_MAX = 50_000
 REMEMBERED_TOPICS_MAX, REMEMBERED_QUEUES_MAX = 2048, 32
 """Making the places of a topic costs more than looking through them. Within these limits, they take at most 6 MB."""
 NOTHING = "NO_MESSAGE_IN_QUEUE"
+_shape_of = attrgetter("consumer_group", "topic", "queue_id", "max_msg_nums", "invisible_time", "init_mode", "exp_type", "exp", "order")
 
 
 def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    poll = Poll(broker, lean(command), command.header(PopMessage))
-    if not poll.header.order and trio.current_time() < broker.pops.hand_back_until:
+    poll = Poll(broker, command if type(command) is LocalCommand else lean(command), command.header(PopMessage))
+    if not poll.header.order and broker.batcher.now() < broker.pops.hand_back_until:
         return Job(partial(_after_hand_back, poll, conn))  # sends and acks on this connection go on
     return _serve(poll, conn, command)
 
@@ -95,7 +97,7 @@ def polling_info(broker: BrokerState, conn: Connection, command: Command) -> byt
     header = command.header(PollingInfo)
     asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, 0)
     poll = Poll(broker, command, asked)
-    poll.terms()
+    poll.check()
     waiting = (hold.request for hold in broker.holds.holds.of_queue(poll.key))
     count = sum(type(one) is Poll and one.header.consumer_group == header.consumer_group for one in waiting)
     return encode_response(command, ResponseCode.SUCCESS, PollingInfoResponse(count))
@@ -130,16 +132,38 @@ _remembered_places = lru_cache(maxsize=REMEMBERED_TOPICS_MAX)(_places_of)
 
 
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
-    start = partial(waits_for_the_disk(lambda *_: poll.start(conn)), poll.broker, conn, command)
-
-    def with_long_filter() -> HandlerSteps:
-        yield
-        answer = start()
-        assert answer is None or isinstance(answer, bytes | Job)
-        return answer
-
     poll.broker.pops.check()
-    return with_long_filter() if len(poll.header.exp or "") > pull.CHARS_A_HOLD else start()
+    if len(poll.header.exp or "") > pull.CHARS_A_HOLD:
+        return _with_long_filter(poll, conn, command)
+    return _start(poll, conn, command)
+
+
+def _with_long_filter(poll: Poll, conn: Connection, command: Command) -> HandlerSteps:
+    yield
+    return _start(poll, conn, command)
+
+
+def _start(poll: Poll, conn: Connection, command: Command) -> bytes | Job | None:
+    """As `waits_for_the_disk`, whose wrapper would have to be made for each pop."""
+    disk = poll.broker.host.disk
+    disk.memory_only = True
+    try:
+        return poll.start(conn)
+    except NotInMemory as missing:
+        return after_load(lambda *_: poll.start(conn), poll.broker, conn, command, missing)
+    finally:
+        disk.memory_only = False
+
+
+def _order_counts(taken: list[Taken]) -> str:
+    """The earlier deliveries of each message that has had one, and the fewest in each queue."""
+    counts = []
+    for found in taken:
+        _, topic, queue_id = found.progress.place
+        again = zip(found.offsets, found.before, strict=False)
+        counts += [f"{flag_of(topic)} qo{queue_id}%{at} {times}" for at, times in again if times]
+        counts.append(f"{found.progress.label}{min(found.before) if len(found.before) == len(found.offsets) else 0}")
+    return ";".join(counts)
 
 
 @attrs.define(eq=False)
@@ -157,7 +181,7 @@ class Poll:
 
     @property
     def key(self) -> tuple[str, int]:
-        return self.header.topic, max(self.header.queue_id, ANY_QUEUE)
+        return self.header.topic, ANY_QUEUE if self.header.queue_id < 0 else self.header.queue_id
 
     @property
     def invisible_ms(self) -> int | None:
@@ -165,10 +189,9 @@ class Poll:
 
     @property
     def throttle(self) -> Throttle | None:
-        throttles = self.broker.throttles
-        return throttles.get(self.header.consumer_group) if throttles.table else None
+        return self.broker.throttles.get(self.header.consumer_group)
 
-    def terms(self) -> Terms:
+    def check(self) -> Terms:
         """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
         broker, header = self.broker, self.header
         if header.topic in broker.topics.mappings:
@@ -178,8 +201,6 @@ class Poll:
         if header.order:
             broker.pops.check_master("orderly groups")
         check_invisible_time(header.invisible_time)
-        if len(header.attempt_id or "") > ATTEMPT_CHARS_MAX:
-            raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
         place = header.consumer_group, header.topic, max(header.queue_id, 0)
         pull.check(broker, PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0))
         if is_compacted(broker.topics.get(header.topic)):
@@ -188,57 +209,90 @@ class Poll:
         wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
         size = broker.config.max_transfer_bytes_on_message_in_memory
         orderly, from_first = bool(header.order), header.init_mode == FROM_FIRST
-        attempt, holder = (header.attempt_id or "") if orderly else "", header.trmq_holder or 0
-        return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly, attempt, holder)
+        return Terms(header.max_msg_nums, size, wanted, leases_max(broker), self.invisible_ms, from_first, orderly)
 
-    def _own_places(self, config: TopicConfig) -> Sequence[Place]:
-        """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority."""
-        broker, header, count = self.broker, self.header, config.read_queue_nums
+    def decision(self) -> Decision:
+        """Raises like `check`. All that `_decide` reads must be part of the shape or of the facts."""
+        broker, header, pops = self.broker, self.header, self.broker.pops
+        if header.attempt_id and len(header.attempt_id) > ATTEMPT_CHARS_MAX:
+            raise _invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
+        if broker.is_slave or (broker.failover is not None and broker.unsure()):
+            decision = self._decide()
+        else:
+            facts = broker.config, broker.topics.version, broker.groups.version, broker.clients.changes, broker.store.queues_dropped
+            if facts != pops.decisions.facts:
+                pops.decisions = Decisions(facts)
+            shape = type(self), _shape_of(header)
+            if (known := pops.decisions.get(shape)) is not None:
+                decision = known
+                broker.groups.find(header.consumer_group)  # this notes that the group is in use
+            else:
+                decision = self._decide()
+                if len(header.exp or "") <= REMEMBERED_CHARS_MAX:
+                    pops.decisions.add(shape, decision)
+        if header.order and header.attempt_id:
+            return replace(decision, terms=replace(decision.terms, attempt=header.attempt_id))
+        return decision
+
+    def _decide(self) -> Decision:
+        broker, header, terms = self.broker, self.header, self.check()
+        group, topic, config = header.consumer_group, header.topic, broker.topics.table[header.topic]
         if header.queue_id >= 0:
-            return [Place(header.consumer_group, header.topic, header.queue_id)]
-        if count > QUEUES_MAX:
-            raise _invalid(f"topic {header.topic} has more than {QUEUES_MAX} queues: name one in queueId")
-        places = (_remembered_places if count <= REMEMBERED_QUEUES_MAX else _places_of)(header.consumer_group, header.topic, count)
-        if config.attributes.get("message.type") == "PRIORITY" and not header.order:
-            factor = broker.groups.table[header.consumer_group].attributes.get("priority.factor", "")
-            if not factor.isdecimal() or len(factor) > 2 or broker.host.random.randrange(100) < int(factor):
-                return places[::-1] if broker.config.priority_order_asc else places
-        first = broker.host.random.randrange(count)
-        return places[first:] + places[:first]
+            places: tuple[Place, ...] = (Place(group, topic, header.queue_id),)
+        elif (count := config.read_queue_nums) <= QUEUES_MAX:
+            places = (_remembered_places if count <= REMEMBERED_QUEUES_MAX else _places_of)(group, topic, count)
+        else:
+            raise _invalid(f"topic {topic} has more than {QUEUES_MAX} queues: name one in queueId")
+        return Decision(
+            terms=terms,
+            name=f"{topic}@{group}",
+            cursors=[broker.pops.locate(Cursor(place)) for place in places],
+            by_priority=config.attributes.get("message.type") == "PRIORITY" and not header.order,
+            has_retry_queues=not header.order and broker.pops.retries.has_pop_topic(group, topic),
+            lacks_retry_topic=retry_topic(group) not in broker.topics.table,
+        )
 
-    def _places(self) -> list[Place]:
-        """A retry topic that Apache's broker has left comes first."""
-        broker, group, topic = self.broker, self.header.consumer_group, self.header.topic
-        places = [] if self.header.order else broker.pops.retries.pop_queues(group, topic)
-        places += self._own_places(broker.topics.table[topic])
-        return places
+    def _obeys_priority(self) -> bool:
+        factor = self.broker.groups.table[self.header.consumer_group].attributes.get("priority.factor", "")
+        return not factor.isdecimal() or len(factor) > 2 or self.broker.host.random.randrange(100) < int(factor)
 
-    def search(self, terms: Terms) -> Search:
-        self.broker.pops.check()
-        search = Search(self.broker.pops, terms)
-        search.run(self._places())
-        return search
+    def run(self, search: Search, decision: Decision) -> None:
+        """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority. Retry queues come
+        before all others."""
+        broker, header, cursors = self.broker, self.header, decision.cursors
+        broker.pops.check()
+        if header.queue_id < 0:
+            if not (decision.by_priority and self._obeys_priority()):
+                first = broker.host.random.randrange(len(cursors))
+                cursors = cursors[first:] + cursors[:first]
+            elif broker.config.priority_order_asc:
+                cursors = cursors[::-1]
+        if decision.has_retry_queues:
+            cursors = [*map(Cursor, broker.pops.retries.pop_queues(header.consumer_group, header.topic)), *cursors]
+        search.run(decision.name, cursors, header.trmq_holder or 0)
 
     def start(self, conn: Connection) -> bytes | None:
-        broker, header, config, terms = self.broker, self.header, self.broker.config, self.terms()
+        broker, header, decision = self.broker, self.header, self.decision()
+        terms, search = decision.terms, Search(broker.pops, decision.terms)
         if self.superseded:  # the client has repeated this pop while it waited for the disk
-            return self.answer(Search(broker.pops, terms))
+            return self.answer(search)
         if terms.invisible_ms is not None:
-            broker.offsets.begin(header.consumer_group, header.topic)
+            if search.pop_ms < broker.offsets.began.get(decision.name, math.inf):
+                broker.offsets.begin(header.consumer_group, header.topic)
             broker.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
             if terms.attempt:
                 attempt = header.consumer_group, self.key, terms.attempt
                 if (former := broker.pops.attempts.get(attempt)) is not None and former is not self:
                     former.superseded = True
                 broker.pops.attempts[attempt] = self
-            if not broker.topics.full and not broker.is_slave:  # Apache's tools find a group's brokers by this topic
-                broker.topics.create(retry_topic(header.consumer_group), 1)
-        wait_ms = min(header.poll_time, config.hold_ms_max)
-        if (throttle := self.throttle) is not None:
+            if decision.lacks_retry_topic and not broker.topics.full and not broker.is_slave:
+                broker.topics.create(retry_topic(header.consumer_group), 1)  # Apache's tools find a group's brokers by this topic
+        wait_ms = min(header.poll_time, broker.config.hold_ms_max)
+        if (throttle := self.throttle if broker.throttles.table else None) is not None:
             if not (allowed := throttle.allowance(conn, self.key)):
                 return self._line_up(conn, terms, throttle, throttle.wait_ms(wait_ms))
-            terms = replace(terms, count=min(terms.count, allowed))
-        search = self.search(terms)
+            search = Search(broker.pops, replace(terms, count=min(terms.count, allowed)))
+        self.run(search, decision)
         if throttle is not None and search.count and terms.invisible_ms is not None:
             throttle.took(conn, self.key, search.count)
         if search.count or wait_ms <= 0:
@@ -253,7 +307,7 @@ class Poll:
     def _hold(self, conn: Connection, wait_ms: int) -> Hold[Connection] | None:
         """None at the limit of held requests."""
         weight = 1 + len(self.header.exp or "") // pull.CHARS_A_HOLD
-        hold = Hold(conn, self.key, 0, trio.current_time() + wait_ms / 1000, self, weight)
+        hold = Hold(conn, self.key, 0, self.broker.batcher.now() + wait_ms / 1000, self, weight)
         return hold if self.broker.holds.hold(hold) else None
 
     def _line_up(self, conn: Connection, terms: Terms, throttle: Throttle, wait_ms: int) -> bytes | None:
@@ -269,21 +323,17 @@ class Poll:
         fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else self.broker.pops.lender, search.rest)
         if not search.count:
             return encode_response(command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
-        starts, offsets, counts = [], [], []
+        starts, lists = [], []
         for found in search.taken:
-            _, topic, queue_id = found.progress.place
-            flag = flag_of(topic)
-            starts.append(f"{flag} {queue_id} {min(found.offsets)}")
-            offsets.append(f"{flag} {queue_id} {','.join(map(str, sorted(found.offsets)))}")
-            if header.order:
-                counts += [f"{flag} qo{queue_id}%{at} {times}" for at, times in zip(found.offsets, found.before, strict=True) if times]
-                counts.append(f"{flag} {queue_id} {min(found.before)}")
-        fields.start_offset_info, fields.msg_offset_info, fields.order_count_info = (
-            ";".join(starts),
-            ";".join(offsets),
-            ";".join(counts) or None,
-        )
+            label, offsets = found.progress.label, sorted(found.offsets) if found.before else found.offsets
+            starts.append(start := f"{label}{offsets[0]}")
+            lists.append(start if len(offsets) == 1 else label + ",".join(map(str, offsets)))
+        fields.start_offset_info, fields.msg_offset_info = ";".join(starts), ";".join(lists)
+        if header.order:
+            fields.order_count_info = _order_counts(search.taken)
         self.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", search.count, search.size)
+        if type(command) is LocalCommand:
+            return command.succeed(fields, b"".join(search.records))
         return encode_response(command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
 
     def too_many(self) -> bytes:
@@ -311,20 +361,25 @@ class Poll:
     def _again(self, hold: Hold[Connection], *, final: bool) -> bytes | None:
         broker, header, pops = self.broker, self.header, self.broker.pops
         if self.superseded:
-            return self.answer(Search(pops, self.terms()))
+            return self.answer(Search(pops, self.check()))
         if pops.dry_at != broker.holds.holds.marks:
             pops.dry, pops.dry_at = set(), broker.holds.holds.marks
-        alike = header.consumer_group, self.key, header.order
+        alike = header.consumer_group, hold.key, header.order
         if alike in pops.dry and not final and header.poll_time > 0:
             return None
-        terms = self.terms()
-        if (throttle := self.throttle) is not None:
+        decision = self.decision()
+        terms = decision.terms
+        if (throttle := self.throttle if broker.throttles.table else None) is not None:
             if not (allowed := throttle.allowance(hold.conn, self.key, hold)):
                 throttle.hold_back(hold, final=final)
                 return self.answer(Search(pops, terms)) if final else None
             terms = replace(terms, count=min(terms.count, allowed))
+        search = Search(pops, terms)
         try:
-            search = read_nowait(broker.host.disk, partial(self.search, terms)) if self.loads < LOADS_MAX else self.search(terms)
+            if self.loads < LOADS_MAX:
+                read_nowait(broker.host.disk, partial(self.run, search, decision))
+            else:
+                self.run(search, decision)
         except WouldBlock as blocked:
             if final:
                 return self.answer(Search(pops, terms))
@@ -369,10 +424,9 @@ class Watch(Peek):
         """It waits for a turn too, but uses none. Otherwise its client would ask and pop without a break while its group is paused."""
         return self.broker.throttles.get(self.header.consumer_group)
 
-    def search(self, terms: Terms) -> Search:
-        search = super().search(terms)
+    def run(self, search: Search, decision: Decision) -> None:
+        super().run(search, decision)
         search.count |= search.unfinished
-        return search
 
     def answer(self, search: Search) -> bytes:
         return encode_response(self.command, ResponseCode.SUCCESS, NotificationResponse(bool(search.count)))
