@@ -306,10 +306,11 @@ class GrpcTranslator:
         """Of a request with one entry: group, topic, receipt, its pop, its queue offset, and the response OK."""
 
     def deliver(
-        self, records: bytes, topic: bytes, receipts: dict[int, str], tags: Sequence[str], retries_max: int
+        self, records: bytes, topic: bytes, pop: tuple[str, int, int, int, str], tags: Sequence[str], retries_max: int, now_ms: int
     ) -> tuple[bytes, list[tuple[str, int]]] | None:
-        """The responses for all records of a pop, and the receipt and the retries of each. `topic` is a `Resource`. `receipts` has for each
-        queue the receipt before its queue offset. With `tags`, each message must have one of them."""
+        """All responses of a receive, and the receipt and the retries of each record. `topic` is a `Resource`. `pop` has the answer's
+        startOffsetInfo, pop time, invisible time and revive queue, and the broker group.
+        With `tags`, each message must have one of them."""
 
 _Frame = TypeVar("_Frame")
 

@@ -17,6 +17,6 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     if let Some(ack) = ack::read(data) {
         ack::split(&ack.receipt);
     }
-    let pop = receive::Pop { topic: b"\x12\x01T", receipts: [(0, "0".into())].into(), tags: vec![], retries_max: i32::MAX };
+    let pop = receive::Pop { topic: b"\x12\x01T", receipts: [(0, "0".into())].into(), tags: vec![], retries_max: i32::MAX, now_ms: 0 };
     receive::deliver(data, &pop, &rules);
 });

@@ -36,5 +36,7 @@ pub fn split(receipt: &str) -> Option<(PopOfReceipt<'_>, i64)> {
     let [start, pop_ms, invisible_ms, revive_qid, flag, broker, queue_id, offset, phy] = parts.try_into().ok()?;
     let number = |text: &str| crate::json::long(text.as_bytes());
     number(phy)?;
-    Some(((number(start)?, number(pop_ms)?, number(invisible_ms)?, number(revive_qid)?, flag, broker, number(queue_id)?), number(offset)?))
+    // A broker of this process gets these numbers without a decoder, which would check their range.
+    let int = |text: &str| number(text).filter(|&value| i32::try_from(value).is_ok());
+    Some(((number(start)?, number(pop_ms)?, number(invisible_ms)?, int(revive_qid)?, flag, broker, int(queue_id)?), number(offset)?))
 }

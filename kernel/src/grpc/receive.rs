@@ -1,18 +1,20 @@
 //! The responses of ReceiveMessage, from the records of a pop.
 //!
 //! The meaning: `trmq.grpc.messages.fill`, `trmq.grpc.handlers.receive`.
+//!
+//! A message is written field by field, with the numbers of `schema`. Its struct would need thirty allocations and a copy of the body.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use md5::{Digest as _, Md5};
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, int64, message};
 
 use super::Rules;
-use super::schema::{
-    self, Digest, FIFO, IDENTITY, MD5, Message, NORMAL, Property, ReceiveMessageResponse, Resource, SystemProperties, Time,
-};
-use crate::bytes::need;
+use super::schema::{self, FIFO, IDENTITY, MD5, NORMAL, ReceiveMessageResponse, Resource, Time};
+use crate::bytes::{need, put};
+use crate::json::long;
 use crate::properties::pairs;
 use crate::record::Record;
 
@@ -20,6 +22,8 @@ use crate::record::Record;
 const PACKED_FLAGS: i32 = 0x81;
 /// The year 9999, where a Timestamp ends.
 const TIME_MS_MAX: i64 = 253_402_300_799_000;
+/// The flag of a queue that is not of a retry topic.
+const PLAIN: &str = "0";
 
 pub struct Pop<'a> {
     /// A `Resource`, as the request has it.
@@ -30,6 +34,7 @@ pub struct Pop<'a> {
     pub tags: Vec<String>,
     /// Python takes a message with more retries.
     pub retries_max: i32,
+    pub now_ms: i64,
 }
 
 #[derive(Default)]
@@ -40,56 +45,155 @@ pub struct Deliveries {
     pub receipts: Vec<(String, i32)>,
 }
 
-/// All records or none.
+/// `Pop::receipts`, from the answer's startOffsetInfo. `shared` has the pop time, the invisible time and the revive queue.
+pub fn receipts(starts: &str, shared: [i64; 3], broker: &str) -> Option<BTreeMap<i32, String>> {
+    let mut found = BTreeMap::new();
+    for entry in starts.split(';') {
+        let (queue_id, start) = entry.strip_prefix(PLAIN)?.strip_prefix(' ')?.split_once(' ')?;
+        let mut receipt = with_numbers(itoa::Buffer::new().format(long(start.as_bytes())?), &shared);
+        receipt.extend([" ", PLAIN, " ", broker, " ", queue_id]);
+        found.insert(long(queue_id.as_bytes())?.try_into().ok()?, receipt);
+    }
+    Some(found)
+}
+
+fn with_numbers(start: &str, numbers: &[i64]) -> String {
+    let mut text = String::with_capacity(start.len() + 64);
+    text.push_str(start);
+    for &number in numbers {
+        text.extend([" ", itoa::Buffer::new().format(number)]);
+    }
+    text
+}
+
+/// The status, a response for each record, and the delivery time. All records or none.
 pub fn deliver(mut records: &[u8], pop: &Pop, rules: &Rules) -> Option<Deliveries> {
     let topic = Resource::decode(pop.topic).ok()?;
-    let mut done = Deliveries { responses: Vec::with_capacity(records.len() * 5 / 4), receipts: Vec::new() };
+    let mut done = Deliveries { responses: Vec::with_capacity(records.len() * 5 / 4 + 256), receipts: Vec::new() };
+    let (mut head, mut system) = (Vec::with_capacity(1024), Vec::with_capacity(512));
+    schema::write(&mut done.responses, &ReceiveMessageResponse { status: schema::ok(), delivery_timestamp: None });
     while !records.is_empty() {
         let record = Record::read(records)?;
         records = records.get(record.size..)?;
         need(record.topic == topic.name.as_bytes() && record.sys_flag & PACKED_FLAGS == 0 && record.body_matches())?;
         need((0..=pop.retries_max.min(1 << 30)).contains(&record.reconsume_times))?;
-        let (own, mut system) = properties_of(&record, rules)?;
-        need(pop.tags.is_empty() || pop.tags.contains(&system.tag))?;
-        system.receipt_handle = format!("{} {} {}", pop.receipts.get(&record.queue_id)?, record.queue_offset, record.phy);
-        done.receipts.push((system.receipt_handle.clone(), record.reconsume_times));
-        let entry = |(name, value)| Property { name: Some(name), value: Some(value) }.encode_to_vec().into();
-        let user_properties = own.into_iter().map(entry).collect();
-        let message =
-            Message { topic: Some(topic.clone()), user_properties, system_properties: Some(system), body: record.body.to_vec().into() };
-        schema::write(&mut done.responses, &ReceiveMessageResponse { message: Some(message) });
+        let properties = properties_of(&record, rules)?;
+        need(pop.tags.is_empty() || pop.tags.iter().any(|tag| tag == properties.tag))?;
+        let receipt = with_numbers(pop.receipts.get(&record.queue_id)?, &[record.queue_offset, record.phy]);
+        system.clear();
+        write_system_properties(&mut system, &record, &properties, &receipt)?;
+        head.clear();
+        write_head(&mut head, pop.topic, &properties, &system);
+        write_response(&mut done.responses, &head, record.body);
+        done.receipts.push((receipt, record.reconsume_times));
     }
+    schema::write(&mut done.responses, &ReceiveMessageResponse { status: None, delivery_timestamp: Some(time_of(pop.now_ms)?) });
     Some(done)
 }
 
-fn properties_of(record: &Record, rules: &Rules) -> Option<(BTreeMap<String, String>, SystemProperties)> {
-    let (mut own, mut system) = (BTreeMap::new(), SystemProperties::default());
+/// A missing value is empty.
+#[derive(Default)]
+struct Properties<'a> {
+    own: BTreeMap<&'a str, &'a str>,
+    message_id: &'a str,
+    tag: &'a str,
+    keys: &'a str,
+    born_host: &'a str,
+    trace_context: &'a str,
+    message_group: &'a str,
+}
+
+fn properties_of<'a>(record: &Record<'a>, rules: &Rules) -> Option<Properties<'a>> {
+    let mut found = Properties::default();
     for (name, value) in pairs(record.properties) {
         let value = str::from_utf8(value?).ok()?;
         match name {
             _ if name.is_empty() || value.is_empty() => {}
-            b"UNIQ_KEY" => system.message_id = value.into(),
-            b"TAGS" => system.tag = value.into(),
-            b"KEYS" => system.keys = value.split(' ').filter(|key| !key.is_empty()).map(String::from).collect(),
-            b"__BORNHOST" => system.born_host = value.into(),
-            b"TRACE_CONTEXT" => system.trace_context = value.into(),
-            b"__SHARDINGKEY" => system.message_group = value.into(),
+            b"UNIQ_KEY" => found.message_id = value,
+            b"TAGS" => found.tag = value,
+            b"KEYS" => found.keys = value,
+            b"__BORNHOST" => found.born_host = value,
+            b"TRACE_CONTEXT" => found.trace_context = value,
+            b"__SHARDINGKEY" => found.message_group = value,
             _ if rules.rare.contains(name) => return None,
             _ if rules.system.contains(name) => {}
-            _ => _ = own.insert(str::from_utf8(name).ok()?.into(), value.into()),
+            _ => _ = found.own.insert(str::from_utf8(name).ok()?, value),
         }
     }
-    need(!system.message_id.is_empty())?;
-    if system.born_host.is_empty() {
-        system.born_host = host_text(record.born_host)?;
+    need(!found.message_id.is_empty()).map(|()| found)
+}
+
+fn write_system_properties(out: &mut Vec<u8>, record: &Record, properties: &Properties, receipt: &str) -> Option<()> {
+    field(out, 1, properties.tag);
+    properties.keys.split(' ').for_each(|key| field(out, 2, key));
+    field(out, 3, properties.message_id);
+    write_digest(out, 4, record.body);
+    int32::encode(5, &IDENTITY, out);
+    int32::encode(6, if properties.message_group.is_empty() { &NORMAL } else { &FIFO }, out);
+    message::encode(7, &time_of(record.born_ms)?, out);
+    match properties.born_host {
+        "" => field(out, 8, host_text(record.born_host)?),
+        named => field(out, 8, named),
     }
-    system.store_host = host_text(record.store_host)?;
-    system.body_digest = Some(Digest { kind: MD5, checksum: format!("{:032X}", u128::from_be_bytes(Md5::digest(record.body).into())) });
-    (system.born_timestamp, system.store_timestamp) = (Some(time_of(record.born_ms)?), Some(time_of(record.store_ms)?));
-    (system.queue_id, system.queue_offset) = (Some(record.queue_id), Some(record.queue_offset));
-    (system.body_encoding, system.delivery_attempt) = (IDENTITY, record.reconsume_times + 1);
-    system.message_type = if system.message_group.is_empty() { NORMAL } else { FIFO };
-    Some((own, system))
+    message::encode(9, &time_of(record.store_ms)?, out);
+    field(out, 10, host_text(record.store_host)?);
+    field(out, 12, receipt);
+    int32::encode(13, &record.queue_id, out);
+    int64::encode(14, &record.queue_offset, out);
+    int32::encode(16, &(record.reconsume_times + 1), out);
+    field(out, 17, properties.message_group);
+    field(out, 18, properties.trace_context);
+    Some(())
+}
+
+fn write_digest(out: &mut Vec<u8>, number: u32, body: &[u8]) {
+    let digest = u128::from_be_bytes(Md5::digest(body).into());
+    let hex: [u8; 32] = std::array::from_fn(|at| match (digest >> (124 - 4 * at)) as u8 & 15 {
+        digit @ 0..10 => b'0' + digit,
+        digit => b'A' + digit - 10,
+    });
+    begin_field(out, number, int32::encoded_len(1, &MD5) + field_size(hex.len()));
+    int32::encode(1, &MD5, out);
+    field(out, 2, hex);
+}
+
+/// A `Message` without its body.
+fn write_head(out: &mut Vec<u8>, topic: &[u8], properties: &Properties, system: &[u8]) {
+    field(out, 1, topic);
+    for (name, value) in &properties.own {
+        begin_field(out, 2, field_size(name.len()) + field_size(value.len()));
+        field(out, 1, name);
+        field(out, 2, value);
+    }
+    field(out, 3, system);
+}
+
+fn write_response(out: &mut Vec<u8>, head: &[u8], body: &[u8]) {
+    let (start, size) = (out.len(), head.len() + field_size(body.len()));
+    out.extend([0; 5]);
+    put(out, start + 1, field_size(size) as u32);
+    begin_field(out, 2, size);
+    out.extend_from_slice(head);
+    field(out, 4, body);
+}
+
+/// A text, bytes or an encoded message. An empty one is left out.
+fn field(out: &mut Vec<u8>, number: u32, value: impl AsRef<[u8]>) {
+    let value = value.as_ref();
+    if !value.is_empty() {
+        begin_field(out, number, value.len());
+        out.extend_from_slice(value);
+    }
+}
+
+fn begin_field(out: &mut Vec<u8>, number: u32, size: usize) {
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(size as u64, out);
+}
+
+/// What `field` writes for a value of this size and a number below 16.
+fn field_size(size: usize) -> usize {
+    if size == 0 { 0 } else { 1 + encoded_len_varint(size as u64) + size }
 }
 
 fn time_of(ms: i64) -> Option<Time> {

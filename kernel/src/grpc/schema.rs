@@ -162,10 +162,13 @@ pub struct SendMessageResponse {
     pub entry: Option<SendResultEntry>,
 }
 
+/// Without its message, which `receive` writes.
 #[derive(Proto)]
 pub struct ReceiveMessageResponse {
-    #[prost(message, optional, tag = 2)]
-    pub message: Option<Message>,
+    #[prost(message, optional, tag = 1)]
+    pub status: Option<Status>,
+    #[prost(message, optional, tag = 3)]
+    pub delivery_timestamp: Option<Time>,
 }
 
 #[derive(Proto)]

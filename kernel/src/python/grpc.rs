@@ -1,9 +1,7 @@
 //! gRPC's calls, for Python.
 
-use std::collections::BTreeMap;
-
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
+use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::{PyBytes, PyString, PyTuple};
 
 use crate::grpc::{Rules, ack, receive, send, stored};
@@ -132,14 +130,16 @@ impl GrpcTranslator {
 
     fn deliver<'py>(
         &self,
-        py: Python<'py>,
-        records: &[u8],
+        records: &Bytes<'py>,
         topic: &[u8],
-        receipts: BTreeMap<i32, String>,
+        pop: (PyBackedStr, i64, i64, i64, PyBackedStr),
         tags: Vec<String>,
         retries_max: i32,
+        now_ms: i64,
     ) -> Option<(Bytes<'py>, Vec<(String, i32)>)> {
-        let done = receive::deliver(records, &receive::Pop { topic, receipts, tags, retries_max }, &self.0)?;
-        Some((PyBytes::new(py, &done.responses), done.receipts))
+        let (starts, pop_ms, invisible_ms, revive_qid, broker) = pop;
+        let receipts = receive::receipts(&starts, [pop_ms, invisible_ms, revive_qid], &broker)?;
+        let done = receive::deliver(records.as_bytes(), &receive::Pop { topic, receipts, tags, retries_max, now_ms }, &self.0)?;
+        Some((PyBytes::new(records.py(), &done.responses), done.receipts))
     }
 }

@@ -8,7 +8,7 @@ raised there:
     yield waiters.append                                             # another flow calls `resume` later
 
 There is no scheduler and no queue: `resume` runs the flow at once, up to its next step. So the task that reads a broker's connection runs
-the flows of all answers in one read, and their responses leave in one write.
+the flows of all answers in one read, and their responses leave in one write. A broker in this process runs them as it writes its answers.
 
 A flow has no timeout, and cannot be cancelled. After a wait it must check itself whether its call is still open. A flow cannot `await`
 either: `Tasks.wait` starts a task for the rare wait that needs Trio, such as a connect or a sleep.

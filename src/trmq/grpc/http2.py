@@ -35,7 +35,7 @@ log = logging.getLogger("trmq.grpc")
 STREAMS_MAX = 2048
 """Of one connection. A client queues further calls."""
 READ_BYTES, ANSWER_ROUNDS = 48 << 10, 3
-"""After a large read with requests, the next one waits for these rounds of the event loop. A broker in this process answers in them. So the
+"""After a large read with requests, the next one waits for these rounds of the event loop. A broker in this process commits in them. So the
 client works on those responses during the next read. Else all its calls would travel together, and each side would wait for the other."""
 WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
@@ -270,7 +270,7 @@ class Channel:
             self._is_reading = True
             self._take_events()
             self._is_reading = False
-            if self.requests > before:
+            if self.requests > before or self._to_write.is_set():
                 self._account()
                 for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
                     await trio.lowlevel.checkpoint()
@@ -307,7 +307,7 @@ class Channel:
                 self._budget.spoke(self)
             elif type(event) is ngh2.ConnectionClosed:
                 self.close_soon(f"HTTP/2 has ended with code {event.error_code}", logging.WARNING if event.error_code else logging.DEBUG)
-        if self._unpinged and not self._pinged:
+        if self._unpinged and not self._pinged and (not self._pings_later or self.now >= self._ping_at):
             self._ping_when_due()
         if self._arrived:
             arrived, self._arrived = self._arrived, defaultdict(list)

@@ -122,8 +122,9 @@ class Keeper:
 
     def queue_report(self, receive: PushReceive) -> None:
         """Queue a receive for the next confirmation: it has got messages, or its confirmed response has turned out to be lost."""
+        if not self._unreported:
+            self._has_work.set()
         self._unreported[receive] = None
-        self._has_work.set()
 
     def tick(self, *, is_idle: bool = False) -> None:
         """Ask for a liveness report. Call it at intervals well below `ALIVE_MS`.

@@ -20,7 +20,6 @@ Source: ref:grpc#6.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, TypeVar
@@ -114,7 +113,7 @@ class Lease(msgspec.Struct, eq=False):
     until: float = 0.0
     """When its invisible time ends, in Trio's time."""
     retries: int = 0
-    waiters: deque[Resume] | None = None
+    waiters: list[Resume] | None = None
     """A lock. None if it is free. While a request about this lease is in flight: the flows that wait to send theirs."""
 
     @property
@@ -172,7 +171,7 @@ class Leases:
         # and deliver the message again. The ack waits for the new receipt.
         while lease.waiters is not None:
             yield lease.waiters.append
-        lease.waiters = deque()
+        lease.waiters = []
         try:
             result = yield from act(lease)
         except TrmqError as error:
@@ -188,7 +187,7 @@ class Leases:
         # A client that uses a receipt has got the whole response, also if its answer to the ping was lost. So the other messages of
         # that receive may be kept.
         if lease.receive is not None:
-            lease.receive.mark_arrived()
+            lease.receive.arrived = True
         if ends:
             self.tracked.pop(key, None)
         for resume in waiters:

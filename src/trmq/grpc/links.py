@@ -152,7 +152,9 @@ class Links:
 
     def consumer_address(self, topic: str, broker: str) -> str | None:
         """The address for a consumer's requests."""
-        return self.stand_in(topic, broker) or self._instance.master(topic, broker)
+        master = self._instance.master(topic, broker)
+        is_up = master is not None and not self._instance.health.is_lost(master)
+        return master if is_up else self.stand_in(topic, broker) or master
 
     def connected(self, topic: str, broker: str) -> Connection | None:
         """The connection to the master, if one is open."""

@@ -42,15 +42,23 @@ class ReceiveRequest(msgspec.Struct, frozen=True, gc=False):
 
 def read_receive_request(data: bytes) -> ReceiveRequest:
     """Raises `DecodeError`."""
-    if len(data) > REMEMBERED_BYTES_MAX:
-        return decode_receive_request(data)
+    request, attempt_id = split_receive_request(data)
+    return msgspec.structs.replace(request, attempt_id=attempt_id)
+
+
+def split_receive_request(data: bytes) -> tuple[ReceiveRequest, str]:
+    """The request, which may lack its attempt id, and that id. A repeated request is usually the same object. Raises `DecodeError`."""
     attempt_id = data[-UUID_BYTES:]
-    if data[_HEAD_AT:-UUID_BYTES] != ATTEMPT_ID_HEAD or not attempt_id.isascii():
-        return _remembered(data)
-    try:
-        return msgspec.structs.replace(_remembered(data[:_HEAD_AT]), attempt_id=attempt_id.decode())
-    except DecodeError:  # the end of another field, such as a filter, may look like an attempt id
-        return decode_receive_request(data)
+    if len(data) > REMEMBERED_BYTES_MAX:
+        request = decode_receive_request(data)
+    elif data[_HEAD_AT:-UUID_BYTES] != ATTEMPT_ID_HEAD or not attempt_id.isascii():
+        request = _remembered(data)
+    else:
+        try:
+            return _remembered(data[:_HEAD_AT]), attempt_id.decode()
+        except DecodeError:  # the end of another field, such as a filter, may look like an attempt id
+            request = decode_receive_request(data)
+    return request, request.attempt_id
 
 
 def decode_receive_request(data: bytes) -> ReceiveRequest:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import lru_cache, partial
-from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -21,8 +20,8 @@ from . import schema as pb
 from .access import User
 from .descriptors import Proto
 from .flow import Flow, run
-from .handlers import fast_paths, lite, produce, receive, routes, settle, telemetry
-from .handlers.fast_paths import Run
+from .handlers import fast_paths, lite, produce, receive, repeats, routes, settle, telemetry
+from .handlers.fast_paths import GoOn, Run, Serve
 from .http2 import OTHER, Call, GrpcStatus, Method, Requests
 from .links import RETRY_PAUSE_S
 from .meter import cause_of
@@ -66,6 +65,7 @@ RECEIVE = Rpc(
     pb.ReceiveMessageRequest,
     receive.receive_message,
     topic=attrgetter("topic"),
+    fast_path=repeats.take_receives,
     group=attrgetter("group"),
     read=read_receive_request,
 )
@@ -98,6 +98,17 @@ def _check_group(group: str) -> None:
         raise Refused(Code.ILLEGAL_CONSUMER_GROUP, complaint or f"{group} is a system group: choose another name")
 
 
+def _with_equal_metadata(requests: Requests) -> list[Requests]:
+    runs: list[Requests] = []
+    metadata = None
+    for request in requests:
+        if request[0].metadata != metadata:
+            metadata = request[0].metadata
+            runs.append([])
+        runs[-1].append(request)
+    return runs
+
+
 class Service:
     def __init__(self, shared: Shared, sessions_max: int) -> None:
         self._shared, self._sessions_max, config = shared, sessions_max, shared.config
@@ -106,7 +117,8 @@ class Service:
         self.methods = {OTHER: Method(lambda requests: None, 0, failed=partial(shared.meter.failed, "unknown"))}
         for rpc in TABLE:
             size = config.request_body_bytes_max + config.max_message_size * (rpc is SEND or rpc is TELEMETRY)  # a stack can be long
-            self.methods[_path(rpc)] = Method(partial(self._take, rpc), size, rpc is TELEMETRY, partial(shared.meter.failed, rpc.name))
+            take = partial(self._take, rpc, partial(self._begin, rpc), partial(self._go_on, rpc))
+            self.methods[_path(rpc)] = Method(take, size, rpc is TELEMETRY, partial(shared.meter.failed, rpc.name))
 
     def end_if_held(self, call: Call) -> None:
         """For a stop: end a call that only waits. Messages that a broker still lends to such a receive are given back."""
@@ -115,23 +127,31 @@ class Service:
         elif call.method is self.methods[_path(RECEIVE)] and call.taken and not call.answered:
             call.put(receive.NOTHING, last=True)
 
-    def _take(self, rpc: Rpc, requests: Requests) -> None:
-        serve = partial(self._begin, rpc)
+    def _take(self, rpc: Rpc, serve: Serve, go_on: GoOn, requests: Requests) -> None:
         self._shared.meter.requests[rpc.name] += len(requests)
-        for metadata, alike in groupby(requests, lambda request: request[0].metadata):
-            some = list(alike)
+        for some in (requests,) if len(requests) == 1 else _with_equal_metadata(requests):
             call = some[0][0]
             user = self._shared.access.known_user(call) if rpc.fast_path and kernel.compiled else None
             needs_name = rpc is SEND and user is not None and user.has_send_rate  # the kernel's sends name no user
-            if rpc.fast_path and user is not None and not needs_name and (user.name, metadata[0]) in self.sessions:
+            if rpc.fast_path and user is not None and not needs_name and (user.name, call.metadata[0]) in self.sessions:
                 session = self._session(call, user)
-                rpc.fast_path(Run(session, some, partial(self._permit, rpc, session, call, user), serve))
+                rpc.fast_path(Run(session, some, partial(self._permit, rpc, session, call, user), serve, go_on))
             else:
                 for call, data in some:
                     serve(call, data)
 
     def _begin(self, rpc: Rpc, call: Call, data: bytes) -> None:
         run(self._serve(rpc, call, data))
+
+    def _go_on(self, rpc: Rpc, call: Call, request: object, size: int, rest: Flow[Proto | None]) -> None:
+        def serve() -> Flow[None]:
+            try:
+                self._respond(rpc, call, (yield from rest))
+            except Exception as error:  # as in `_serve`
+                yield from self._fail(rpc, call, request, error)
+            call.channel.finished(size)
+
+        run(serve())
 
     def _permit(self, rpc: Rpc, session: Session, call: Call, user: User, topic: str, group: str) -> None:
         if rpc.actions is SUB:
@@ -152,9 +172,7 @@ class Service:
             if rpc.handler is not None:
                 self._permit(rpc, session, call, user, name := rpc.topic(request), rpc.group(request) if rpc.actions is SUB else "")
                 topic = shared.topics.known.get(name) or (yield from shared.topics.get(name))
-                if (response := (yield from rpc.handler(session, call, topic, request))) is not None:
-                    self._count(rpc, call, response)
-                    call.put(response, last=True)
+                self._respond(rpc, call, (yield from rpc.handler(session, call, topic, request)))
             elif rpc is TELEMETRY:
                 yield from telemetry.take_command(session, call, user, request)
             else:
@@ -166,13 +184,21 @@ class Service:
         except DecodeError:
             call.fail(GrpcStatus.INTERNAL, f"the request cannot be read as one of {rpc.name}: send valid protobuf, with texts in UTF-8")
         except Exception as error:  # a client must not be able to stop the server with a bug
-            if not isinstance(error, TrmqError):
-                log.exception("%s failed", rpc.name)
-            shared.meter.answered(rpc.name, code_of(error), cause_of(error), call)
-            if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
-                yield from shared.tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
-            _refuse(rpc, call, request, error)
+            yield from self._fail(rpc, call, request, error)
         call.channel.finished(size)
+
+    def _respond(self, rpc: Rpc, call: Call, response: Proto | None) -> None:
+        if response is not None:
+            self._count(rpc, call, response)
+            call.put(response, last=True)
+
+    def _fail(self, rpc: Rpc, call: Call, request: Any, error: Exception) -> Flow[None]:
+        if not isinstance(error, TrmqError):
+            log.error("%s failed", rpc.name, exc_info=error)
+        self._shared.meter.answered(rpc.name, code_of(error), cause_of(error), call)
+        if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
+            yield from self._shared.tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
+        _refuse(rpc, call, request, error)
 
     def _count(self, rpc: Rpc, call: Call, response: Any) -> None:
         meter, status = self._shared.meter, response.status

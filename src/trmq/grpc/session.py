@@ -43,6 +43,7 @@ from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
 from .links import Caller, Links
 from .meter import Meter
+from .receive_plan import ReceivePlan
 from .status import check_count
 from .ticker import Ticker
 from .topics import Topics
@@ -117,6 +118,8 @@ class Session:
         self.telemetry: Call | None = None
         self.group, self.request_timeout_s = "", API_TIMEOUT
         self.subscriptions: dict[str, SubscriptionData] = {}
+        self.plans: dict[tuple[str, str, int], ReceivePlan] = {}
+        """Of the receives since the last tick, by topic, broker group and queue id."""
         self.transactional: dict[str, None] = {}
         """The topics whose open transactions the client may be asked about."""
         self.lite_topics: dict[str, int] | None = None  # with the times of `LiteSubscription.trmq_since_ms`
@@ -184,21 +187,28 @@ class Session:
 
     def work(self, flow: Flow[T]) -> Flow[T]:
         """For a flow that has messages in its hands, or may get some. The session and a stop of the endpoint wait for its end."""
-        self._at_work += 1
+        self.begin_work()
         try:
             return (yield from flow)
         finally:
-            self._at_work -= 1
-            if not self._at_work:
-                self._work_ended.notify_all()
+            self.end_work()
+
+    def begin_work(self) -> None:
+        self._at_work += 1
+
+    def end_work(self) -> None:
+        self._at_work -= 1
+        if not self._at_work:
+            self._work_ended.notify_all()
 
     def begin_receive(self, call: Call) -> None:
         """An idle consumer asks for its routes and queues, and sends heartbeats. While all its receives are open, no message waits for
         these calls, and its connection rests."""
         self.receiving.add(call)
-        self._receives_peak = max(self._receives_peak, len(self.receiving))
-        are_all_open = len(self.receiving) >= max(self._receives_peak, self._receives_peak_before)
-        if are_all_open and self._resting is None and self.is_idle:
+        if (count := len(self.receiving)) > self._receives_peak:
+            self._receives_peak = count
+        are_all_open = count >= self._receives_peak and count >= self._receives_peak_before
+        if are_all_open and self._resting is None and self.is_idle_at(call.channel.now):
             self._resting = call.channel
             call.channel.rest(True)
 
@@ -211,7 +221,10 @@ class Session:
 
     @property
     def is_idle(self) -> bool:
-        return bool(self.keeper.is_push_consumer) and not self.transactional and trio.current_time() >= self.got_message_at + IDLE_AFTER_S
+        return self.is_idle_at(trio.current_time())
+
+    def is_idle_at(self, now: float) -> bool:
+        return now >= self.got_message_at + IDLE_AFTER_S and bool(self.keeper.is_push_consumer) and not self.transactional
 
     def leave(self) -> None:
         self.leaving = True
@@ -280,6 +293,7 @@ class Session:
             return
         self.links.drop_silent()
         self.unanswered.expire(now)
+        self.plans.clear()
         self.keeper.tick(is_idle=is_idle)
         self._receives_peak_before, self._receives_peak = self._receives_peak, len(self.receiving)
         if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts

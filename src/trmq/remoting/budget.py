@@ -80,7 +80,8 @@ class Budget(Generic[C]):
         """Reset the age of `conn`, because its peer has read some bytes. It keeps its turn, or its position in the line for one."""
         if conn in self._held:
             self._held[conn] = self._held.pop(conn)
-        self._tell()
+        if self._waiting:
+            self._tell()
 
     def _tell(self) -> None:
         waiting, self._waiting = self._waiting, []

@@ -22,7 +22,9 @@ from trmq.remoting.budget import Budget
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.limits import Limits
 from trmq.runtime.signals import Broadcast
-from trmq.wire.command import Command, encode_request, fields_of
+from trmq.wire.bodies import Body, encode_body
+from trmq.wire.codes import VERSION
+from trmq.wire.command import Command, LocalCommand, encode_request, fields_of
 from trmq.wire.frame import FrameDecoder, FrameRun
 from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers import Header
@@ -47,6 +49,15 @@ class States(Protocol):
     def __getitem__(self, kind: type[T], /) -> T: ...
     def __setitem__(self, kind: type[T], state: T, /) -> None: ...
     def __contains__(self, kind: type, /) -> bool: ...
+
+
+class DirectServer(Protocol):
+    """The other end of a connection inside one process: a `DirectReader`."""
+
+    answers: list[Command]
+
+    def take_request(self, command: Command, /) -> bool: ...
+    def take_sends(self, data: bytes, leave: Callable[[bytes], None], /) -> None: ...
 
 
 @attrs.define(eq=False, repr=False)
@@ -77,6 +88,7 @@ class Connection:
     take_run: Callable[[Connection, FrameRun], Any] | None = None
     """Set this together with `decoder.cut_run`. It handles the next frames of the run, and returns their answers: bytes, a list of
     `Deferred`, or None."""
+    direct_server: Callable[[], DirectServer | None] | None = None  # inside one process: the server, if it can take a request now
     closed: bool = False
     reason: str = ""
     used: bool = True  # since the hub's last idle check
@@ -299,16 +311,41 @@ class Connection:
         self.post(encode_request(code, opaque, signed, body, language=language, mark=mark))
         self._callbacks[opaque] = then, self._posted
 
+    def request_now(self, code: int, content: Header | Body, then: Callable[[Command | ConnectionLost], None]) -> None:
+        """`request_then` for a request that may be begun twice. A server of this process gets the object itself, and usually handles it
+        before this returns. So never call it from a `then`, which may run inside that server."""
+        fields, body = (content, None) if isinstance(content, Header) else (None, content)
+        if self.direct_server is not None and not (self._outbox or self._sending or self.reason) and (server := self.direct_server()):
+            command = LocalCommand(code, self._opaque(), 0, OWN_LANGUAGE, VERSION, content=content, answers=server.answers)
+            if self.signer is not None:
+                command.body = b"" if body is None else encode_body(body)
+                command.fields = self.signer.sign(code, fields_of(fields), command.body)
+            self._callbacks[command.opaque] = then, self._taken
+            if server.take_request(command):
+                return
+            del self._callbacks[command.opaque]
+        self.request_then(code, fields, b"" if body is None else encode_body(body), then)
+
     def requests_then(self, count: int, encode: Callable[[int], bytes], then: Callable[[Command | ConnectionLost], None]) -> int:
-        """`request_then` for `count` requests on an open connection. `encode` numbers their frames from an opaque, which is returned."""
+        """`request_then` for `count` sends on an open connection. `encode` numbers their frames from an opaque, which is returned.
+        Call `flush_sends` next."""
         first = 1 if self._next_opaque + count > OPAQUE_MAX else self._next_opaque + 1
         frames, self._next_opaque = encode(first), first + count - 1
         if self.signer is not None:
             sign, commands = self.signer.sign, FrameDecoder().feed(frames)
             frames = b"".join([encode_request(one.code, one.opaque, sign(one.code, one.ext, one.body), one.body) for one in commands])
-        self.post(frames)
+        self.post(frames, soon=False)
         self._callbacks.update(dict.fromkeys(range(first, first + count), (then, self._posted)))
         return first
+
+    def flush_sends(self) -> None:
+        """`flush_now` after `requests_then`. A server of this process stores the sends at once, with the rule of `request_now`."""
+        # A send that the kernel leaves to the reader is checked again there, and a signature is valid only once.
+        is_plain = len(self._outbox) == 1 and self._outbox_bytes <= CHUNK_BYTES and not self._sending and self.signer is None
+        if is_plain and self.direct_server is not None and (server := self.direct_server()):
+            server.take_sends(bytes(self._take()[0]), self.post)
+        else:
+            self.flush_now()
 
     def claim(self, opaques: Sequence[int], kind: type[T]) -> tuple[T | None, int]:
         """The `then` of the first request, if it is of this kind, and how many of the first requests have it. The caller answers those."""

@@ -1,4 +1,7 @@
-"""`LocalPort`: a server's port for clients in its own process. Its connections need no socket, no TLS, and no reachable address."""
+"""`LocalPort`: a server's port for clients in its own process. Its connections need no socket, no TLS, and no reachable address.
+
+A connection is a `Pipe` of bytes with a reader at each end. Frequent requests and most answers pass the readers by (`direct`).
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ import trio
 from trmq.host import Address, Buffer, Host
 from trmq.remoting.budget import READ_BYTES
 from trmq.remoting.client import parse_address
+from trmq.remoting.direct import DirectReader
 from trmq.runtime.signals import Broadcast
 
 
@@ -20,18 +24,41 @@ class Pipe(trio.abc.Stream):
     other: Pipe
     is_in_process = True
 
-    def __init__(self, local: Address, peer: Address) -> None:
-        self.ends = local, peer
+    def __init__(self, local: Address, peer: Address, *, is_server: bool) -> None:
+        self.ends, self._is_server = (local, peer), is_server
         self._unread, self._closed = bytearray(), False
-        self._filled, self._drained = Broadcast(), Broadcast()
+        self._drained = Broadcast()
+        self._waiting = trio.lowlevel.ParkingLot()
+        """The reader, while it waits for bytes. Trio takes it out at the moment of a cancellation, as when a role closes its ports."""
+        self._direct: DirectReader | None = None
 
-    def send_now(self, data: Buffer) -> int:
+    def attach_reader(self, direct: DirectReader) -> None:
+        if not self._closed:
+            self._direct = direct
+            if not self._is_server:
+                direct.conn.direct_server = self._direct_server
+
+    def _direct_server(self) -> DirectReader | None:
+        if self._closed or (server := self.other._direct) is None:
+            return None
+        return server if self.other._waiting and server.has_time() else None
+
+    def send_now(self, data: Buffer, *, is_whole: bool = False) -> int:
+        """`is_whole` says that the data begins and ends with a frame."""
         if self._closed:
             raise trio.BrokenResourceError("the connection is closed")
         other = self.other
+        if self._is_server and (server := self._direct) is not None and (client := other._direct) is not None:
+            if server.answers:
+                answers = server.answers.copy()
+                server.answers.clear()
+                client.take_answers(answers)
+            if not data or (is_whole and len(data) <= READ_BYTES and other._waiting and client.take_frames(data)):
+                return len(data)
         data = data[: READ_BYTES - len(other._unread)]
         other._unread += data
-        other._filled.notify_all()
+        if other._waiting:
+            other._waiting.unpark_all()
         return len(data)
 
     async def send_all(self, data: Buffer) -> None:
@@ -48,7 +75,7 @@ class Pipe(trio.abc.Stream):
         if self._unread or self._closed:
             await trio.lowlevel.checkpoint()
         while not (self._unread or self._closed):
-            await self._filled.wait()
+            await self._waiting.park()
         data = bytes(self._unread[:max_bytes])
         del self._unread[: len(data)]
         self._drained.notify_all()
@@ -61,7 +88,8 @@ class Pipe(trio.abc.Stream):
             if reset:
                 end._unread.clear()
             end._closed = True
-            end._filled.notify_all()
+            end._direct = None  # it points back
+            end._waiting.unpark_all()
             end._drained.notify_all()
 
     async def aclose(self) -> None:
@@ -84,7 +112,7 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
         if not self.listens:
             raise ConnectionRefusedError("the broker of this process does not serve now")
         server = parse_address(self.address())
-        near, far = Pipe(client, server), Pipe(server, client)
+        near, far = Pipe(client, server, is_server=False), Pipe(server, client, is_server=True)
         near.other, far.other = far, near
         self._backlog.append(far)
         self._arrived.notify_all()
@@ -127,7 +155,8 @@ class _LocalHost:
         return stream.ends if type(stream) is Pipe else self._below.ends(stream)
 
     def send_now(self, stream: trio.abc.Stream, data: Buffer) -> int:
-        return stream.send_now(data) if type(stream) is Pipe else self._below.send_now(stream, data)
+        # A connection sends the rest of a frame with `send_all`.
+        return stream.send_now(data, is_whole=True) if type(stream) is Pipe else self._below.send_now(stream, data)
 
     def reset(self, stream: trio.abc.Stream) -> None:
         if type(stream) is Pipe:

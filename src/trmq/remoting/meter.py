@@ -15,7 +15,7 @@ from trmq.host import WouldBlock
 from trmq.remoting.connection import Connection
 from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, error_code
 from trmq.wire.codes import FLAG_ONEWAY, RequestCode
-from trmq.wire.command import Command
+from trmq.wire.command import Command, LocalCommand
 
 BOUNDS_MS = (1, 3, 5, 7, 10, 100, 1000, 2000, 3000, 5000)
 QUICK_MS = float(BOUNDS_MS[0])
@@ -94,7 +94,9 @@ class _Metered:
 
     def _follow(self, command: Command, began: float, answer: Answer) -> Answer:
         if answer is None or type(answer) is bytes:
-            if command.flag & FLAG_ONEWAY or answer == b"":  # an empty frame is a silent refusal
+            if type(command) is LocalCommand and answer == b"":  # see `succeed`
+                self._meter[command.code, 0].add((self._now() - began) * 1000)
+            elif command.flag & FLAG_ONEWAY or answer == b"":  # an empty frame is a silent refusal
                 self._meter[command.code, NO_CODE].add((self._now() - began) * 1000)
             elif answer:
                 self._meter[command.code, code_of(answer)].add((self._now() - began) * 1000)

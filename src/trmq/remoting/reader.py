@@ -21,6 +21,7 @@ from trmq.errors import DiskFailed
 from trmq.host import Buffer, WouldBlock
 from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.connection import Connection
+from trmq.remoting.direct import DirectReader
 from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, failure
@@ -52,6 +53,8 @@ class ConnectionReader:
         self._hub.connections[conn] = None
         try:
             self._service.opened(conn)
+            if (attach := getattr(conn.stream, "attach_reader", None)) is not None:  # a stream inside this process
+                attach(DirectReader(self._hub, conn, self._service, self.failed, self._start_job))
             with conn.scope:
                 try:
                     await self._read()
@@ -79,7 +82,7 @@ class ConnectionReader:
             if len(data) > SMALL_READ_BYTES or decoder.more:
                 await hub.turn_to_decode()
             size = decoder.pending + len(data)
-            commands = decoder.feed(bytes(data))
+            commands = decoder.feed(data if type(data) is bytes else bytes(data))
             del data
             if commands:
                 conn.partial_since = 0.0

@@ -124,11 +124,10 @@ class Accepted(trio.abc.Stream):
             self.receive_some = self._chosen.receive_some  # type: ignore[method-assign]  # later reads skip this class
             if self.tls is None:
                 return first
+            self.send_now = self.tls.send_now  # type: ignore[method-assign]  # and so do writes
         return await self._chosen.receive_some(max_bytes)
 
     def send_now(self, data: Buffer) -> int:
-        if self.tls is not None:
-            return self.tls.send_now(data)
         return self._acceptor.host.send_now(self._writable(), data)
 
     def _writable(self) -> trio.abc.Stream:

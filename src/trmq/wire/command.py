@@ -103,6 +103,30 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
         return _tolerant_header(self.ext, kind)
 
 
+class LocalCommand(Command, gc=False):
+    """A request or an answer inside one process. It is never encoded."""
+
+    content: Any = None
+    """The typed header, or the typed body of a request without fields. Its creator keeps the numbers within their types."""
+    answers: list[Command] | None = None
+    """Where a request's connection collects the answers of `succeed`."""
+
+    @property
+    def ext(self) -> dict[str, str]:
+        if self.fields is None:
+            self.fields = fields_of(self.content) if isinstance(self.content, Header) else {}
+        return self.fields
+
+    def header(self, kind: type[H]) -> H:
+        return self.content if isinstance(self.content, kind) else _tolerant_header(self.ext, kind)
+
+    def succeed(self, fields: Header, body: bytes) -> bytes:
+        """Answer with SUCCESS. Returns an empty frame, which stands for the answer and must be written like any other."""
+        assert self.answers is not None
+        self.answers.append(LocalCommand(0, self.opaque, FLAG_RESPONSE, body=body, content=fields))
+        return b""
+
+
 def _tolerant_fields(raw: msgspec.Raw) -> dict[str, str]:
     """Fields as Java reads them: bare numbers and booleans count as their text, nulls as absent."""
     if not bytes(raw):

@@ -5,7 +5,8 @@ from functools import partial
 import pytest
 import trio
 
-from simulated.grpc_proxy.rig import bodies, running
+from simulated.grpc_proxy.rig import bodies, refused, running
+from simulated.grpc_proxy.secured import ROOT, guarded
 from simulated.kernel.paths import needs_kernel
 from trmq import kernel
 from trmq.broker.server.ports import MainPort
@@ -151,3 +152,44 @@ async def test_the_failed_ack_of_a_client_that_is_gone_is_not_repeated(autojump_
         await trio.sleep(1)
         held[0]._answered(Command(1, 0))
         assert ("AckMessage" in handled, in_work(rig)) == (False, [])
+
+
+async def test_a_repeated_receive_follows_the_filter_and_the_group(autojump_clock, seed, handled):
+    async with running(seed) as rig:
+        client = rig.client()
+
+        async def receive(group, tag):
+            wanted = pb.FilterExpression(expression=tag)
+            return bodies(await client.receive("T", group, invisible=None, wait=0.1, filter_expression=wanted))
+
+        for group in "g", "h":
+            await receive(group, "a")
+        handled.clear()
+        for tag in "aab":
+            for sent in "ab":
+                await client.send("T", sent.encode(), tag=sent)
+            assert await receive("g", tag) == [tag.encode()]
+        assert await receive("h", "b") == [b"b"] * 3
+        assert await receive("h", "b") == []
+        assert not kernel.compiled or "ReceiveMessage" not in handled
+        assert in_work(rig) == []
+
+
+async def test_a_repeated_receive_gives_back_what_its_user_may_no_longer_read(autojump_clock, seed):
+    async with guarded(seed) as (rig, client):
+        root = rig.client("root")
+        root.sign(ROOT)
+        await rig.admin.access.allow("ann", "*", "Sub")
+        await client.receive("T", "g", wait=0.1)
+
+        async def revoke():
+            await trio.sleep(0.5)
+            await rig.admin.access.revoke("ann")
+            await trio.sleep(3)
+            await client.call("Heartbeat")  # the endpoint knows the user again, so the fast path must decide
+            await root.send("T", b"secret")
+
+        rig.nursery.start_soon(revoke)
+        with refused("FORBIDDEN"):
+            await client.receive("T", "g", wait=20)
+        assert [one.system_properties.delivery_attempt for one in await root.receive("T", "g")] == [1]

@@ -83,9 +83,11 @@ def test_a_record_becomes_the_same_message(seed):
     topic = pb.Resource(resource_namespace="", name="T")
 
     def deliver(records):
-        return translator().deliver(records, topic.SerializeToString(), {0: "4 17 30 0 0 a 0"}, ["paid", "again"], 3)
+        return translator().deliver(records, topic.SerializeToString(), ("0 77777 9;0 0 4", 17, 30, 0, "a"), ["paid", "again"], 3, 1234)
 
     for records, (responses, receipts) in taken(seed, popped_record, deliver):
+        assert responses.startswith(first := framed(pb.ReceiveMessageResponse(status=OK)))
+        responses = responses.removeprefix(first)
         for stored, noted in zip(decode_received(records, "a", Received), receipts, strict=True):
             assert (stored.queue.topic, stored.tag in ("paid", "again"), stored.reconsume_times <= 3) == ("T", True, True)
             expected, end = pb.ReceiveMessageResponse(), 5 + int.from_bytes(responses[:5])
@@ -93,4 +95,4 @@ def test_a_record_becomes_the_same_message(seed):
             fill(expected.message, stored, topic).receipt_handle = receipt
             assert (pb.ReceiveMessageResponse.FromString(responses[5:end]), noted) == (expected, (receipt, stored.reconsume_times))
             responses = responses[end:]
-        assert not responses
+        assert responses == framed(pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(1234)))

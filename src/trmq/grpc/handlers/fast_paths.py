@@ -2,18 +2,23 @@
 
 Nothing is refused here, and nothing waits. A request that needs more goes to its ordinary handler (`Run.serve`), which is the reference
 implementation: both paths must give the same response. An *opaque* is the id by which a broker's answer names its request.
+
+A broker in this process may answer before the call that sends to it returns (`Connection.request_now`). So that call comes last.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+import msgspec
 
 from trmq import kernel
 from trmq.errors import ConnectionLost, TrmqError
 from trmq.grpc import schema as pb
+from trmq.grpc.descriptors import Proto
+from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call, Requests, framed
 from trmq.grpc.leases import Lease
 from trmq.grpc.links import is_transient
@@ -24,7 +29,6 @@ from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import SendName, may_be_stored
 from trmq.message import MessageQueue
 from trmq.remoting import Connection
-from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import HEADER_END, Command
 from trmq.wire.frame import FrameRun
@@ -38,17 +42,20 @@ if TYPE_CHECKING:
     from trmq._kernel import GrpcSends, PopOfReceipt
 
 Serve = Callable[[Call, bytes], None]
+GoOn = Callable[[Call, object, int, Flow[Proto | None]], None]
+"""Runs the rest of a handler, for a call with this request and its size."""
 RUN_MAX = 64
 """Sends that the kernel looks at in one call."""
 
 
-class Run(NamedTuple):
+class Run(msgspec.Struct):
     """Requests of one read that have the same session and user. `permit(topic, group)` raises `Refused`. `serve` begins the handler."""
 
     session: Session
     requests: Requests
     permit: Callable[[str, str], None]
     serve: Serve
+    go_on: GoOn
 
     def topic(self, name: str, group: str = "") -> Topic | None:
         """The topic, if the user may use it and its route is cached. Otherwise the ordinary handler must refuse, or wait."""
@@ -116,7 +123,7 @@ class Sends:
         given_up = self._given_up
         for number in self._numbers:
             self._requests[number][0].on_end = given_up
-        conn.flush_now()
+        conn.flush_sends()
 
     def _given_up(self, call: Call) -> None:
         self._note_try(next(number for number in self._numbers if self._requests[number][0] is call))
@@ -185,8 +192,7 @@ class Acks:
     def send(self, conn: Connection) -> None:
         for pop in self.pops:
             pop.entry.bits = bit_field(pop.bits)
-        body = encode_body(BatchAckBody(self._broker, [pop.entry for pop in self.pops]))
-        conn.request_then(RequestCode.BATCH_ACK_MESSAGE, None, body, self._answered)
+        conn.request_now(RequestCode.BATCH_ACK_MESSAGE, BatchAckBody(self._broker, [pop.entry for pop in self.pops]), self._answered)
         conn.flush_now()
 
     def _answered(self, answer: Command | ConnectionLost) -> None:
@@ -235,7 +241,7 @@ def take_acks(run: Run) -> None:
                 pop.acks.requests.append((call, data))
                 pop.acks.responses.append(response)
                 if lease is not None:
-                    lease.waiters = deque()
+                    lease.waiters = []
                     pop.acks.leases.append((lease_key, lease))
                 continue
         run.serve(call, data)

@@ -24,15 +24,16 @@ import hashlib
 import logging
 import math
 from copy import copy
-from functools import lru_cache, partial
+from functools import partial
 
 import trio
+from msgspec.structs import replace
 
 from trmq import kernel
 from trmq.client.pop.lite_requests import LiteRequests, Wanted
-from trmq.client.pop.pop_requests import PopRequests, entries_of
+from trmq.client.pop.pop_requests import PopRequests
 from trmq.client.values.delivery import Delivery
-from trmq.errors import MessageIllegal, RemoteRefused, TrmqError
+from trmq.errors import ConnectionLost, MessageIllegal, RemoteRefused, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow, ignoring_errors, run
 from trmq.grpc.http2 import Call, framed
@@ -40,6 +41,7 @@ from trmq.grpc.leases import LEASE_MS, TRACKED_MAX, Lease, PushReceive
 from trmq.grpc.links import DEADLINE_MARGIN_S, WAIT_MAX_S, Caller, InternalCaller, is_transient
 from trmq.grpc.messages import fill, translator
 from trmq.grpc.receipts import Receipt
+from trmq.grpc.receive_plan import ReceivePlan
 from trmq.grpc.receive_request import ReceiveRequest
 from trmq.grpc.schema import Code, MessageType
 from trmq.grpc.session import Session
@@ -50,10 +52,11 @@ from trmq.message import COMPRESSED, DLQ_PREFIX
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.hand_over import refusal_of
 from trmq.wire.headers.pop import FROM_LAST, PopMessage, PopMessageResponse
 from trmq.wire.limits import CONSUME_RATE, TURN_WAIT_S
 from trmq.wire.lite import BIND_TOPIC, PopLiteMessage
-from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX, PLAIN
+from trmq.wire.pop import ATTEMPT_CHARS_MAX, MESSAGES_MAX
 
 from .lite import restore_subscriptions
 from .routes import ANY_QUEUE
@@ -65,7 +68,7 @@ INLINE_BYTES_MAX = 512 << 10
 """A larger body, or a compressed one, is unpacked and hashed in a thread, so that it does not delay the event loop."""
 NOTHING = pb.ReceiveMessageResponse(status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message"))
 FOUND = pb.ReceiveMessageResponse(status=OK)
-_FRAMED_FOUND = framed(FOUND)
+ANY_RETRIES = (1 << 31) - 1
 SINGLE_MESSAGE_LANGUAGES = ("GO", "RUST", "CPP")
 """In an orderly group, the push consumers of these languages get one message for each receive. After a failure within a batch they would
 go on with the rest, which breaks the order, or retry for ever."""
@@ -87,21 +90,28 @@ def _receive(session: Session, call: Call, topic: Topic, request: ReceiveRequest
     """Write the messages to `call` and end it. If there are none, return the response that says so."""
     if len(session.leases.tracked) >= TRACKED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {TRACKED_MAX} messages: finish some first")
+    search = Search(session, call, topic, request).run()
     session.begin_receive(call)
+    return (yield from respond(session, call, search))
+
+
+def respond(session: Session, call: Call, search: Flow[tuple[Receive, Command] | None]) -> Flow[pb.ReceiveMessageResponse | None]:
+    """The rest of a receive, after `Session.begin_receive`."""
     try:
-        found = yield from Search(session, call, topic, request).run()
+        found = yield from search
     finally:
         session.end_receive(call)
     if found is None:
         return NOTHING
     receive, popped = found
+    request = receive.plan.request
     if session.is_idle:
         # Its connection may have rested until now. The reader goes first, because the client may have cancelled this call meanwhile.
         yield from session.shared.tasks.wait(trio.lowlevel.checkpoint, (session, "read"))
     session.got_message_at = trio.current_time()
     # An operator may have revoked the user's right during the long polling. The check at the start of the call is too old.
     try:
-        session.require_sub(call, (yield from session.shared.access.user_of(call)), topic.name, request.group)
+        session.require_sub(call, (yield from session.shared.access.user_of(call)), request.topic, request.group)
     except TrmqError:
         receive.give_back(popped)
         raise
@@ -109,15 +119,20 @@ def _receive(session: Session, call: Call, topic: Topic, request: ReceiveRequest
         # The client has cancelled the call or shut down, or a stop of the endpoint has ended the call, while the pop was waiting.
         # The messages would else stay invisible for their whole time, and lose an attempt.
         receive.give_back(popped)
-    elif receive.deliver_plain(popped) or (yield from receive.deliver(popped)):
+    elif receive.deliver_plain(popped, trio.current_time()) or (yield from receive.deliver(popped)):
         return None
     return NOTHING
 
 
-@lru_cache(maxsize=1)
-def _last_response(now_ms: int) -> bytes:
-    """It follows the messages of a receive. The groups of a topic usually get a message in the same millisecond."""
-    return framed(pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(now_ms)))
+def polling_end(session: Session, call: Call, request: ReceiveRequest, now: float) -> float:
+    """When the long polling ends, in Trio's time."""
+    # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
+    wait_s = call.deadline - now - session.request_timeout_s if request.wait_ms is None else request.wait_ms / 1000
+    is_idle = request.auto_renew and session.is_idle_at(now)
+    longest_s = BUSY_WAIT_S if request.auto_renew and not is_idle else WAIT_MAX_S
+    until = min(now + wait_s, now + longest_s, call.deadline - DEADLINE_MARGIN_S)
+    # On the grid, the receives of many idle consumers end, and come again, together.
+    return on_grid(until) if is_idle and until > now + BUSY_WAIT_S else until
 
 
 class Search:
@@ -133,15 +148,7 @@ class Search:
         self._failed: set[str] = set()
         """The broker groups whose pop has failed with a transient error. This call does not ask their slaves again: a slave that stands in
         for its master refuses each pop of an orderly or a lite group."""
-        now = trio.current_time()
-        # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
-        wait_s = call.deadline - now - session.request_timeout_s if request.wait_ms is None else request.wait_ms / 1000
-        is_idle = request.auto_renew and session.is_idle
-        longest_s = BUSY_WAIT_S if request.auto_renew and not is_idle else WAIT_MAX_S
-        self._until = min(now + min(wait_s, longest_s), call.deadline - DEADLINE_MARGIN_S)
-        """When the long polling ends, in Trio's time."""
-        if is_idle and self._until > now + BUSY_WAIT_S:  # the receives of many idle consumers then end, and come again, together
-            self._until = on_grid(self._until)
+        self._until = polling_end(session, call, request, trio.current_time())
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:
         """Return the first answer that has messages, with the `Receive` that popped them. None if the time ends without any."""
@@ -197,16 +204,43 @@ class Search:
 
         If the consumer group has a rate limit, a broker may hold a pop for `TURN_WAIT_S`, even one that does not wait for messages.
         """
-        is_rate_limited = any(receive.is_rate_limited for receive in self._receives.values())
+        is_rate_limited = any(CONSUME_RATE in receive.plan.group.attributes for receive in self._receives.values())
         return is_rate_limited and trio.current_time() + TURN_WAIT_S + DEADLINE_MARGIN_S > self._call.deadline
 
     def _pop(self, broker: str, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
         if (receive := self._receives.get(broker)) is None:
             group = yield from self._session.group_config(caller, self._topic.name, broker, self._request.group)
-            _warn_of_disorder(self._topic, group)
-            receive = self._receives[broker] = Receive(self._session, self._call, self._request, broker, group)
-        popped = yield from receive.pop(caller, until)
-        return None if popped is None else (receive, popped)
+            plan = plan_of(self._session, self._topic, self._request, broker, group)
+            receive = self._receives[broker] = Receive(self._session, self._call, plan, self._request.attempt_id)
+        return (yield from receive.pop(caller, until))
+
+
+def plan_of(session: Session, topic: Topic, request: ReceiveRequest, broker: str, group: SubscriptionGroupConfig) -> ReceivePlan:
+    """This also tells the session the client's subscription and its kind. Raises `Refused`."""
+    _warn_of_disorder(topic, group)
+    subscription = session.subscribe(group.group_name, request.topic, request.filter_type, request.expression)
+    orderly = group.consume_message_orderly
+    least_ms = session.shared.config.min_invisible_time_mills_for_recv
+    needs_single_message = orderly and request.auto_renew and session.language in SINGLE_MESSAGE_LANGUAGES
+    # The pop carries no born time. Apache's broker would compare it with its own clock, and refuse a short pop if that is ahead.
+    header = PopMessage(
+        group.group_name,
+        request.topic,
+        request.queue_id if orderly and request.auto_renew else ANY_QUEUE,
+        min(max(1, request.batch_size), 1 if needs_single_message else MESSAGES_MAX),
+        LEASE_MS if request.auto_renew else checked_invisible_ms(request.invisible_ms, least_ms),
+        poll_time=0,
+        init_mode=FROM_LAST,
+        exp_type=subscription.expression_type,
+        exp=subscription.sub_string,
+        order=orderly,
+        trmq_holder=session.keeper.holder if request.auto_renew else None,
+    )
+    session.keeper.is_push_consumer = session.keeper.is_push_consumer or request.auto_renew
+    # trmq's broker makes the dead letters itself, and a dead letter does not become one again.
+    makes_dead_letters = group.retry_max_times >= 0 and not (session.limits_attempts[broker] or request.topic.startswith(DLQ_PREFIX))
+    retries_max = min(group.retry_max_times, ANY_RETRIES) if makes_dead_letters else ANY_RETRIES
+    return ReceivePlan(request, broker, group, subscription, header, BIND_TOPIC in group.attributes, retries_max)
 
 
 def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
@@ -216,9 +250,12 @@ def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
         log.warning("group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name)
 
 
-def _shortened(attempt_id: str) -> str:
-    """The attempt id, or its hash if it is too long for a broker. Equal ids stay equal."""
-    return attempt_id if len(attempt_id) <= ATTEMPT_CHARS_MAX else hashlib.sha256(attempt_id.encode()).hexdigest()
+def _outcome(answers: list[Command | ConnectionLost]) -> Flow[Command]:
+    """End as `Links.request` does with this answer. It is taken from a list, because a variable and its error would form a cycle."""
+    answer: Command = yield lambda resume: resume(answers.pop())
+    if answer.code:
+        raise refusal_of(answer)
+    return answer
 
 
 class Receive:
@@ -228,52 +265,35 @@ class Receive:
     same messages again. Otherwise their queue would be blocked until their leases end.
     """
 
-    def __init__(self, session: Session, call: Call, request: ReceiveRequest, broker: str, group: SubscriptionGroupConfig) -> None:
+    __slots__ = ("_attempt_id", "_call", "_push_receive", "_session", "answers", "plan")
+
+    def __init__(self, session: Session, call: Call, plan: ReceivePlan, attempt_id: str) -> None:
         self._session = session
         self._call = call
-        self._request = request
-        self._broker = broker
-        self._group = group
-        self._instance = session.shared.instance
-        self._topic = request.topic
-        self._lite = BIND_TOPIC in group.attributes
-        self.is_rate_limited = CONSUME_RATE in group.attributes
-        self._makes_dead_letters = not (session.limits_attempts[broker] or self._topic.startswith(DLQ_PREFIX))
-        """Whether the endpoint must make the dead letters. trmq's broker makes them itself, and a dead letter does not become one again."""
-        subscription = session.subscribe(group.group_name, self._topic, request.filter_type, request.expression)
-        orderly = group.consume_message_orderly
-        self._tags = subscription.tags_set
-        least_ms = session.shared.config.min_invisible_time_mills_for_recv
-        needs_single_message = orderly and request.auto_renew and session.language in SINGLE_MESSAGE_LANGUAGES
-        attempt_id = _shortened(request.attempt_id)
-        self._header = PopMessage(
-            group.group_name,
-            self._topic,
-            request.queue_id if orderly and request.auto_renew else ANY_QUEUE,
-            min(max(1, request.batch_size), 1 if needs_single_message else MESSAGES_MAX),
-            LEASE_MS if request.auto_renew else checked_invisible_ms(request.invisible_ms, least_ms),
-            poll_time=0,
-            init_mode=FROM_LAST,
-            exp_type=subscription.expression_type,
-            exp=subscription.sub_string,
-            order=orderly,
-            attempt_id=attempt_id or self._instance.new_key() if orderly else None,
-            trmq_holder=session.keeper.holder if request.auto_renew else None,
-        )
-        session.keeper.is_push_consumer = session.keeper.is_push_consumer or request.auto_renew
+        self.plan = plan
+        self.answers: list[Command | ConnectionLost] | None = None
+        """The answer to the fast path's pop, if that leaves the rest to `pop`. It counts as the first attempt."""
+        if len(attempt_id) > ATTEMPT_CHARS_MAX:  # too long for a broker; equal ids stay equal
+            attempt_id = hashlib.sha256(attempt_id.encode()).hexdigest()
+        header = plan.header
+        self._attempt_id = attempt_id or session.shared.instance.new_key() if header.order else None
         self._push_receive: PushReceive | None = None
         """None for a simple consumer."""
-        if request.auto_renew:
-            self._push_receive = PushReceive(group.group_name, self._topic, broker, attempt_id, call.channel.now, group.group_retry_policy)
-            if (lost := session.leases.begin(self._push_receive, self._header.queue_id)) is not None and lost.confirmed:
+        if plan.request.auto_renew:
+            policy = plan.group.group_retry_policy
+            self._push_receive = PushReceive(header.consumer_group, header.topic, plan.broker, attempt_id, call.channel.now, policy)
+            if (lost := session.leases.begin(self._push_receive, header.queue_id)) is not None and lost.confirmed:
                 # The broker was told that the previous response had arrived, but it only reached a balancer: the client asks again.
                 # The keeper withdraws the confirmation. Otherwise those messages would stay invisible for hours.
                 session.keeper.queue_report(lost)
 
-    def pop(self, caller: Caller, until: float) -> Flow[Command | None]:
+    def header(self, wait_s: float) -> PopMessage:
+        return replace(self.plan.header, poll_time=int(wait_s * 1000) if wait_s > 0 else 0, attempt_id=self._attempt_id)
+
+    def pop(self, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
         """Pop with long polling up to `until`, and retry during a failover. None if there is no message."""
         try:
-            return (yield from self._session.links.retry(caller, self._topic, partial(self._attempt, until)))
+            return self, (yield from self._session.links.retry(caller, self.plan.header.topic, partial(self._attempt, until)))
         except TrmqError as error:
             is_empty = isinstance(error, RemoteRefused) and error.code in _EMPTY
             # When a client shuts down, its session closes the connections under its waiting pops. That is no error to report.
@@ -282,86 +302,82 @@ class Receive:
             raise
 
     def _messages(self, answer: Command) -> list[Delivery]:
-        group = self._group.group_name
-        reader = (
-            LiteRequests(self._instance, group, Delivery, Wanted(self._topic))
-            if self._lite
-            else PopRequests(self._instance, group, Delivery)
-        )
-        return reader.read(self._broker, self._header, answer)[0]
+        plan, instance = self.plan, self._session.shared.instance
+        group, topic = plan.header.consumer_group, plan.header.topic
+        reader = LiteRequests(instance, group, Delivery, Wanted(topic)) if plan.is_lite else PopRequests(instance, group, Delivery)
+        return reader.read(plan.broker, self.header(0), answer)[0]
 
     def _attempt(self, until: float) -> Flow[Command]:
         """Send one pop. If its answer is lost, the messages come again: at once in an orderly group, else when their leases end."""
-        session, header = self._session, self._header
+        if self.answers:
+            return _outcome(self.answers)
         if not self._call.open:
             # The client gave up while this endpoint was waiting, and may have repeated its attempt id at another one. This pop would
             # get the same messages and give them back, so a second consumer would get them while the client works on them.
             raise RemoteRefused(ResponseCode.POLLING_TIMEOUT, "the receive has ended")
-        # The pop carries no born time. Apache's broker would compare it with its own clock, and refuse a short pop if that is ahead.
-        header.poll_time = max(0, int((until - trio.current_time()) * 1000))
-        return self._pop_lite() if self._lite else session.links.request(self._topic, self._broker, RequestCode.POP_MESSAGE, header)
+        header = self.header(until - trio.current_time())
+        if self.plan.is_lite:
+            return self._pop_lite(header)
+        return self._session.links.request(header.topic, self.plan.broker, RequestCode.POP_MESSAGE, header)
 
-    def _pop_lite(self) -> Flow[Command]:
-        session, header = self._session, self._header
+    def _pop_lite(self, header: PopMessage) -> Flow[Command]:
+        session = self._session
         # A broker has lite subscriptions only in memory. After its restart or a failover, the pop would find nothing without them.
-        yield from restore_subscriptions(session, self._topic, self._broker, header.consumer_group)
+        yield from restore_subscriptions(session, header.topic, self.plan.broker, header.consumer_group)
         times = header.invisible_time, header.poll_time
-        fields = PopLiteMessage(session.client_id, header.consumer_group, self._topic, header.max_msg_nums, *times, 0, header.trmq_holder)
-        return (yield from session.links.request(self._topic, self._broker, RequestCode.POP_LITE_MESSAGE, fields))
+        fields = PopLiteMessage(session.client_id, header.consumer_group, header.topic, header.max_msg_nums, *times, 0, header.trmq_holder)
+        return (yield from session.links.request(header.topic, self.plan.broker, RequestCode.POP_LITE_MESSAGE, fields))
 
     def lease(self, message: Delivery) -> Lease:
-        receipt = Receipt(message.handle, message.phy_offset, message.lite_topic if self._lite else None)
-        return Lease(self._group.group_name, self._topic, receipt, self._push_receive)
+        receipt = Receipt(message.handle, message.phy_offset, message.lite_topic if self.plan.is_lite else None)
+        return Lease(self.plan.header.consumer_group, self.plan.header.topic, receipt, self._push_receive)
 
     def give_back(self, answer: Command) -> None:
         """Make the popped messages visible again, because the client will not get them from this call."""
         # The client has repeated this orderly receive, and the repetition gets the same messages. The client may be working on them,
         # so giving them back would let a second consumer into the queue.
-        belongs_to_repetition = self._header.order and self._push_receive is not None and self._push_receive.repeated
+        belongs_to_repetition = self.plan.header.order and self._push_receive is not None and self._push_receive.repeated
         if not belongs_to_repetition:
             for message in self._messages(answer):
                 run(self._session.work(self._session.leases.give_back(self.lease(message))))
 
     def _admit(self, message: Delivery) -> bool:
         """Whether the client gets this message. If not, this starts its ack, or its move to the dead letters."""
-        if self._tags and not self._lite and message.tag not in self._tags:
+        if (tags := self.plan.subscription.tags_set) and not self.plan.is_lite and message.tag not in tags:
             # A broker compares only the hash of a tag, so another tag with the same hash passes. The clients do not check again.
             run(ignoring_errors(self._session.leases.ack(InternalCaller(), self.lease(message))))
-        elif message.reconsume_times > self._group.retry_max_times >= 0 and self._makes_dead_letters:
+        elif message.reconsume_times > self.plan.retries_max:
             # The message has used up its attempts. Apache's broker leaves this check to its proxy, and would deliver it for ever.
             run(ignoring_errors(self._session.leases.dead_letter(InternalCaller(), message.message_id, self.lease(message))))
         else:
             return True
         return False
 
-    def deliver_plain(self, answer: Command) -> bool:
+    def deliver_plain(self, answer: Command, now: float) -> bool:
         """The fast path of `deliver`, in the Rust kernel. It delivers all messages of the answer, or returns False and has sent nothing."""
+        plan, request = self.plan, self.plan.request
         # A topic that begins with "%" is a retry or dead-letter topic.
-        if not kernel.compiled or self._lite or self._topic[0] == "%" or not 0 < len(answer.body) <= INLINE_BYTES_MAX:
+        if not kernel.compiled or plan.is_lite or request.topic[0] == "%" or not 0 < len(answer.body) <= INLINE_BYTES_MAX:
             return False
         head = answer.header(PopMessageResponse)
-        starts: dict[int, str] = {}  # by queue id: the part of a receipt that the queue's messages share
         # An orderly group's repeated deliveries are counted in the header ("qo" entries). The kernel reads only the records' counts.
-        if "qo" in (head.order_count_info or ""):
+        if head.order_count_info and "qo" in head.order_count_info:
             return False
-        for (flag, queue), start in entries_of(head.start_offset_info).items():
-            if flag != PLAIN or not queue.isdecimal():
-                return False
-            starts[int(queue)] = f"{start} {head.pop_time} {head.invisible_time} {head.revive_qid} {flag} {self._broker} {queue}"
-        retries_max = self._group.retry_max_times if self._makes_dead_letters and self._group.retry_max_times >= 0 else 1 << 30
-        done = translator().deliver(answer.body, self._request.encoded_resource, starts, self._tags, retries_max)
+        pop = head.start_offset_info or "", head.pop_time, head.invisible_time, head.revive_qid, plan.broker
+        now_ms = self._session.shared.instance.host.wall_ms()
+        done = translator().deliver(answer.body, request.encoded_resource, pop, plan.subscription.tags_set, plan.retries_max, now_ms)
         if done is None:
             return False
         responses, delivered = done
-        self._end(_FRAMED_FOUND + responses, delivered)
+        self._end(responses, delivered, now)
         return True
 
     def deliver(self, answer: Command) -> Flow[bool]:
         """Write the messages of a pop to the call, and end it. Returns False if none of them is for the client."""
         if not (messages := list(filter(self._admit, self._messages(answer)))):
             return False
-        call = self._call
-        topic = pb.Resource.FromString(self._request.encoded_resource)
+        call, host = self._call, self._session.shared.instance.host
+        topic = pb.Resource.FromString(self.plan.request.encoded_resource)
         ready = [FOUND]
         delivered: list[tuple[str, int]] = []
         for message in messages:
@@ -373,12 +389,12 @@ class Receive:
                 # Only the copy keeps the unpacked body, so `messages` does not hold all unpacked bodies at once.
                 work = partial(fill, response.message, copy(message), topic)
                 try:
-                    system = yield from self._session.shared.tasks.wait(partial(self._instance.host.calculate, work))
+                    system = yield from self._session.shared.tasks.wait(partial(host.calculate, work))
                 except MessageIllegal as error:
                     # A producer has stored a body that cannot be unpacked. The message gets no ack, so it comes again until it is a
                     # dead letter. In an ordered stream the later messages must not overtake it, so they are left out too.
                     log.warning("group %s does not get %r: %s", lease.group, message, error)
-                    if self._header.order or self._lite:
+                    if self.plan.header.order or self.plan.is_lite:
                         break
                     continue
             else:
@@ -386,20 +402,21 @@ class Receive:
             system.receipt_handle = receipt = str(lease.receipt)
             delivered.append((receipt, message.reconsume_times))
             ready.append(response)
-        self._end(b"".join(map(framed, ready)), delivered)
+        ready.append(pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(host.wall_ms())))
+        self._end(b"".join(map(framed, ready)), delivered, trio.current_time())
         return True
 
-    def _end(self, responses: bytes, delivered: list[tuple[str, int]]) -> None:
+    def _end(self, responses: bytes, delivered: list[tuple[str, int]], now: float) -> None:
         """End the call behind these responses. `delivered` has the receipt and the retries of each of its messages."""
         # The call may have ended while a thread unpacked a body. The client may lack the messages then, so their leases must expire.
         if self._call.open and self._push_receive is not None and delivered:
-            self._track(self._push_receive, delivered)
-        self._call.put_framed(responses + _last_response(self._instance.host.wall_ms()), last=True)
+            self._track(self._push_receive, delivered, now)
+        self._call.put_framed(responses, last=True)
 
-    def _track(self, receive: PushReceive, delivered: list[tuple[str, int]]) -> None:
+    def _track(self, receive: PushReceive, delivered: list[tuple[str, int]], now: float) -> None:
         """Track a push consumer's leases, so that they are kept or renewed once the response is known to have arrived."""
         group, topic, tracked = receive.group, receive.topic, self._session.leases.tracked
-        until = trio.current_time() + LEASE_MS / 1000
+        until = now + LEASE_MS / 1000
         for receipt, retries in delivered:
             tracked[key := (group, topic, receipt)] = Lease(group, topic, receipt, receive, until, retries)
             receive.keys.append(key)
