@@ -142,7 +142,6 @@ class ControllerSession(ABC):
         if not self._replica.may(Permission.LEAD):
             return
         epoch, end = failover.position()
-        self._broker.replication.dispatch_deferred()  # the controller recognizes an old copy of this store by the confirm offset
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,
@@ -401,6 +400,10 @@ class ControllerLink(ControllerSession):
                 await self._heartbeat(address)
             with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
                 await self._beat_now.wait()
+
+    async def _heartbeat(self, address: str) -> None:
+        self._broker.replication.dispatch_deferred()  # the controller recognizes an old copy of this store by the confirm offset
+        await super()._heartbeat(address)
 
     def _store_id(self) -> str:
         return self._broker.identity.store_id
