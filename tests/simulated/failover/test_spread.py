@@ -139,3 +139,17 @@ async def test_the_place_counts_among_the_new_voters_after_a_switch(autojump_clo
         await made["1"].failover.sites.begin(("n3", "n4", "n5"))
         await until(lambda: made["1"].failover.is_standby, 60)
         await led_by(made, "4")
+
+
+@pytest.mark.slow
+async def test_no_hand_over_begins_while_the_controller_is_silent(autojump_clock, seed):
+    async with group("controller", seed=seed, master_spread_number=1) as made:
+        first, second = await without_the_first(made)
+        await made.start(first)
+        rule = made[second].failover.serving.rule
+        await until(lambda: made[first].failover.own_id in rule.members, 30)
+        made.lab.nodes.halt("n0", "kill")
+        await trio.sleep(15)
+        assert not rule.began_transfer
+        await start_controller(made.world, made.lab.nursery)
+        await led_by(made, first)

@@ -336,7 +336,9 @@ class ControllerLink(ControllerSession):
         await self._controller.designate(*self._group, broker_id)
 
     def lineup(self) -> list[int]:
-        """By address, because each group gives its ids in the order in which its brokers came. Apache's controller names no addresses."""
+        """By address, because each group gives its ids in the order in which its brokers came. Apache's controller names no addresses.
+
+        Empty while the controller is silent: a hand-over would pause the sends, and then fail."""
         return [id for _, id in sorted(self._told.ids_by_address.items())]
 
     async def change_voters(self, peers: str) -> None:
@@ -387,6 +389,7 @@ class ControllerLink(ControllerSession):
                 try:
                     await self._look()
                 except NO_ANSWER as error:
+                    self._told = GetReplicaInfoResponse()
                     self._complain(f"the controller does not serve this broker: {error}")
                 await trio.sleep(PAUSE_S)
                 with trio.move_on_after(self._config.sync_broker_metadata_period / 1000):
