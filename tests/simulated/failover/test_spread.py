@@ -153,3 +153,21 @@ async def test_no_hand_over_begins_while_the_controller_is_silent(autojump_clock
         assert not rule.began_transfer
         await start_controller(made.world, made.lab.nursery)
         await led_by(made, first)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mode", "command"), [("vote", "transfer"), ("controller", "transfer"), ("controller", "elect")])
+async def test_the_operators_choice_lasts_until_that_master_leaves_its_role(autojump_clock, seed, mode, command):
+    async with group(mode, seed=seed, master_spread_number=1) as made, made.lab.connect() as mq:
+        first, other, chosen = in_order(made)
+        await led_by(made, first)
+        await made.settled()
+        if command == "elect":
+            await mq.admin.elections.elect(made.lab.address(chosen))
+        else:
+            await mq.admin.elections.transfer(made.lab.address(first), made.lab.address(chosen))
+        assert await elections_within(made, chosen, 30) == 0
+        for old, new in (chosen, other), (other, chosen):  # without the operator
+            await made[old].failover.elector.transfer(made[new].failover.own_id)
+            await led_by(made, new)
+        await led_by(made, first)

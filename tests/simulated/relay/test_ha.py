@@ -63,14 +63,14 @@ async def pair() -> AsyncIterator[ProxyRig]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
-async def test_a_group_is_checked_and_hands_over(autojump_clock, mode, capsys):
+async def test_a_group_is_checked_and_hands_over(autojump_clock, mode):
     async with electing(mode, master_spread_number=3) as (lab, group):
         assert await outside(lab, ha.status_ha(check=True)) == 0
         assert {one["address"] for one in (await status(lab))["members"]} == {lab.address(name) for name in group.names}
         slave = group.others(await group.master())[-1]
         assert await outside(lab, ha.transfer_ha(lab.address(slave))) == 0
         assert not group[slave].is_slave
-        assert ("masterSpreadNumber" in capsys.readouterr().out) == (slave == group.names[-1])
+        assert (group[slave].failover.chosen_epoch > 0) == (slave == group.names[-1])
         await trio.sleep(2)
         assert await outside(lab, ha.epochs_ha("a")) == 0
 

@@ -127,6 +127,8 @@ class Failover:
         write others at their offsets, and a slave that has the lost ones could not tell the two logs apart."""
         self.late_epoch = -1
         """The last epoch whose master has told this slave that it lacks older records, and so serves no client."""
+        self.chosen_epoch = -1
+        """The last epoch for which an operator has chosen this broker as the master. The spread of masters respects that."""
         self.elections = 0
         """How many epochs with a master this broker has known since the store was opened."""
         self._last_elected_epoch = 0

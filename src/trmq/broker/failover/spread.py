@@ -74,7 +74,9 @@ class Spread:
         """The slaves that rank before this master, the best first. Empty while the role must not move for their sake."""
         broker, rule, me = self._broker, self._rule, self._failover.own_id
         ranked = ranking(self._failover.elector.lineup(), self._number)
-        if me not in ranked[1:]:
+        # The operator may have moved the role because clients cannot reach the preferred broker. No probe shows that.
+        is_chosen = self._failover.chosen_epoch == self._failover.serving.epoch
+        if is_chosen or me not in ranked[1:]:
             return []
         is_leaving = rule.over or rule.transferring or not broker.replica.may(Permission.TAKE_OVER)
         # The role has just left a sick broker. That one may look well only because it is idle now.

@@ -111,18 +111,12 @@ def transfer_ha(address: str, /, *, namesrv: NameServer = None) -> int:
 
     async def work(mq: Client) -> int:
         slave = await _own_address(mq, address)
-        config = await mq.admin.broker_config(slave)
-        group = config.get("brokerName", "")
+        group = (await mq.admin.broker_config(slave)).get("brokerName", "")
         masters = [info.address for info in await members_of(mq, group) if info.broker_id == 0]
         if not masters:
             raise ConfigError(f"no master of {group} is registered, so none can hand over: `trmq ha status` says why")
         await mq.admin.elections.transfer(masters[0], slave)
         print(f"the broker at {slave} is the master of {group}")
-        if int(config.get("masterSpreadNumber", "0")) > 0:
-            print(
-                "the groups spread their masters, so the role may move again within seconds: "
-                "to keep it away from a broker, stop that broker, or start it with masterSpreadNumber=-1"
-            )
         return 0
 
     return with_client(work, namesrv)

@@ -101,7 +101,7 @@ class Elections:
             if not is_unknown_request(error.code, error.remark):
                 raise
             raise ConfigError(f"the master at {master} is Apache's, and cannot hand over: ask the controller (trmq ha elect)") from None
-        await until_role(self._instance, slave, "SYNC_MASTER", 0)
+        await self._confirm_choice(slave, config)
 
     async def elect(self, slave: str) -> None:
         """Ask the controller of this slave to elect it. Returns when it serves as the master. The former master need not answer.
@@ -122,7 +122,7 @@ class Elections:
             raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
         group, broker_id = (config["brokerClusterName"], config["brokerName"]), int(config["brokerId"])
         await self._at_controller(controller_addresses(config), lambda controller: controller.designate(*group, broker_id))
-        await until_role(self._instance, slave, "SYNC_MASTER", 0)
+        await self._confirm_choice(slave, config)
 
     async def change_voters(self, master: str, peers: str) -> None:
         """Give the group of this master a list of voters that has one more or less. Start a new voter first, with an empty store.
@@ -234,6 +234,12 @@ class Elections:
         except BaseExceptionGroup as group:
             raise first_cause(group) from None
         return result
+
+    async def _confirm_choice(self, address: str, slave_config: Mapping[str, str]) -> None:
+        """Wait until this broker is the master, and tell it that an operator wants that. The spread of masters would begin 6 s later."""
+        await until_role(self._instance, address, "SYNC_MASTER", 0)
+        if int(slave_config.get("masterSpreadNumber", "0")) > 0:
+            await self._instance.ask(address, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": slave_config["brokerId"]}, timeout=CHANGE_S)
 
     async def _slave(self, address: str) -> dict[str, str]:
         config = await self._config_of(address)

@@ -80,6 +80,8 @@ class SwitchVoters(Header):
 
 
 class TransferMaster(Header):
-    """31004, operator to an elected master: let the slave with this broker id take over."""
+    """31004, operator to an elected master: let the slave with this broker id take over.
+
+    A master with a masterSpreadNumber also accepts its own id. The spread then leaves the role with it, until its epoch ends."""
 
     broker_id: Int64

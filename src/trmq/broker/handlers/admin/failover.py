@@ -45,7 +45,10 @@ def epochs(broker: BrokerState, conn: Connection, command: Command) -> Answer:
 def transfer(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     """Answers when the transfer begins, because a transfer that succeeds may close this connection."""
     broker_id = command.header(TransferMaster).broker_id
-    _failover(broker)
+    failover = _failover(broker)
+    if broker_id == failover.own_id and broker.config.master_spread_number > 0:
+        failover.chosen_epoch = failover.serving.epoch
+        return encode_response(command, ResponseCode.SUCCESS)
 
     async def begin() -> bytes:
         try:
