@@ -187,17 +187,15 @@ class Supervisor:
         member.came_up, member.boot_lines_heard = False, 0
         if not self._stopping:
             member.wanted.clear()
-        command = [*self._command, *member.node.arguments]
-        with open_log(member.log) if self._listener is None else nullcontext(subprocess.PIPE) as log:
-            process = await trio.lowlevel.open_process(
-                command,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                start_new_session=True,
-                env=member.node.environment,
-                pass_fds=member.node.descriptors,
-            )
+        try:
+            process = await self._open_process(member)
+        except (OSError, RuntimeError) as error:  # Trio forks in a new thread, which a limit of tasks refuses with RuntimeError
+            if not member.starts:
+                raise
+            # The lack of memory that has killed this node may also fail the fork. The other nodes must go on.
+            member.ended = f"the system gives it no new process: {error}"
+            self._change(member, "stopped" if self._stopping else "down")
+            return
         member.process = process
         if self._stopping:  # `stop` ran before the process existed
             process.terminate()
@@ -215,6 +213,19 @@ class Supervisor:
         await process.stdin.aclose()
         member.ended = how_it_ended(process.returncode or 0, tail(member.log) if self._listener is None else "")
         self._change(member, "stopped" if self._stopping else "down")
+
+    async def _open_process(self, member: NodeProcess) -> trio.Process:
+        command = [*self._command, *member.node.arguments]
+        with open_log(member.log) if self._listener is None else nullcontext(subprocess.PIPE) as log:
+            return await trio.lowlevel.open_process(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                start_new_session=True,
+                env=member.node.environment,
+                pass_fds=member.node.descriptors,
+            )
 
     def _heard(self, member: NodeProcess, line: str) -> None:
         """Pass a line of the node's output on, and watch for "boot success"."""

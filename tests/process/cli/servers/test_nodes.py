@@ -6,6 +6,7 @@ from pathlib import Path
 
 import attrs
 import pytest
+import trio
 
 from trmq.cli.base.common import ago, amount
 from trmq.cli.local.delivery_account import Account, summary
@@ -62,6 +63,23 @@ def test_an_impossible_shape(change: dict[str, int], named: str) -> None:
 def test_ports_that_do_not_exist(base: int) -> None:
     with pytest.raises(ConfigError, match=f"--base-port {base}"):
         wanted_ports(ClusterShape(), base)
+
+
+@pytest.mark.parametrize("error", [OSError("Cannot allocate memory"), RuntimeError("can't start new thread")])
+async def test_a_failed_fork_at_a_restart_is_tried_again(autojump_clock, monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    async def fail(_member: NodeProcess) -> None:
+        attempts.append(trio.current_time())
+        raise error
+
+    supervisor, attempts = fleet_of(ClusterShape()), list[float]()
+    monkeypatch.setattr(supervisor, "_open_process", fail)
+    member = supervisor.members["namesrv"]
+    member.starts = 1
+    async with supervisor.open():
+        supervisor.begin(member.node.rank)
+        await supervisor.until(lambda: len(attempts) == 3)
+    assert attempts[2] - attempts[1] > attempts[1] - attempts[0] > 0
+    assert str(error) in member.ended
 
 
 # --- the table
