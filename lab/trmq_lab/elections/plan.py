@@ -6,7 +6,7 @@ import random
 
 import attrs
 
-from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, Plan
+from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, Plan, has_busy_slaves
 
 
 def draw(seed: int) -> Plan:
@@ -26,6 +26,7 @@ def draw(seed: int) -> Plan:
         applications=rng.random() < 0.25,
         preferred=rng.random() < 0.15,
         window=rng.random() < 0.3,
+        busy_slaves=has_busy_slaves(seed),
     )
     also = (NEARLY_FULL,) if rng.random() < 0.3 and "full" not in plan.kinds else ()
     push_consumers, spread = rng.random() < 0.6, rng.random() < 0.2 and not plan.preferred

@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 import attrs
 
-from trmq_lab.testbed.plan import KINDS, UNREADABLE, Plan
+from trmq_lab.testbed.plan import KINDS, UNREADABLE, Plan, has_busy_slaves
 from trmq_specs.clause import FEATURE_MODES
 
 
@@ -29,6 +29,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Plan:
         disk_s=rng.choice((0.0005, 0.005, 0.04)),
         kinds=tuple(dict.fromkeys(crashes + rng.sample(kinds, min(len(kinds), rng.choice((2, 3, 4)))))),
         faults=rng.randrange(4, 9),
+        busy_slaves=has_busy_slaves(seed),
     )
     return with_kind(plan, UNREADABLE) if rng.random() < 0.2 and UNREADABLE not in without else plan
 

@@ -11,7 +11,7 @@ from random import Random
 import attrs
 
 from trmq_lab.features.search import features
-from trmq_lab.testbed.plan import MODES, Plan, plan_of
+from trmq_lab.testbed.plan import MODES, Plan, has_busy_slaves, plan_of
 from trmq_lab.testbed.table import FAULTS
 
 PLACES = ("master", "master", "same", "same", "slave", "shared")
@@ -33,13 +33,15 @@ class Setup:
     workloads: tuple[str, ...]
     faults: tuple[str, ...]
     sync_flush: bool = False
+    busy_slaves: bool = False
 
     def plan(self) -> Plan:
         rng = Random(f"mixed/plan/{self.seed}")
         delays = {"network_s": rng.choice((0.0002, 0.002, 0.02)), "disk_s": rng.choice((0.0005, 0.005, 0.04))}
         sizes = {"brokers": rng.choice((2, 2, 3)), "controllers": rng.choice((1, 1, 1, 3))} if self.mode == "controller" else {}
         needs = {"proxy": any(features()[name].proxy for name in self.workloads), "host_names": "new-address" in self.faults}
-        return plan_of(self.mode, self.seed, groups=self.groups, sync_flush=self.sync_flush, kinds=self.faults, **delays, **sizes, **needs)
+        flags = {"sync_flush": self.sync_flush, "busy_slaves": self.busy_slaves}
+        return plan_of(self.mode, self.seed, groups=self.groups, kinds=self.faults, **flags, **delays, **sizes, **needs)
 
     def is_possible(self) -> bool:
         plan = self.plan()
@@ -101,7 +103,7 @@ def draw_setup(rng: Random, choices: Choices) -> Setup:
     for faults in [changes_of_master] * rng.choice((0, 1, 1, 1)) + [list(choices.faults)] * rng.choice((1, 2, 3, 4)):
         larger = [attrs.evolve(setup, faults=(*setup.faults, fault)) for fault in faults if fault not in setup.faults]
         setup = rng.choice([one for one in larger if one.is_possible()] or [setup])
-    return setup
+    return attrs.evolve(setup, busy_slaves=has_busy_slaves(setup.seed))
 
 
 def draw_step(rng: Random, setup: Setup) -> Step:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import attrs
@@ -23,6 +24,8 @@ NEARLY_FULL = "nearly-full"
 """A plan with this kind switches forced deletion on. So it never has "full", which would let masters delete."""
 LASTS_S = (0.0, 0.05, 0.3, 1.2, 2.5, 2.5, 4.0)
 REBOOT_S = 5.0
+PINNED_SEEDS = range(1000)
+"""Tests pin some of these for the course of their runs."""
 
 
 @attrs.frozen
@@ -65,6 +68,8 @@ class Plan:
     """An `Observer` records the traffic and the logs. Only for manual groups."""
     spread: bool = False
     """The brokers have a masterSpreadNumber."""
+    busy_slaves: bool = False
+    """The slaves defer dispatch as under a heavy load, which no simulated workload reaches."""
 
     @property
     def mode(self) -> str:
@@ -78,8 +83,13 @@ class Plan:
         size = f"{self.groups} groups of {self.brokers} brokers" if self.groups > 1 else f"{self.brokers} brokers"
         mode = f"{self.controllers} controllers" if self.controllers else self.mode
         flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy", "host_names", "tapped"
-        also = [name for name in (*flags, "spread") if getattr(self, name)]
+        also = [name for name in (*flags, "spread", "busy_slaves") if getattr(self, name)]
         return ", ".join([f"seed {self.seed}: {size}", mode, *also, "/".join(dict.fromkeys(self.kinds))])
+
+
+def has_busy_slaves(seed: int) -> bool:
+    """For a third of the seeds. It uses a generator of its own, so it changes no other draw."""
+    return seed not in PINNED_SEEDS and Random(f"busy slaves/{seed}").random() < 1 / 3
 
 
 def plan_of(mode: str, seed: int, **fields: Any) -> Plan:

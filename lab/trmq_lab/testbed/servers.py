@@ -189,6 +189,8 @@ class Servers:
         self.bed.serving[host.name] = broker
         if self.bed.observer:
             self.bed.observer.recovered(host.name, broker.store.max_phy)
+        if self.plan.busy_slaves and broker.replication.slave is not None:
+            broker.replication.slave.deferral.burst_reads = 0
         if broker.is_slave:
             return
         if broker.failover is not None:

@@ -30,6 +30,8 @@ class Deferral:
     def __init__(self, segment_size: int, has_readers: Callable[[], bool]) -> None:
         self.due_at = inf
         """When the deferred records must be dispatched. Infinite if there are none."""
+        self.burst_reads = BURST_READS
+        """With 0, the slave counts as busy at any load."""
         self._size = 0
         self._size_max = DEFERRED_BYTES_MAX if kernel.compiled else DEFERRED_BYTES_MAX_IN_PYTHON
         self._segment_size, self._has_readers = segment_size, has_readers
@@ -49,7 +51,7 @@ class Deferral:
 
     def defer(self, dispatched: int, size: int) -> bool:
         """Whether the `size` bytes after the log offset `dispatched` wait until `due_at`."""
-        if self._load <= BURST_READS or size > self._size_max or dispatched < self._urgent_end or self._has_readers():
+        if self._load <= self.burst_reads or size > self._size_max or dispatched < self._urgent_end or self._has_readers():
             return False
         if size:
             self._size, self.due_at = size, min(self.due_at, self._appended_at + DEFERRED_S_MAX)

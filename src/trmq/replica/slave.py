@@ -119,8 +119,8 @@ class Slave:
         self.master: MasterAddress | None = None
         """The master that this slave is connected to."""
         self.problem = "not connected yet"
-        self._deferral = Deferral(self._service.store.log.segment_size, self._has_readers)
-        self._dispatcher = Dispatcher(self._follower, self._deferral)
+        self.deferral = Deferral(self._service.store.log.segment_size, self._has_readers)
+        self._dispatcher = Dispatcher(self._follower, self.deferral)
         self.dispatch_deferred = self._dispatcher.dispatch_deferred
         self._session: SlaveSession | None = None
         """The current session, or the last one."""
@@ -146,7 +146,7 @@ class Slave:
             except BaseExceptionGroup as group:
                 raise first_cause(group) from None
             finally:
-                self._deferral.take()  # the end of the role dispatches them, and a late request must not touch the next role's store
+                self.deferral.take()  # the end of the role dispatches them, and a late request must not touch the next role's store
 
     async def _follow_for_ever(self) -> None:
         while True:
@@ -248,7 +248,7 @@ class Slave:
         return None
 
     async def _finish_read(self, rest: Rest, session: SlaveSession, found: tuple[int, memoryview], read_size: int) -> None:
-        self._deferral.appended(*found, self._clock())  # first, because a flush may let them be dispatched meanwhile
+        self.deferral.appended(*found, self._clock())  # first, because a flush may let them be dispatched meanwhile
         await rest()
         self._after_report(session, None, read_size)
 
@@ -260,7 +260,7 @@ class Slave:
         if deadline != session.deadline:
             self._silence.deadline = session.deadline
         if found is not None:
-            self._deferral.appended(*found, now)
+            self.deferral.appended(*found, now)
         self._dispatcher.bytes_received += read_size
         self._dispatch(session, read_size)
 

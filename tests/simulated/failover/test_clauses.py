@@ -8,6 +8,7 @@ from chaos import kept
 from chaos.bugs.once_mutants import window_is_not_read_from_the_log
 from simulated.failover.stories import SCENARIOS, an_answer_is_lost
 from support.seeded import load_bugs
+from trmq.replica.deferral import Deferral
 from trmq_lab.campaign import NEVER, VIOLATED, Tally, search_all
 from trmq_lab.coverage_goals import never
 from trmq_lab.elections import search
@@ -59,6 +60,19 @@ def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     assert tally.violations == []
     assert tally.witnesses["P-EL-4"]
     assert profile != "long" or not never(search.Elections.level, tally.sometimes)
+
+
+@pytest.mark.parametrize("controllers", [0, 1])
+def test_failovers_break_no_clause_while_the_slaves_defer_dispatch(monkeypatch: pytest.MonkeyPatch, controllers: int) -> None:
+    def noting_take(deferral: Deferral) -> int:
+        sizes.append(take(deferral))
+        return sizes[-1]
+
+    take, sizes = Deferral.take, list[int]()
+    monkeypatch.setattr(Deferral, "take", noting_take)
+    plan = Plan(1, controllers=controllers, kinds=("kill", "transfer"), faults=3, window=True, busy_slaves=True)
+    assert judge(play(election(), plan), CLAUSES).violations == []
+    assert any(sizes)
 
 
 @checks("P-EL-12")

@@ -7,6 +7,7 @@ import trio
 
 from simulated.broker.harness import Client, bodies
 from simulated.broker.pair import OK, Pair, members, pair, put
+from simulated.failover.group import MODES, group
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.service import Broker
 from trmq.broker.tables.topics import queues
@@ -98,6 +99,28 @@ async def test_a_promoted_slave_continues_after_the_deferred_records(autojump_cl
         two.lab.crash("a")
         await slave.change_role("ASYNC_MASTER")
         assert (await put(await two.client("a1"))).ext["queueOffset"] == str(SENT)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+async def test_an_elected_slave_continues_after_the_deferred_records(autojump_clock, seed, mode):
+    async with group(mode, seed=seed) as made:
+        old = await made.master()
+        client, sent = await made.client(old), 1
+        await put(client)
+        await made.settled()
+        slaves = [made[name] for name in made.others(old)]
+        for slave in slaves:
+            slave.replication.slave.deferral.burst_reads = 0
+        while not all(slave.role.follower.waiting for slave in slaves):
+            assert sent < SENT, "the slaves defer nothing"
+            assert (await put(client)).code == OK
+            sent += 1
+        made.crash(old)
+        new = await made.master()
+        await made.settled()
+        assert [indexed(slave) for slave in slaves] == [sent, sent]
+        assert (await put(await made.client(new))).ext["queueOffset"] == str(sent)
 
 
 def test_the_deferred_records_fit_into_one_step():
