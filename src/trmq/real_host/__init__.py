@@ -4,7 +4,7 @@ A feature that a platform lacks (directory sync and POSIX locks on Windows) is l
 """
 
 from .channels import give_copying_priority
-from .cores import usable_cores
+from .cores import usable_cores, use_batch_scheduling
 from .disk import RealDisk
 from .environment import environment_credentials, environment_name_servers
 from .file import RealFile
@@ -27,4 +27,5 @@ __all__ = [
     "give_copying_priority",
     "raise_file_limit",
     "usable_cores",
+    "use_batch_scheduling",
 ]

@@ -1,9 +1,10 @@
-"""The number of cores that this process may use."""
+"""The cores that this process may use, and how it shares them."""
 
 from __future__ import annotations
 
 import math
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +14,18 @@ def usable_cores(root: Path = Path("/")) -> int:
     """The cores of its affinity mask, or fewer if a container or systemd gives it a quota of CPU time."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return min([cores, *_quotas(root)])
+
+
+def use_batch_scheduling() -> None:
+    """Choose Linux's SCHED_BATCH for this thread, unless the operator has chosen a policy. Its share of CPU time stays the same.
+
+    Input then wakes the thread on a free core, but does not let it displace a running one. Where servers share busy cores, each would
+    else interrupt the other for the first message of a burst, and pay for a whole round of its event loop.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):  # a sandbox may forbid it, and musl lacks it
+            if os.sched_getscheduler(0) == os.SCHED_OTHER:
+                os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
 def _quotas(root: Path) -> Iterator[int]:

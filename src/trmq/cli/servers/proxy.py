@@ -17,7 +17,7 @@ from trmq.errors import ConfigError
 from trmq.grpc import check_installed
 from trmq.host import Host
 from trmq.metrics.proxy import ProxySource
-from trmq.real_host import RealHost, give_copying_priority, raise_file_limit
+from trmq.real_host import RealHost, give_copying_priority, raise_file_limit, use_batch_scheduling
 from trmq.real_host.worker_host import WorkerHost
 from trmq.remoting import Budget, server_budget
 from trmq.tls import configured_host
@@ -54,6 +54,8 @@ async def _serve(config: BrokerConfig, shared_ports: int | None, stop: trio.Even
     """With `shared_ports`, this is a worker. Its supervisor serves the metrics, tells systemd, and checks the masters."""
     is_worker = shared_ports is not None
     raise_file_limit()
+    if loaded.config.batch_scheduling:
+        use_batch_scheduling()
     host = RealHost(".") if shared_ports is None else WorkerHost(shared_ports)
     config = config.resolved(host.name, host.local_ip())
     budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)

@@ -23,7 +23,7 @@ from trmq.broker.service import Broker
 from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
 from trmq.config import BrokerConfig, Loaded
 from trmq.host import address_text
-from trmq.real_host import RealHost, raise_file_limit
+from trmq.real_host import RealHost, raise_file_limit, use_batch_scheduling
 from trmq.remoting import parse_address, server_budget
 from trmq.runtime.nursery import unless
 from trmq.tls import expect_name
@@ -97,6 +97,8 @@ async def _serve(
 ) -> None:
     """Run the servers. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
+    if loaded.config.batch_scheduling:
+        use_batch_scheduling()
     expect_objects()
     folder, config = store_of(loaded.config), with_linked_log(loaded.config)
     budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
