@@ -54,7 +54,7 @@ async def _serve(config: BrokerConfig, shared_ports: int | None, stop: trio.Even
     """With `shared_ports`, this is a worker. Its supervisor serves the metrics, tells systemd, and checks the masters."""
     is_worker = shared_ports is not None
     raise_file_limit()
-    if loaded.config.batch_scheduling:
+    if config.batch_scheduling:
         use_batch_scheduling()
     host = RealHost(".") if shared_ports is None else WorkerHost(shared_ports)
     config = config.resolved(host.name, host.local_ip())
