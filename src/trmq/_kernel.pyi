@@ -264,11 +264,13 @@ class HeaderReader:
         """`trmq.grpc.http2.read_headers`, with `names` as its `METADATA`."""
 
 class GrpcSends:
-    topic: str
-    body_size: int
-    """Of the largest."""
-    groups: list[str | None]
-    """The message group of each send."""
+    count: int
+
+    def parts(self) -> list[tuple[str, list[str | None], int]]:
+        """Consecutive sends that agree on the topic and on having a message group: the topic, their groups, and the largest body's size."""
+
+    def name(self, number: int) -> tuple[str, str, str | None]:
+        """The topic, the message id and the message group."""
 
     def frames(self, numbers: Sequence[int], queue_ids: Sequence[int], tail: bytes, first: int) -> bytes:
         """Remoting requests for the sends with these numbers and queue ids. Their opaques count from `first`; `tail` ends each header."""
@@ -300,7 +302,7 @@ class GrpcTranslator:
         and the bytes of all those with the tag, of a message group, and of a message id."""
 
     def sends(self, requests: Sequence[tuple[object, bytes]]) -> GrpcSends | None:
-        """The first requests, as far as each has one valid message, and they agree on the topic and on having a message group."""
+        """The first requests, as far as each has one valid message."""
 
     def ack(self, request: bytes) -> tuple[str, str, str, PopOfReceipt, int, bytes] | None:
         """Of a request with one entry: group, topic, receipt, its pop, its queue offset, and the response OK."""

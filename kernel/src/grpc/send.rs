@@ -53,6 +53,10 @@ impl Send {
         put(out, start + 4, header_size);
     }
 
+    pub fn message_group(&self) -> Option<&str> {
+        (!self.group.is_empty()).then_some(&self.group)
+    }
+
     pub fn body_size(&self) -> usize {
         self.body.len()
     }
@@ -66,16 +70,14 @@ fn is_name(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.trim().is_empty() && is_printable(text)
 }
 
-/// Consecutive requests for one topic, all with a message group or all without.
+/// The first requests, as far as they are plain.
 pub fn read_run<'a>(requests: impl Iterator<Item = &'a [u8]>, rules: &Rules) -> Vec<Send> {
-    let mut run: Vec<Send> = Vec::new();
-    for send in requests.map_while(|request| read(request, rules)) {
-        if run.first().is_some_and(|first| first.topic != send.topic || first.group.is_empty() != send.group.is_empty()) {
-            break;
-        }
-        run.push(send);
-    }
-    run
+    requests.map_while(|request| read(request, rules)).collect()
+}
+
+/// Consecutive sends for one topic, all with a message group or all without.
+pub fn parts(run: &[Send]) -> impl Iterator<Item = &[Send]> {
+    run.chunk_by(|one, next| one.topic == next.topic && one.group.is_empty() == next.group.is_empty())
 }
 
 /// Python's protobuf drops an entry that has an unknown field.

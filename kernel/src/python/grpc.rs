@@ -10,6 +10,7 @@ use crate::properties::Names;
 type Bytes<'py> = Bound<'py, PyBytes>;
 type Ack<'py> = (String, String, Bound<'py, PyString>, Bound<'py, PyTuple>, i64, Bytes<'py>);
 
+type Part<'a> = (&'a str, Vec<Option<&'a str>>, usize);
 type Headers<'py> = (Bytes<'py>, Option<Bytes<'py>>, Bound<'py, PyTuple>, usize);
 
 #[pyclass(frozen)]
@@ -47,24 +48,34 @@ impl HeaderReader {
 #[pyclass(frozen)]
 pub struct GrpcSends {
     #[pyo3(get)]
-    topic: String,
-    #[pyo3(get)]
-    body_size: usize,
-    #[pyo3(get)]
-    groups: Vec<Option<String>>,
+    count: usize,
     run: Vec<send::Send>,
 }
 
 #[pymethods]
 impl GrpcSends {
+    fn parts(&self) -> Vec<Part<'_>> {
+        let parts = send::parts(&self.run).filter_map(|part| {
+            let body_size = part.iter().map(send::Send::body_size).max()?;
+            Some((part.first()?.topic.as_str(), part.iter().map(send::Send::message_group).collect(), body_size))
+        });
+        parts.collect()
+    }
+
     fn frames<'py>(&self, py: Python<'py>, numbers: Vec<usize>, queue_ids: Vec<i32>, tail: &[u8], first: i32) -> Bytes<'py> {
-        let mut out = Vec::with_capacity(numbers.len() * (self.body_size + 512));
+        let size = numbers.iter().filter_map(|&number| self.run.get(number)).map(|send| send.body_size() + 512).sum();
+        let mut out = Vec::with_capacity(size);
         for (opaque, (number, queue_id)) in (first..=i32::MAX).zip(numbers.into_iter().zip(queue_ids)) {
             if let Some(send) = self.run.get(number) {
                 send.write(&mut out, queue_id, opaque, tail);
             }
         }
         PyBytes::new(py, &out)
+    }
+
+    fn name(&self, number: usize) -> Option<(&str, &str, Option<&str>)> {
+        let send = self.run.get(number)?;
+        Some((&send.topic, &send.message_id, send.message_group()))
     }
 
     fn message_id(&self, number: usize) -> Option<&str> {
@@ -117,9 +128,7 @@ impl GrpcTranslator {
 
     fn sends(&self, requests: Vec<(Bound<PyAny>, Bytes)>) -> Option<GrpcSends> {
         let run = send::read_run(requests.iter().map(|(_, request)| request.as_bytes()), &self.0);
-        let (topic, body_size) = (run.first()?.topic.clone(), run.iter().map(send::Send::body_size).max()?);
-        let groups = run.iter().map(|send| (!send.group.is_empty()).then(|| send.group.clone())).collect();
-        Some(GrpcSends { topic, body_size, groups, run })
+        (!run.is_empty()).then_some(GrpcSends { count: run.len(), run })
     }
 
     fn ack<'py>(&self, py: Python<'py>, request: &[u8]) -> Option<Ack<'py>> {

@@ -12,8 +12,9 @@ from trmq import kernel
 from trmq.broker.server.ports import MainPort
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
-from trmq.grpc.handlers.fast_paths import Acks
+from trmq.grpc.handlers.fast_paths import Acks, Sends
 from trmq.grpc.handlers.receive import Receive
+from trmq.grpc.http2 import Method
 from trmq.grpc.service import Service
 from trmq.grpc.status import Refused
 from trmq.remoting.connection import OPAQUE_MAX
@@ -70,6 +71,29 @@ async def test_each_send_gets_its_own_place_and_a_bad_one_its_own_refusal(autoju
             one = stored[entry.message_id]
             assert (one.topic, one.body, one.sharding_key, one.offset) == (topic, body, key, entry.offset)
         assert len({(one.sharding_key, one.queue) for one in stored.values() if one.sharding_key}) == 5
+        assert in_work(rig) == []
+
+
+@needs_kernel
+async def test_sends_of_several_topics_share_a_batch_which_leaves_before_a_later_handler_begins(autojump_clock, seed, handled, monkeypatch):
+    async with running(seed, maxMessageSize=1000) as rig:
+        client = rig.client()
+        await rig.admin.create_topic("U", queues=1)
+        for topic in "T", "U":
+            await client.send(topic, b"first")
+        (session,) = rig.proxy.service.sessions.values()
+        methods, path, read, post = session.channel._methods, (pb.SERVICE + "SendMessage").encode(), [], Sends.post
+        method = methods[path]
+        monkeypatch.setitem(methods, path, Method(read.extend, method.bytes_max))
+        monkeypatch.setattr(Sends, "post", lambda sends, conn: (handled.append("batch"), post(sends, conn)))
+        async with trio.open_nursery() as nursery:
+            for topic, body in ("T", b"0"), ("U", b"1"), ("T", b"2"), ("U", bytes(1001)), ("T", b"3"), ("U", b"4"):
+                nursery.start_soon(at_once, partial(client.send, topic, body))
+                await trio.sleep(0.1)
+            handled.clear()
+            method.take(read)
+            assert handled == ["batch", "SendMessage", "batch"]
+        assert [bodies(await rig.stored(topic)) for topic in ("T", "U")] == [[b"first", b"0", b"2", b"3"], [b"first", b"1", b"4"]]
         assert in_work(rig) == []
 
 

@@ -40,7 +40,8 @@ def test_a_send_becomes_the_same_frame_and_the_same_response(seed):
         encoded = encode_properties(properties)
         assert type_of(properties) is (FIFO if system.message_group else NORMAL)
         assert (system.body_encoding != pb.Encoding.GZIP, len(encoded) <= PROPERTIES_BYTES_MAX) == (True, True)
-        assert (sends.topic, sends.groups, sends.body_size) == (name, [system.message_group or None], len(message.body) or None)
+        assert sends.parts() == [(name, [system.message_group or None], len(message.body) or None)]
+        assert sends.name(0) == (name, system.message_id, system.message_group or None)
         fields = SendMessageV2(name, name, name, 1, 3, 0, pb.ms_of(system.born_timestamp) or None, 0, encoded.decode())
         assert sends.frames([0], [3], HEADER_END, 77) == encode_request(RequestCode.SEND_MESSAGE_V2, 77, fields, message.body)
         entries = [pb.SendResultEntry(status=OK, message_id=system.message_id, offset=offset) for offset in (0, 1 << 40)]

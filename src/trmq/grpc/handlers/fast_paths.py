@@ -69,54 +69,77 @@ class Run(msgspec.Struct):
 # --- sends
 
 
+Batches = dict[Connection, dict[int, MessageQueue]]
+"""For each broker: the numbers of its sends, in their order, each with its queue."""
+
+
 def take_sends(run: Run) -> None:
-    """Forward the plain sends of a run in batches, one for each broker group, and give the others to the ordinary handler."""
-    requests, at, shared = run.requests, 0, run.session.shared
+    """Forward the plain sends of a run, of any topics, in one batch for each broker. Give the others to the ordinary handler."""
+    requests, at = run.requests, 0
     while at < len(requests):
-        sends = translator().sends(requests[at : at + RUN_MAX])
-        groups = [None] if sends is None else sends.groups
-        some = requests[at : at + len(groups)]
-        at += len(groups)
-        topic = None if sends is None or sends.body_size > shared.config.max_message_size else run.topic(sends.topic)
-        if sends is not None and (tries := run.session.unanswered.tries) and any(_name(sends, n) in tries for n in range(len(groups))):
-            topic = None  # the client tries again, and only the handler marks a send
-        if sends is None or topic is None or not topic.writable or topic.uncounted or (FIFO if groups[0] else NORMAL) not in topic.types:
-            for request in some:
+        if (sends := translator().sends(requests[at : at + RUN_MAX])) is None:
+            run.serve(*requests[at])
+            at += 1
+        else:
+            first, at = at, at + sends.count
+            _forward(run, requests[first:at], sends)
+
+
+def _forward(run: Run, requests: Requests, sends: GrpcSends) -> None:
+    size_max, tries = run.session.shared.config.max_message_size, run.session.unanswered.tries
+    batches: Batches = {}
+    end = 0
+    for topic, groups, body_size in sends.parts():
+        first, end = end, end + len(groups)
+        # Only the handler marks a send that the client tries again.
+        has_retry = bool(tries) and any(SendName(*sends.name(number)) in tries for number in range(first, end))
+        if has_retry or body_size > size_max or not _add_part(run, batches, topic, groups, first):
+            _post(run, requests, sends, batches)  # the handler's sends must not overtake the earlier ones
+            batches = {}
+            for request in requests[first:end]:
                 run.serve(*request)
-            continue
-        turn = topic.turn
-        queues = shared.topics.queues_for(topic, groups)
-        brokers = topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues)
-        conns = {broker: conn for broker in brokers if (conn := run.session.links.connected(topic.name, broker)) is not None}
-        if len(conns) < len(brokers):
+    _post(run, requests, sends, batches)
+
+
+def _add_part(run: Run, batches: Batches, name: str, groups: list[str | None], first: int) -> bool:
+    """Choose the queues for consecutive sends to one topic, from number `first` on. False if the ordinary handler must take them all."""
+    topic, session = run.topic(name), run.session
+    if topic is None or not topic.writable or topic.uncounted or (FIFO if groups[0] else NORMAL) not in topic.types:
+        return False
+    turn = topic.turn
+    queues = session.shared.topics.queues_for(topic, groups)
+    batch_of: dict[str, dict[int, MessageQueue]] = {}
+    for broker in topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues):
+        if (conn := session.links.connected(name, broker)) is None:
             topic.turn = turn  # the handler must choose the same queues, or it may never connect to their group
-            for request in some:
-                run.serve(*request)
-            continue
-        for broker, conn in conns.items():
-            numbers = [number for number, queue in enumerate(queues) if queue.broker_name == broker]
-            Sends(run, some, sends, numbers, queues).post(conn)
+            return False
+        batch_of[broker] = batches.setdefault(conn, {})
+    for number, queue in enumerate(queues, first):
+        batch_of[queue.broker_name][number] = queue
+    return True
 
 
-def _name(sends: GrpcSends, number: int) -> SendName:
-    return SendName(sends.topic, sends.message_id(number), sends.groups[number])
+def _post(run: Run, requests: Requests, sends: GrpcSends, batches: Batches) -> None:
+    for conn, queues in batches.items():
+        if queues:  # none if their part has gone to the handler, for want of a connection to another broker
+            Sends(run, requests, sends, queues).post(conn)
 
 
 class Sends:
-    """The sends of a run that go to one broker. `numbers` are their indexes in `requests` and `queues`.
+    """The sends of a run that go to one broker. The keys of `queues` are their indexes in `requests`.
 
     `_take_answers` handles runs of successful answers. The connection calls this object with each other answer.
     """
 
-    def __init__(self, run: Run, requests: Requests, sends: GrpcSends, numbers: list[int], queues: list[MessageQueue]) -> None:
-        self._serve, self._requests, self._sends, self._numbers = run.serve, requests, sends, numbers
+    def __init__(self, run: Run, requests: Requests, sends: GrpcSends, queues: dict[int, MessageQueue]) -> None:
+        self._serve, self._requests, self._sends, self._numbers = run.serve, requests, sends, list(queues)
         self._queues, self._unanswered = queues, run.session.unanswered
         self._meter = run.session.shared.meter
         self._channel = requests[0][0].channel
         self._waiting: dict[int, int] = {}  # by opaque
 
     def post(self, conn: Connection) -> None:
-        queue_ids = [self._queues[number].queue_id for number in self._numbers]
+        queue_ids = [queue.queue_id for queue in self._queues.values()]
         first = conn.requests_then(len(queue_ids), partial(self._sends.frames, self._numbers, queue_ids, HEADER_END), self)
         self._waiting = dict(enumerate(self._numbers, first))
         conn.decoder.cut_run, conn.take_run = kernel.native.cut_send_answers, _take_answers
@@ -140,7 +163,7 @@ class Sends:
     def _note_try(self, number: int) -> None:
         call, data = self._requests[number]
         born_ms = pb.ms_of(pb.SendMessageRequest.FromString(data).messages[0].system_properties.born_timestamp)
-        self._unanswered.note(_name(self._sends, number), self._queues[number], born_ms, call.number)
+        self._unanswered.note(SendName(*self._sends.name(number)), self._queues[number], born_ms, call.number)
 
     def __call__(self, answer: Command | ConnectionLost) -> None:
         """A lost connection calls this once for each send that waits."""
