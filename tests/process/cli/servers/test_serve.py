@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import socket
 import subprocess
@@ -190,3 +191,14 @@ def test_without_arguments_it_is_loopback_and_the_usual_ports() -> None:
     assert load_broker().config.resolved("host", "192.0.2.7").bind_address == "127.0.0.1"
     assert load_broker().config.listen_port == 10911
     assert (load_namesrv().config.bind_address, load_namesrv().config.listen_port) == ("127.0.0.1", 9876)
+
+
+@pytest.mark.skipif(not hasattr(os, "SCHED_BATCH"), reason="only Linux has this policy")
+@pytest.mark.parametrize(("settings", "policy"), [({}, "SCHED_BATCH"), ({"batchScheduling": "false"}, "SCHED_OTHER")])
+def test_a_broker_uses_batch_scheduling_unless_it_is_switched_off(tmp_path, settings, policy):
+    if os.sched_getscheduler(0) != os.SCHED_OTHER:
+        pytest.skip("a broker keeps the policy that these tests were started with")
+    server = Server(tmp_path, **settings).start()
+    chosen = os.sched_getscheduler(server.process.pid)
+    assert server.end() == 0
+    assert chosen == getattr(os, policy)
