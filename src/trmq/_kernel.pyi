@@ -103,6 +103,10 @@ class RecentWrites:
 
     def clear(self) -> None: ...
     def get(self, start: int, size: int) -> bytes | None: ...
+    def read(self, index: _Index, offset: int, messages: int, bytes: int, min_phy: int) -> tuple[list[int], bytes] | None:
+        """The queue offsets and the records of `Store.pull` without a filter. `offset` must not be below the queue's `min_offset`.
+
+        None without room, for an inner batch, and if a unit or a record is not in memory."""
 
 class _Index(Protocol):
     min_offset: int
@@ -260,11 +264,13 @@ class HeaderReader:
         """`trmq.grpc.http2.read_headers`, with `names` as its `METADATA`."""
 
 class GrpcSends:
-    topic: str
-    body_size: int
-    """Of the largest."""
-    groups: list[str | None]
-    """The message group of each send."""
+    count: int
+
+    def parts(self) -> list[tuple[str, list[str | None], int]]:
+        """Consecutive sends that agree on the topic and on having a message group: the topic, their groups, and the largest body's size."""
+
+    def name(self, number: int) -> tuple[str, str, str | None]:
+        """The topic, the message id and the message group."""
 
     def frames(self, numbers: Sequence[int], queue_ids: Sequence[int], tail: bytes, first: int) -> bytes:
         """Remoting requests for the sends with these numbers and queue ids. Their opaques count from `first`; `tail` ends each header."""
@@ -296,16 +302,17 @@ class GrpcTranslator:
         and the bytes of all those with the tag, of a message group, and of a message id."""
 
     def sends(self, requests: Sequence[tuple[object, bytes]]) -> GrpcSends | None:
-        """The first requests, as far as each has one valid message, and they agree on the topic and on having a message group."""
+        """The first requests, as far as each has one valid message."""
 
     def ack(self, request: bytes) -> tuple[str, str, str, PopOfReceipt, int, bytes] | None:
         """Of a request with one entry: group, topic, receipt, its pop, its queue offset, and the response OK."""
 
     def deliver(
-        self, records: bytes, topic: bytes, receipts: dict[int, str], tags: Sequence[str], retries_max: int
+        self, records: bytes, topic: bytes, pop: tuple[str, int, int, int, str], tags: Sequence[str], retries_max: int, now_ms: int
     ) -> tuple[bytes, list[tuple[str, int]]] | None:
-        """The responses for all records of a pop, and the receipt and the retries of each. `topic` is a `Resource`. `receipts` has for each
-        queue the receipt before its queue offset. With `tags`, each message must have one of them."""
+        """All responses of a receive, and the receipt and the retries of each record. `topic` is a `Resource`. `pop` has the answer's
+        startOffsetInfo, pop time, invisible time and revive queue, and the broker group.
+        With `tags`, each message must have one of them."""
 
 _Frame = TypeVar("_Frame")
 

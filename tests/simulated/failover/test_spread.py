@@ -139,3 +139,35 @@ async def test_the_place_counts_among_the_new_voters_after_a_switch(autojump_clo
         await made["1"].failover.sites.begin(("n3", "n4", "n5"))
         await until(lambda: made["1"].failover.is_standby, 60)
         await led_by(made, "4")
+
+
+@pytest.mark.slow
+async def test_no_hand_over_begins_while_the_controller_is_silent(autojump_clock, seed):
+    async with group("controller", seed=seed, master_spread_number=1) as made:
+        first, second = await without_the_first(made)
+        await made.start(first)
+        rule = made[second].failover.serving.rule
+        await until(lambda: made[first].failover.own_id in rule.members, 30)
+        made.lab.nodes.halt("n0", "kill")
+        await trio.sleep(15)
+        assert not rule.began_transfer
+        await start_controller(made.world, made.lab.nursery)
+        await led_by(made, first)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mode", "command"), [("vote", "transfer"), ("controller", "transfer"), ("controller", "elect")])
+async def test_the_operators_choice_lasts_until_that_master_leaves_its_role(autojump_clock, seed, mode, command):
+    async with group(mode, seed=seed, master_spread_number=1) as made, made.lab.connect() as mq:
+        first, other, chosen = in_order(made)
+        await led_by(made, first)
+        await made.settled()
+        if command == "elect":
+            await mq.admin.elections.elect(made.lab.address(chosen))
+        else:
+            await mq.admin.elections.transfer(made.lab.address(first), made.lab.address(chosen))
+        assert await elections_within(made, chosen, 30) == 0
+        for old, new in (chosen, other), (other, chosen):  # without the operator
+            await made[old].failover.elector.transfer(made[new].failover.own_id)
+            await led_by(made, new)
+        await led_by(made, first)

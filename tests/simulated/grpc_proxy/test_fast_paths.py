@@ -5,14 +5,16 @@ from functools import partial
 import pytest
 import trio
 
-from simulated.grpc_proxy.rig import bodies, running
+from simulated.grpc_proxy.rig import bodies, refused, running
+from simulated.grpc_proxy.secured import ROOT, guarded
 from simulated.kernel.paths import needs_kernel
 from trmq import kernel
 from trmq.broker.server.ports import MainPort
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
-from trmq.grpc.handlers.fast_paths import Acks
+from trmq.grpc.handlers.fast_paths import Acks, Sends
 from trmq.grpc.handlers.receive import Receive
+from trmq.grpc.http2 import Method
 from trmq.grpc.service import Service
 from trmq.grpc.status import Refused
 from trmq.remoting.connection import OPAQUE_MAX
@@ -69,6 +71,29 @@ async def test_each_send_gets_its_own_place_and_a_bad_one_its_own_refusal(autoju
             one = stored[entry.message_id]
             assert (one.topic, one.body, one.sharding_key, one.offset) == (topic, body, key, entry.offset)
         assert len({(one.sharding_key, one.queue) for one in stored.values() if one.sharding_key}) == 5
+        assert in_work(rig) == []
+
+
+@needs_kernel
+async def test_sends_of_several_topics_share_a_batch_which_leaves_before_a_later_handler_begins(autojump_clock, seed, handled, monkeypatch):
+    async with running(seed, maxMessageSize=1000) as rig:
+        client = rig.client()
+        await rig.admin.create_topic("U", queues=1)
+        for topic in "T", "U":
+            await client.send(topic, b"first")
+        (session,) = rig.proxy.service.sessions.values()
+        methods, path, read, post = session.channel._methods, (pb.SERVICE + "SendMessage").encode(), [], Sends.post
+        method = methods[path]
+        monkeypatch.setitem(methods, path, Method(read.extend, method.bytes_max))
+        monkeypatch.setattr(Sends, "post", lambda sends, conn: (handled.append("batch"), post(sends, conn)))
+        async with trio.open_nursery() as nursery:
+            for topic, body in ("T", b"0"), ("U", b"1"), ("T", b"2"), ("U", bytes(1001)), ("T", b"3"), ("U", b"4"):
+                nursery.start_soon(at_once, partial(client.send, topic, body))
+                await trio.sleep(0.1)
+            handled.clear()
+            method.take(read)
+            assert handled == ["batch", "SendMessage", "batch"]
+        assert [bodies(await rig.stored(topic)) for topic in ("T", "U")] == [[b"first", b"0", b"2", b"3"], [b"first", b"1", b"4"]]
         assert in_work(rig) == []
 
 
@@ -151,3 +176,44 @@ async def test_the_failed_ack_of_a_client_that_is_gone_is_not_repeated(autojump_
         await trio.sleep(1)
         held[0]._answered(Command(1, 0))
         assert ("AckMessage" in handled, in_work(rig)) == (False, [])
+
+
+async def test_a_repeated_receive_follows_the_filter_and_the_group(autojump_clock, seed, handled):
+    async with running(seed) as rig:
+        client = rig.client()
+
+        async def receive(group, tag):
+            wanted = pb.FilterExpression(expression=tag)
+            return bodies(await client.receive("T", group, invisible=None, wait=0.1, filter_expression=wanted))
+
+        for group in "g", "h":
+            await receive(group, "a")
+        handled.clear()
+        for tag in "aab":
+            for sent in "ab":
+                await client.send("T", sent.encode(), tag=sent)
+            assert await receive("g", tag) == [tag.encode()]
+        assert await receive("h", "b") == [b"b"] * 3
+        assert await receive("h", "b") == []
+        assert not kernel.compiled or "ReceiveMessage" not in handled
+        assert in_work(rig) == []
+
+
+async def test_a_repeated_receive_gives_back_what_its_user_may_no_longer_read(autojump_clock, seed):
+    async with guarded(seed) as (rig, client):
+        root = rig.client("root")
+        root.sign(ROOT)
+        await rig.admin.access.allow("ann", "*", "Sub")
+        await client.receive("T", "g", wait=0.1)
+
+        async def revoke():
+            await trio.sleep(0.5)
+            await rig.admin.access.revoke("ann")
+            await trio.sleep(3)
+            await client.call("Heartbeat")  # the endpoint knows the user again, so the fast path must decide
+            await root.send("T", b"secret")
+
+        rig.nursery.start_soon(revoke)
+        with refused("FORBIDDEN"):
+            await client.receive("T", "g", wait=20)
+        assert [one.system_properties.delivery_attempt for one in await root.receive("T", "g")] == [1]

@@ -40,7 +40,8 @@ def test_a_send_becomes_the_same_frame_and_the_same_response(seed):
         encoded = encode_properties(properties)
         assert type_of(properties) is (FIFO if system.message_group else NORMAL)
         assert (system.body_encoding != pb.Encoding.GZIP, len(encoded) <= PROPERTIES_BYTES_MAX) == (True, True)
-        assert (sends.topic, sends.groups, sends.body_size) == (name, [system.message_group or None], len(message.body) or None)
+        assert sends.parts() == [(name, [system.message_group or None], len(message.body) or None)]
+        assert sends.name(0) == (name, system.message_id, system.message_group or None)
         fields = SendMessageV2(name, name, name, 1, 3, 0, pb.ms_of(system.born_timestamp) or None, 0, encoded.decode())
         assert sends.frames([0], [3], HEADER_END, 77) == encode_request(RequestCode.SEND_MESSAGE_V2, 77, fields, message.body)
         entries = [pb.SendResultEntry(status=OK, message_id=system.message_id, offset=offset) for offset in (0, 1 << 40)]
@@ -83,9 +84,11 @@ def test_a_record_becomes_the_same_message(seed):
     topic = pb.Resource(resource_namespace="", name="T")
 
     def deliver(records):
-        return translator().deliver(records, topic.SerializeToString(), {0: "4 17 30 0 0 a 0"}, ["paid", "again"], 3)
+        return translator().deliver(records, topic.SerializeToString(), ("0 77777 9;0 0 4", 17, 30, 0, "a"), ["paid", "again"], 3, 1234)
 
     for records, (responses, receipts) in taken(seed, popped_record, deliver):
+        assert responses.startswith(first := framed(pb.ReceiveMessageResponse(status=OK)))
+        responses = responses.removeprefix(first)
         for stored, noted in zip(decode_received(records, "a", Received), receipts, strict=True):
             assert (stored.queue.topic, stored.tag in ("paid", "again"), stored.reconsume_times <= 3) == ("T", True, True)
             expected, end = pb.ReceiveMessageResponse(), 5 + int.from_bytes(responses[:5])
@@ -93,4 +96,4 @@ def test_a_record_becomes_the_same_message(seed):
             fill(expected.message, stored, topic).receipt_handle = receipt
             assert (pb.ReceiveMessageResponse.FromString(responses[5:end]), noted) == (expected, (receipt, stored.reconsume_times))
             responses = responses[end:]
-        assert not responses
+        assert responses == framed(pb.ReceiveMessageResponse(delivery_timestamp=pb.time_of(1234)))

@@ -142,7 +142,6 @@ class ControllerSession(ABC):
         if not self._replica.may(Permission.LEAD):
             return
         epoch, end = failover.position()
-        self._broker.replication.dispatch_deferred()  # the controller recognizes an old copy of this store by the confirm offset
         fields = BrokerHeartbeat(
             cluster_name=config.broker_cluster_name,
             broker_addr=self._broker.public_address,
@@ -337,7 +336,9 @@ class ControllerLink(ControllerSession):
         await self._controller.designate(*self._group, broker_id)
 
     def lineup(self) -> list[int]:
-        """By address, because each group gives its ids in the order in which its brokers came. Apache's controller names no addresses."""
+        """By address, because each group gives its ids in the order in which its brokers came. Apache's controller names no addresses.
+
+        Empty while the controller is silent: a hand-over would pause the sends, and then fail."""
         return [id for _, id in sorted(self._told.ids_by_address.items())]
 
     async def change_voters(self, peers: str) -> None:
@@ -388,6 +389,7 @@ class ControllerLink(ControllerSession):
                 try:
                     await self._look()
                 except NO_ANSWER as error:
+                    self._told = GetReplicaInfoResponse()
                     self._complain(f"the controller does not serve this broker: {error}")
                 await trio.sleep(PAUSE_S)
                 with trio.move_on_after(self._config.sync_broker_metadata_period / 1000):
@@ -401,6 +403,10 @@ class ControllerLink(ControllerSession):
                 await self._heartbeat(address)
             with trio.move_on_after(self._config.broker_heartbeat_interval / 1000):
                 await self._beat_now.wait()
+
+    async def _heartbeat(self, address: str) -> None:
+        self._broker.replication.dispatch_deferred()  # the controller recognizes an old copy of this store by the confirm offset
+        await super()._heartbeat(address)
 
     def _store_id(self) -> str:
         return self._broker.identity.store_id
