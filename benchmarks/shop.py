@@ -34,6 +34,8 @@ TOPICS, GROUPS = 20, 2
 """The defaults of `Shop.java`."""
 MIXED = "shop --timers 5 --transactions 2"
 MESSAGES = "80 to 3,900 bytes, one of six tags, two keys, two user properties"
+WARM_WINDOW_S = {"trmq": 12.0, "apache": 30.0}
+"""Apache gets faster for minutes, so slowly that the noise of short windows would hide it."""
 GRPC = [Line("grpc", "gRPC, full load", "shop"), Line("grpc-paced", "gRPC at 200 msg/s", "shop --rate 200")]
 CLUSTER = [
     Line("cluster", "three voters and the proxy, full load", MIXED, "vote"),
@@ -134,9 +136,6 @@ class GrpcShopSide(ShopSide, GrpcSide):
 
 
 class ShopTurns(Turns):
-    WARM_WINDOW_S = 8.0
-    """A window with timers takes 4 s more, in which the load is not full."""
-
     def new_side(self, stack: ExitStack, kind: Kind) -> Side:
         line = self.line
         if line in GRPC:
@@ -148,14 +147,14 @@ class ShopTurns(Turns):
         return side
 
     def warm_window_s(self, kind: Kind) -> float:
-        return self.WARM_WINDOW_S
+        return WARM_WINDOW_S[kind.system]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(line.name for line in MAIN), help=f"of {', '.join(LINES)} (default: %(default)s)")
     add_options(parser, shapes=False)
-    parser.set_defaults(pairs=6, secs=3, warm_trmq=30, warm_more=90)
+    parser.set_defaults(pairs=6, secs=3, warm=180, warm_trmq=36, warm_more=300)
     options = parser.parse_args()
     if unknown := set(wanted := options.only.split(",")) - set(LINES):
         parser.error(f"unknown: {', '.join(sorted(unknown))}; the lines are {', '.join(LINES)}")

@@ -30,7 +30,7 @@ ELECTED = ("controller", "vote")
 
 @dataclass(frozen=True)
 class Kind:
-    """`name` is "trmq", "pure" (trmq without its kernel), "apache", or the folder of another checkout of trmq."""
+    """`name` is "trmq", "pure" (trmq without its kernel), "apache", the folder of another checkout, or another Python's program."""
 
     name: str
     python: str = sys.executable
@@ -40,8 +40,12 @@ class Kind:
         return "apache" if self.name == "apache" else "trmq"
 
     @property
+    def is_python(self) -> bool:
+        return os.sep in self.name and Path(self.name).is_file()
+
+    @property
     def tree(self) -> Path:
-        return ROOT if self.name in ("trmq", "pure", "apache") else Path(self.name).resolve()
+        return ROOT if self.name in ("trmq", "pure", "apache") or self.is_python else Path(self.name).resolve()
 
     @property
     def title(self) -> str:
@@ -50,7 +54,7 @@ class Kind:
     def apply(self, *nodes: ServerProcess) -> None:
         """Call this before the processes start."""
         for node in nodes if self.system == "trmq" else ():
-            node.command[0] = self.python
+            node.command[0] = os.path.abspath(self.name) if self.is_python else self.python
             node.use_checkout(self.tree / "src")  # a server imports only `trmq`
             node.env["PYTHONDONTWRITEBYTECODE"] = ""  # an installed package has its bytecode
             if self.name == "pure":

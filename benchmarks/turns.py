@@ -67,7 +67,7 @@ Results = dict[str, Result]
 
 def add_options(parser: argparse.ArgumentParser, kinds: str | None = "trmq,apache", *, shapes: bool = True) -> None:
     if kinds:
-        text = "the sides: trmq, pure, apache, or the folder of another checkout; ratios refer to the last (default: %(default)s)"
+        text = "the sides: trmq, pure, apache, or the path of another checkout or Python; ratios refer to the last (default: %(default)s)"
         parser.add_argument("--kinds", default=kinds, help=text)
     parser.add_argument("--python", default=sys.executable, help="the Python of trmq's servers; it needs trmq's dependencies")
     parser.add_argument("--pairs", "--runs", type=int, help="measured windows of each side (default: 8; 6 of a count; 4 of one side)")
