@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -129,8 +129,9 @@ def as_checked(half: StoredMessage, checks: int) -> bytes:
     return encode_record(topic, queue_id, half.queue_offset, half.phy_offset, *content, *times)
 
 
-def op_record(offset: int, now_ms: int, host: bytes) -> Encoded:
-    return Encoded(OP_HALF_TOPIC, 0, b"%d," % offset, _OP_ENCODED, 0, 0, now_ms, host, 0, _OP_CODE, _OP_KEYS, 0, True)
+def op_record(offset: int, now_ms: int, host: bytes, others: Sequence[int] = ()) -> Encoded:
+    body = b"".join(b"%d," % one for one in (offset, *others)) if others else b"%d," % offset
+    return Encoded(OP_HALF_TOPIC, 0, body, _OP_ENCODED, 0, 0, now_ms, host, 0, _OP_CODE, _OP_KEYS, 0, True)
 
 
 def named_by(op: StoredMessage) -> list[int]:

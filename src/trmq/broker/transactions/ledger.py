@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from enum import IntEnum
 from heapq import heappop, heappush
-from itertools import takewhile
+from itertools import islice, takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -17,6 +17,8 @@ from msgspec.structs import astuple
 
 REMEMBERED = 1 << 20
 """The outcomes of at least this many transactions before the oldest open one stay known."""
+NAMED_MAX = 1000
+"""An op record names at most this many further half messages."""
 GRAIN_S = 0.05
 """Half messages that arrive within this time share one time of arrival, the end of that time."""
 
@@ -55,6 +57,8 @@ class Ledger:
     def __init__(self, start: int) -> None:
         self.copies: dict[int, Copy] = {}
         """By `half.identity`."""
+        self.lacking: dict[int, float] = {}
+        """The half messages whose result got no op record of its own. Each has the log end of a later one that names it, or `inf`."""
         self.end = start
         """The end of the half queue."""
         self._base = self._low = self._seen = start  # of `_states`; nothing before is open; `take_due` has passed everything before
@@ -120,6 +124,11 @@ class Ledger:
         later = takewhile(lambda change: change.log_end > log_end, reversed(self._unsettled))
         return any(change.identity == identity for change in later)
 
+    def unnamed(self, written: int) -> list[int]:
+        """Those of `lacking` that the next op record must name. The log can refuse no record below `written` any more."""
+        self.lacking = {offset: end for offset, end in self.lacking.items() if end > written}
+        return list(islice((offset for offset, end in self.lacking.items() if end == inf), NAMED_MAX))
+
     def undo(self, log_end: int, now: float) -> None:
         """Take back the changes whose records are beyond `log_end`."""
         while self._unsettled and self._unsettled[-1].log_end > log_end:
@@ -132,6 +141,7 @@ class Ledger:
                 self.mark(offset, State.OPEN)
                 if offset < self._seen:
                     self.look_again(now, offset, now)
+        self.lacking = {offset: inf for offset, end in self.lacking.items() if end > log_end and self.state(offset) != State.OPEN}
 
     def settle(self, log_end: int) -> int:
         """The log is safe up to `log_end`. Returns the queue offset before which that part of the log has ended all half messages."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Generator, Iterable, Iterator
 from functools import partial
 
 import trio
@@ -14,7 +14,7 @@ from trmq.broker.tables.offsets import OffsetTable
 from trmq.common.record import decode_record
 from trmq.errors import TooManyFiles
 from trmq.log import Store
-from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.log.base.cold_reads import loaded, read_in_steps, read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.index.key_index import QUERY_MAX
@@ -31,6 +31,8 @@ from trmq.message import (
     UNIQ_KEY,
     StoredMessage,
 )
+from trmq.remoting.service import Wait
+from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import paced
 from trmq.wire.names import TRANSACTION_GROUP
 from trmq.wire.transaction import RELEASED
@@ -101,7 +103,7 @@ class Results:
     """Finds what a commit, a check or a discard has stored, with the key index.
 
     Without that index, it reads the topic's records after the last op record. A crash or a failover that parts a result from its op record
-    leaves it there, because the next master ends no transaction before it has written the lacking op record.
+    leaves it there, because the next op record names its half message too. Ask for the half messages in their order.
     """
 
     def __init__(self, store: Store) -> None:
@@ -112,12 +114,12 @@ class Results:
         if self._store.index is not None:
             return _of_transaction(await _searched(self._store, topic, message), message)
         if topic not in self._after_ops:
-            self._after_ops[topic] = await self._read(topic)
+            self._after_ops[topic] = await self._read(topic, message.phy_offset)
         return self._after_ops[topic].get(half.identity(message), ())
 
-    async def _read(self, topic: str) -> dict[int, list[StoredMessage]]:
+    async def _read(self, topic: str, oldest_half: int) -> dict[int, list[StoredMessage]]:
         store, found = self._store, dict[int, list[StoredMessage]]()
-        start = await must_read(store.disk, self._start)
+        start = max(oldest_half, await must_read(store.disk, self._last_op))
         async for _, queue_id in paced(store.indexes.of_topic(topic)):
             if (queue := await must_read(store.disk, partial(store.queue, topic, queue_id))) is None:
                 continue
@@ -126,12 +128,10 @@ class Results:
                     found.setdefault(half.identity(one), []).append(replace(one, body=b""))
         return found
 
-    def _start(self) -> int:
-        """The log offset of the last op record, or else of the first half message."""
-        ops, halves = self._store.queue(OP_HALF_TOPIC, 0), self._store.queue(HALF_TOPIC, 0)
-        if ops is not None and ops.min_offset < ops.max_offset:
-            return unit_at(ops, ops.max_offset - 1).phy
-        return self._store.max_phy if halves is None or halves.min_offset == halves.max_offset else unit_at(halves, halves.min_offset).phy
+    def _last_op(self) -> int:
+        """Its log offset, or 0."""
+        ops = self._store.queue(OP_HALF_TOPIC, 0)
+        return 0 if ops is None or ops.min_offset == ops.max_offset else unit_at(ops, ops.max_offset - 1).phy
 
 
 async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
@@ -197,6 +197,22 @@ def shows_commit(store: Store, message: StoredMessage) -> bool:
         read_nowait(store.disk, search.step)
         if any(map(_is_commit, _of_transaction(search, message))):
             return True
+    return False
+
+
+def was_resumed(store: Store, discarded: StoredMessage) -> Generator[Wait | None, None, bool]:
+    """Whether the half queue has a later copy. This needs no key index. Its last step has seen the queue's end."""
+    if (halves := (yield from read_in_steps(store.disk, partial(store.queue, HALF_TOPIC, 0)))) is None:
+        return False
+    identity, pace = half.identity(discarded), Pace()
+    offset = yield from read_in_steps(store.disk, partial(halves.find, discarded.phy_offset))
+    while offset < halves.max_offset:
+        message = yield from read_in_steps(store.disk, partial(half.read, store, halves, offset))
+        if message is not None and half.is_copy(message) and half.identity(message) == identity:
+            return True
+        offset += 1
+        if pace.due():
+            yield None
     return False
 
 

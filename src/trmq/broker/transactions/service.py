@@ -54,7 +54,7 @@ from trmq.wire.headers.send import CheckTransactionState
 from trmq.wire.transaction import CHECK_TIMES, RELEASED, TRANSACTION_ID, renamed
 
 from . import half
-from .ledger import Copy, Ledger, State
+from .ledger import NAMED_MAX, Copy, Ledger, State
 from .orphans import REST_INTERVALS, Orphan, RestingOrphans, away_max_ms
 from .recovery import Position, recover, shows_commit
 
@@ -79,7 +79,7 @@ RECENT_MAX, RECENT_BYTES_MAX = 1024, 16 << 10
 UNSENT_BYTES_MAX = 1 << 20
 """A producer gets no check while its connection holds this much."""
 
-_OP_MAY_FAIL = suppress(WouldBlock, DiskFull, *UNUSABLE)
+_OP_FAILURES = (WouldBlock, DiskFull, *UNUSABLE)
 
 
 class Transactions(Feature):
@@ -216,7 +216,7 @@ class Transactions(Feature):
                 self._close(ledger, identity, offset, wanted)
                 self.broker.stats.note(Event.COMMITTED, message.properties[REAL_TOPIC], message.born_ms)
                 return wanted
-        self._put_op(offset)
+        self._put_op(ledger, offset)
         self._note(ledger, identity, offset, wanted, None)
         if wanted == State.ROLLED_BACK and (topic := message.properties.get(REAL_TOPIC, "")) in self.broker.topics:
             self.broker.stats.note(Event.ROLLED_BACK, topic)
@@ -243,6 +243,8 @@ class Transactions(Feature):
         """For the kernel's commit: the record of an open transaction that has no copy, if it is among the log's recent writes."""
         ledger, queue = self.ledger, self._store.opened_queue((HALF_TOPIC, 0))
         if ledger is None or queue is None or offset >= ledger.end or ledger.state(offset) != State.OPEN:
+            return None
+        if ledger.lacking:  # the kernel's op record would not name them
             return None
         if not (unit := queue.index.units_in_memory(offset, 1)):
             return None
@@ -289,13 +291,19 @@ class Transactions(Feature):
         """Raises `WouldBlock` before a result is appended, and not between it and its op record."""
         self._store.open_queue_nowait(OP_HALF_TOPIC, 0)
 
-    def _put_op(self, offset: int) -> None:
-        self._put_encoded(half.op_record(offset, self.broker.now_ms(), self._store.config.store_host))
+    def _put_op(self, ledger: Ledger, offset: int) -> None:
+        """It also names those that lack an op record. Without the key index, `recovery` looks for results only after the last one."""
+        others = ledger.unnamed(self._store.max_phy) if ledger.lacking else ()
+        self._put_encoded(half.op_record(offset, self.broker.now_ms(), self._store.config.store_host, others))
+        for other in others:
+            ledger.lacking[other] = self._store.log.next_phy
 
     def _close(self, ledger: Ledger, identity: int, offset: int, state: State, copy: Copy | None = None) -> None:
         """The result is appended, and must not come twice. If the op record cannot follow it, `recovery` does without."""
-        with _OP_MAY_FAIL:
-            self._put_op(offset)
+        try:
+            self._put_op(ledger, offset)
+        except _OP_FAILURES:
+            ledger.lacking[offset] = inf
         self._note(ledger, identity, offset, state, copy)
 
     def _note(self, ledger: Ledger, identity: int, offset: int | None, state: State, copy: Copy | None) -> None:
@@ -336,11 +344,13 @@ class Transactions(Feature):
         if (halves := await must_read(self._store.disk, partial(self._store.queue, HALF_TOPIC, 0))) is not None:
             await self.give_head_start(READS_OF_A_RECORD * (halves.max_offset - self.position.start(halves)))
         ledger, lacking = await recover(self._store, self.position)
-        with suppress(WouldBlock, DiskFull):  # for Apache's broker; the next recovery would find them again
-            for offset in lacking:
-                self._put_op(offset)
+        with suppress(WouldBlock, DiskFull):
+            while lacking:
+                self._put_encoded(half.op_record(lacking[0], self.broker.now_ms(), self._store.config.store_host, lacking[1:NAMED_MAX]))
                 await self.broker.commit()
+                del lacking[:NAMED_MAX]
                 await trio.lowlevel.checkpoint()
+        ledger.lacking = dict.fromkeys(lacking, inf)
         self.ledger = ledger
         self.arrived(0, max(ledger.end, self._end))
         if ledger.end:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from simulated.broker.transacting import COMMIT, ROLLBACK, begin, bodies, end, p
 from trmq.broker.roles.truncation import end_tables
 from trmq.broker.transactions import half, ledger, service
 from trmq.common.record import decode_record
+from trmq.errors import DiskFull
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, encode_host, message_id
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -198,7 +200,7 @@ async def test_a_result_whose_op_record_was_lost_does_not_come_twice(
         await end(client, sent)
         await trio.sleep(100)
         assert (len(stored(lab)), len(stored(lab, CHECK_MAX_TOPIC))) == (torn != "discard", torn == "discard")
-        assert len(stored(lab, OP_HALF_TOPIC)) == len(stored(lab, HALF_TOPIC))
+        assert sum(len(half.named_by(op)) for op in stored(lab, OP_HALF_TOPIC)) == len(stored(lab, HALF_TOPIC))
 
 
 async def test_an_unreadable_key_index_causes_no_second_commit(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -461,10 +463,15 @@ async def test_a_commit_without_its_op_record_is_found_without_the_key_index(aut
     assert delivered == [b"K"]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index finds a commit before the last op record")
 async def test_a_commit_whose_op_record_was_refused_is_found_without_the_key_index(autojump_clock, monkeypatch) -> None:
     world, op_record = World(1), half.op_record
-    monkeypatch.setattr(half, "op_record", lambda at, *args: op_record(at, *args) if at else replace(op_record(at, *args), topic="other"))
+
+    def refuse_the_first(offset: int, *args: Any) -> Any:
+        if not offset:
+            raise DiskFull("no room for the next log file")
+        return op_record(offset, *args)
+
+    monkeypatch.setattr(half, "op_record", refuse_the_first)
     monkeypatch.setattr(service, "SAVE_S", 1000)
     async with running(world, message_index_enable=False) as lab:
         sent = await begin(client := await producer(lab))
@@ -476,7 +483,6 @@ async def test_a_commit_whose_op_record_was_refused_is_found_without_the_key_ind
     assert delivered == [b"K", b"L"]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index shows that a resumed one has committed")
 async def test_a_resume_after_the_commit_is_refused_without_the_key_index(autojump_clock: MockClock) -> None:
     async with running(transaction_check_max=1, message_index_enable=False) as lab:
         await begin(client := await producer(lab))
@@ -489,3 +495,30 @@ async def test_a_resume_after_the_commit_is_refused_without_the_key_index(autoju
         await trio.sleep(2)
         again = await client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, header)
     assert again.code == ResponseCode.TRANSACTION_FAILED
+
+
+def test_a_refused_write_leaves_only_stored_results_to_the_next_op_record() -> None:
+    book = ledger.Ledger(0)
+    for offset, log_end in (0, 100), (1, 300):
+        book.change(offset, offset, ledger.State.COMMITTED, None, log_end)
+    book.lacking = {0: 200, 1: inf}
+    book.undo(100, 0.0)
+    assert book.unnamed(100) == [0]
+
+
+async def test_a_new_master_without_the_key_index_reads_nothing_before_the_open_transaction(autojump_clock, monkeypatch) -> None:
+    world, read, seen = World(1), half.read, []
+
+    def noting(*args: Any) -> Any:
+        seen.append(read(*args))
+        return seen[-1]
+
+    async with running(world, message_index_enable=False) as lab:
+        client = await producer(lab)
+        await end(client, await begin(client))
+        await client.send("T", b"plain")
+        sent = await begin(client, "L")
+    monkeypatch.setattr(half, "read", noting)
+    async with running(world, message_index_enable=False) as lab:
+        assert (await end(await producer(lab), sent)).code == 0
+    assert "T" not in {message.topic for message in seen if message is not None}

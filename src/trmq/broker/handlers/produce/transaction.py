@@ -10,6 +10,7 @@ from __future__ import annotations
 from trmq.broker.state import BrokerState
 from trmq.broker.transactions import half
 from trmq.broker.transactions.ledger import State
+from trmq.broker.transactions.recovery import was_resumed
 from trmq.broker.write.pending_acks import Stored
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_nowait
@@ -24,7 +25,7 @@ from trmq.message import (
     StoredMessage,
     decode_message_id,
 )
-from trmq.remoting import Answer, Connection
+from trmq.remoting import Answer, Connection, HandlerSteps
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import EndTransaction, ResumeCheckHalfMessage
@@ -121,7 +122,20 @@ def resume_check(broker: BrokerState, conn: Connection, command: Command) -> Ans
         remark = f"Put message back to {HALF_TOPIC} failed: msgId must be the offset message id of a message in {CHECK_MAX_TOPIC}"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub", "Update")
+    if store.index is None:
+        return _resume_once(broker, command, message)
     broker.transactions.resume(ledger, message)
+    return _stored(broker, command)
+
+
+def _resume_once(broker: BrokerState, command: Command, discarded: StoredMessage) -> HandlerSteps:
+    """Only the key index shows whether an earlier resume has led to a commit."""
+    is_repeat = yield from was_resumed(broker.store, discarded)
+    ledger = broker.transactions.ready()
+    if is_repeat and half.identity(discarded) not in ledger.copies:
+        remark = f"the transaction was resumed before, and has ended: if it is in {CHECK_MAX_TOPIC} again, resume its newest message there"
+        raise RemoteProtocolError(remark, ResponseCode.TRANSACTION_FAILED)
+    broker.transactions.resume(ledger, discarded)
     return _stored(broker, command)
 
 
