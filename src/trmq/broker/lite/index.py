@@ -15,7 +15,7 @@ A method that reads raises `WouldBlock` if it needs the disk or a long search. I
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Container, Generator, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
@@ -35,6 +35,8 @@ from trmq.remoting.service import Wait
 
 POSITION_QUEUE = 98
 """Of Apache's revive topic. Neither Apache's broker nor a client uses it."""
+ACKED = "TRMQ_ACKED"
+"""A property of a position: the later offsets that are finished too. Earlier releases ignore it, and deliver those again."""
 CACHED_MAX = 50_000
 RETRY_S = 3.0
 """The pause before a damaged lite topic is read again. The damaged record may have expired."""
@@ -50,6 +52,13 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     size: int
     store_ms: int
     since: int = 0
+    acked: tuple[int, ...] = ()
+
+
+def first_unfinished(offset: int, acked: Container[int]) -> int:
+    while offset in acked:
+        offset += 1
+    return offset
 
 
 class Damage(msgspec.Struct, frozen=True, gc=False):
@@ -122,7 +131,7 @@ class _Search:
             if record.topic == topic and LITE_SINCE in own and key in lite_keys(own.get(LITE_TOPIC, ""), own.get(LITE_OFFSET, "")):
                 return Entry(int(own[LITE_OFFSET]), phy, record.size, record.store_ms, int(own[LITE_SINCE]))
             if record.topic == topic and self._is_position and record.queue_id == POSITION_QUEUE and own.get(KEYS) == key:
-                return Entry(int(record.body), phy, record.size, record.store_ms)
+                return Entry(int(record.body), phy, record.size, record.store_ms, acked=tuple(map(int, own.get(ACKED, "").split())))
         return None
 
 
@@ -164,11 +173,18 @@ class LiteIndex:
 
     def position(self, group: str, topic: str, name: str, head: Entry) -> int | None:
         """None if the group has none in this lite topic."""
+        return None if (found := self._position(group, topic, name, head)) is None else found.offset
+
+    def acked(self, group: str, topic: str, name: str, head: Entry) -> tuple[int, ...]:
+        """The finished offsets beyond the group's position. They are fewer than the messages of one pop."""
+        return () if (found := self._position(group, topic, name, head)) is None else found.acked
+
+    def _position(self, group: str, topic: str, name: str, head: Entry) -> Entry | None:
         key = self._position_topic, f"{group}${topic}${name}"
         found = self._newest.get(key) or self._find(key)
         if found is None or found.phy < head.since or self._deleted.covers(GROUP + group, found.phy):
             return None
-        return found.offset
+        return found
 
     def record(self, entry: Entry) -> memoryview:
         view = read_nowait(self._store.disk, partial(self._store.stored, entry.phy, entry.size))
@@ -217,12 +233,13 @@ class LiteIndex:
         keys = tuple((topic, key) for key in lite_keys(name, str(offset)))
         self._add(Unsettled(keys, Entry(offset, put.phy_offset, put.size, self._store.last_store_ms, since), (topic, queue_id, name)))
 
-    def move(self, group: str, topic: str, name: str, offset: int) -> int:
+    def move(self, group: str, topic: str, name: str, offset: int, acked: tuple[int, ...] = ()) -> int:
         """Append a position, and return the record's end in the log. Raises `WouldBlock` or `DiskFull`."""
         store, key = self._store, f"{group}${topic}${name}"
-        content = b"%d" % offset, encode_properties({KEYS: key}), 0, 0, store.last_store_ms, store.config.store_host
+        properties = {KEYS: key, ACKED: " ".join(map(str, acked))} if acked else {KEYS: key}
+        content = b"%d" % offset, encode_properties(properties), 0, 0, store.last_store_ms, store.config.store_host
         put = store.append(self._position_topic, POSITION_QUEUE, *content, 0, 0, (key,), again=True)
-        entry = Entry(offset, put.phy_offset, put.size, store.last_store_ms)
+        entry = Entry(offset, put.phy_offset, put.size, store.last_store_ms, acked=acked)
         self._add(Unsettled(((self._position_topic, key),), entry, moved=(group, topic, name)))
         return put.phy_offset + put.size
 

@@ -20,7 +20,7 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.message import LITE_SINCE, LITE_TOPIC
 from trmq.wire.codes import ResponseCode
 
-from .index import Entry
+from .index import Entry, first_unfinished
 from .service import LiteTopics, loan_place
 from .subscribers import Cursor, Subscriber, Sweep
 
@@ -113,9 +113,10 @@ class LiteSearch:
             lite.loans.drop(place)
             loan = None
         if loan is None:
-            start = index.first(topic, name, head, position)
+            acked = index.acked(group, topic, name, head)
+            start = first_unfinished(index.first(topic, name, head, position), acked)
             loan = Progress(place, start, head.since)
-            loan.committed, wanted = position, list(range(start, min(start + room, head.offset + 1)))
+            loan.committed, wanted = position, [at for at in range(start, min(start + room, head.offset + 1)) if at not in acked]
         else:
             wanted = loan.first_due(room, orderly=True)
         for offset, record in self._read(topic, name, head, wanted):

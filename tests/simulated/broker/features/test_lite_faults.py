@@ -355,15 +355,27 @@ async def test_no_send_passes_the_disk_limit_in_the_commit_of_an_ack(autojump_cl
         await lab.broker.commit()
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: an ack beyond a group's position is only in memory")
-async def test_an_ack_out_of_order_outlasts_a_restart(autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize("first_pop", [1, 32])
+async def test_an_ack_out_of_order_outlasts_a_restart(autojump_clock: MockClock, first_pop: int) -> None:
     async with running(world := World(1)) as lab:
         client = await prepared(await lab.client())
+        await send(client, "a0", "a1", "a2", "a3", "a4")
+        await control(client, "a")
+        popped = await pop(client)
+        assert [await ack(client, popped[at]) for at in (3, 1)] == [0, 0]
+    async with running(world) as lab:
+        await control(client := await lab.client(), "a")
+        assert await ack(client, popped[1]) == 0
+        assert await drain(client, first_pop) + await drain(client) == ["a0", "a2", "a4"]
+
+
+async def test_a_move_to_the_present_position_repeats_the_messages_beyond_it(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client(), reset_offset_unsubscribe="true")
         await send(client, "a0", "a1")
         await control(client, "a")
         _, second = await pop(client)
         assert await ack(client, second) == 0
-    async with running(world) as lab:
-        await control(client := await lab.client(), "a")
-        delivered = await drain(client)
-    assert delivered == ["a0"]
+        await control(client, "a", action="PARTIAL_REMOVE")
+        await control(client, "a")
+        assert await drain(client) == ["a0", "a1"]

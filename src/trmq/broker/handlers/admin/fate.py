@@ -274,7 +274,8 @@ class _Inquiry:
         elif loan is not None and offset in loan.leases:
             self._by_leases(one, loan, offset, 0)
         else:
-            position = lite.index.position(one.group, self._topic, name, head)
+            is_acked = offset in lite.index.acked(one.group, self._topic, name, head)
+            position = offset + 1 if is_acked else lite.index.position(one.group, self._topic, name, head)
             one.state, one.behind = by_offsets(offset, 0, position, 0)
 
 

@@ -19,6 +19,7 @@ import trio
 from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.clients.holds import Hold, QueueKey
 from trmq.broker.clients.throttles import Throttle
+from trmq.broker.lite.index import first_unfinished
 from trmq.broker.lite.search import LiteSearch
 from trmq.broker.lite.service import A_STEP, loan_place
 from trmq.broker.lite.subscribers import Subscriber, hold_key
@@ -234,7 +235,7 @@ def _move(broker: BrokerState, one: Subscriber, name: str, option: OffsetOption)
         target = None if position is None else position - option.value
     else:
         target = option.value if option.type == "OFFSET" else lite.index.first(topic, name, head, ms=option.value)
-    if target is not None and target != position:
+    if target is not None and (target != position or lite.index.acked(group, topic, name, head)):
         lite.index.move(group, topic, name, max(0, min(target, end)))
         broker.batcher.commit_soon()
         lite.loans.drop(loan_place(group, topic, name))
@@ -348,14 +349,16 @@ class LitePoll:
 def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: str) -> AckAnswer:
     """An ack of a finished message succeeds, so that a client can repeat it. The answer waits for the position's record."""
     lite, (group, topic, offset) = broker.lite, (header.consumer_group, header.topic, header.offset)
-    loan, position = _named(broker, header, name)
+    loan, position, acked = _named(broker, header, name)
+    if loan is not None and offset > loan.floor and offset not in acked:  # also at a repeat, because the disk may have refused the record
+        acked = *acked, offset
     if loan is not None and offset in loan.leases:
-        position = next((at for at in loan.leases if at != offset), loan.next)
+        position = first_unfinished(next((at for at in loan.leases if at != offset), loan.next), acked)
     else:
         loan = None
     # Consumers must go on while the disk is too full for sends. But repeats have no bound, so they must not fill its rest.
     with nullcontext() if loan is None else beyond_the_disk_limit(broker.store):
-        end = lite.index.move(group, topic, name, position)
+        end = lite.index.move(group, topic, name, position, tuple(at for at in acked if at > position))
     if loan is not None:
         loan.committed = position
         lite.finish(loan, offset)
@@ -366,7 +369,7 @@ def ack_lite(broker: BrokerState, command: Command, header: AckMessage, name: st
 
 def change_lite(broker: BrokerState, command: Command, header: ChangeInvisibleTime, name: str) -> bytes:
     """With `suspend`, the change applies to all popped messages of the lite topic."""
-    (loan, _), pop_ms = _named(broker, header, name), Handle.parse(header.extra_info).pop_ms
+    (loan, _, _), pop_ms = _named(broker, header, name), Handle.parse(header.extra_info).pop_ms
     invisible_ms = header.invisible_time
     if loan is not None and header.offset in loan.leases:
         invisible_ms = changed_invisible_ms(broker, header, loan.leases[header.offset])
@@ -377,8 +380,8 @@ def change_lite(broker: BrokerState, command: Command, header: ChangeInvisibleTi
     return encode_response(command, ResponseCode.SUCCESS, fields)
 
 
-def _named(broker: BrokerState, header: PoppedMessage, name: str) -> tuple[Progress | None, int]:
-    """The loan and the position. Raises NO_MESSAGE unless the message is finished, or was lent with this handle."""
+def _named(broker: BrokerState, header: PoppedMessage, name: str) -> tuple[Progress | None, int, tuple[int, ...]]:
+    """The loan, the position and the acks beyond it. Raises NO_MESSAGE unless the message is finished, or was lent with this handle."""
     lite, (group, topic, offset) = broker.lite, (header.consumer_group, header.topic, header.offset)
     bound_group(broker, group, topic)
     handle = Handle.parse(header.extra_info)
@@ -386,10 +389,11 @@ def _named(broker: BrokerState, header: PoppedMessage, name: str) -> tuple[Progr
         raise _invalid(complaint or "queueId and extraInfo are not those of a lite topic: send 0 and the POP_CK of the popped message")
     lite.check()
     if (head := lite.index.head(topic, name)) is not None:
-        position = lite.index.position(group, topic, name, head) or 0
+        position, acked = lite.index.position(group, topic, name, head) or 0, lite.index.acked(group, topic, name, head)
         loan = lite.loan(loan_place(group, topic, name), head, position)
         lease = None if loan is None else loan.leases.get(offset)
-        if lease.pop_ms == handle.pop_ms if lease is not None else 0 <= offset < (position if loan is None else loan.next):
-            return loan, position
+        is_finished = lease is None and (offset in acked or 0 <= offset < (position if loan is None else loan.next))
+        if is_finished or (lease is not None and lease.pop_ms == handle.pop_ms):
+            return loan, position, acked
     complaint = f"the handle in extraInfo is stale for offset {offset} of lite topic {name}: pop again, or use a longer invisible time"
     raise RemoteProtocolError(complaint, ResponseCode.NO_MESSAGE)
