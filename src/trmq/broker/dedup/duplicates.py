@@ -39,7 +39,7 @@ class Duplicates:
         """The number of sends that got the answer of their first copy."""
         self.pieces_read = 0
         self.is_filling = False
-        """This voter has started, and still reads its window. A promotion would wait for that."""
+        """This voter has started or was truncated, and still reads its window. A promotion would wait for that."""
         self._is_voter = config.enable_dleger_commit_log
         self._service = service
         self._read_to = 0
@@ -51,11 +51,15 @@ class Duplicates:
         """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that.
 
         A voter with a long log leaves that to `run`, because its group may need its vote and its copy now."""
-        end = self._service.store.max_phy
+        end, was_full = self._service.store.max_phy, len(self.window) == self.window.size
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
         self._read_to = end if self._appends else min(self._read_to, end)
-        if self._is_voter and not self._started:
+        lacks_older_keys = was_full and len(self.window) < self.window.size  # those of a truncated tail have pushed them out
+        if lacks_older_keys:
+            self.window.clear()
+            self._read_to = 0
+        if self._is_voter and (lacks_older_keys or not self._started):
             self.is_filling = end - self._service.store.min_phy > SHORT_LOG_BYTES
         if master or not (self._started or self.is_filling):
             await self._read()

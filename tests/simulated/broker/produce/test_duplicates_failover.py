@@ -150,7 +150,6 @@ async def test_a_slave_has_its_window_before_it_can_be_promoted(autojump_clock: 
         assert len(slave.duplicates.window) == 100
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: keys that a truncated tail has pushed out do not return")
 async def test_a_truncated_tail_pushes_no_key_out_of_the_window(autojump_clock: MockClock) -> None:
     async with pair(slave=ON, duplicate_window_keys=2) as two:
         (old, new), client = members(two), await two.client()
