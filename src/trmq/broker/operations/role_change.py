@@ -7,6 +7,7 @@ before the tables of the new role. A crash at any point therefore leaves what a 
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 import trio
 
@@ -17,7 +18,8 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.common.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, DiskFull
+from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 
 logger = logging.getLogger("trmq.broker")
 
@@ -43,7 +45,7 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
             )
         await _check_ha_port(broker)
     total, free = broker.host.disk.space("")
-    if total and free < ELECTION_BYTES:  # a restart would bring the old role back, and leave the group with two masters or none
+    if total and free < ELECTION_BYTES:  # `save_change` would wait, and the broker would serve nobody
         raise ConfigError("the disk has no room to save a new role: free some space, or stop this broker and set the role in its file")
     broker.rounds.change_role(change)
 
@@ -59,6 +61,17 @@ def apply_change(broker: BrokerState, change: RoleChange) -> None:
     broker.config_version = next_version(broker.config_version, broker.now_ms())
     broker.config_updates = noted(broker.config_updates, broker.configured, keys)
     broker.metadata.mark(updates.PATH)
+
+
+async def save_change(broker: BrokerState) -> None:
+    """No role serves before it is saved. A restart would bring the old one back, and leave the group with two masters or none."""
+    await broker.metadata.write_or_wait()
+    if broker.metadata.is_marked(updates.PATH):
+        logger.error("the new role waits until the disk takes %s: free some space, or restart with the role in the file", updates.PATH)
+    while broker.metadata.is_marked(updates.PATH) and not broker.rounds.closes_store:
+        await trio.sleep(SPACE_RETRY_S)  # no event reports free space
+        with suppress(DiskFull):
+            await broker.metadata.write()
 
 
 def _with_role(config: BrokerConfig, change: RoleChange) -> tuple[BrokerConfig, dict[str, str]]:

@@ -103,6 +103,10 @@ class Metadata:
         if self.on_mark is not None:
             self.on_mark(path)
 
+    def is_marked(self, path: str) -> bool:
+        """Just after a `write`: whether this table needs another one, whatever became of the other tables."""
+        return path in self._dirty
+
     def is_saved(self, path: str) -> bool:
         """Whether all marked changes of this table are durable."""
         return self._saved.value >= self._last_mark.get(path, 0)
