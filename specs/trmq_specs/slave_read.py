@@ -230,7 +230,7 @@ def consumers_go_on(history: History) -> Witnesses:
 @clause(
     "P-META-1",
     "A connected slave shows a change in its master's tables (topics, groups, offsets) within 65 s. The time begins again when the slave "
-    "restarts.",
+    "restarts. Offsets also wait until the slave has the log that its master had when it sent them.",
     source=SYNC,
     kind="eventually",
     mutants=("tables_are_not_copied",),
