@@ -29,12 +29,14 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER
 from trmq.client.pop.stand_ins import StandIns
 from trmq.errors import ConnectionLost, TrmqError
+from trmq.message import encode_host
 from trmq.remoting import Connection, RemotingClient
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.hand_over import NotTheMaster, refusal_of
 from trmq.wire.headers import Header
 from trmq.wire.names import TOOLS_GROUP
+from trmq.wire.repeat import ORIGINS_MAX, RETURNED_AS
 
 from .flow import Flow, Tasks
 from .status import is_unknown_queue
@@ -63,6 +65,8 @@ class LinkState:
 
     broker: str = ""
     """The name of the broker group."""
+    origins: tuple[str, ...] = ()
+    """For the mark of a repeat, if there were earlier connections to this broker. It may still handle the first try on one of them."""
     heard_at_probe: int | None = None
     """`Connection.heard` when the last probe was sent, until `drop_silent` has checked that it has grown."""
     knows_lite_topics: bool = False
@@ -102,6 +106,8 @@ class Links:
         self._changed = changed
         self._open: dict[str, Connection] = {}
         """By address. An entry may have ended meanwhile: its `reason` is then set."""
+        self._origins: dict[str, tuple[str, ...]] = {}
+        """By address: the latest connections as `wire.repeat` names them, the newest first."""
         self._stand_ins = instance.feature(StandIns)
         self._topics: dict[str, str] = {}
         """For each broker group that was ever connected, one topic whose route is watched to learn of a new master."""
@@ -142,6 +148,8 @@ class Links:
         """Send a request once, connecting first if needed. An answer other than SUCCESS is raised as `RemoteRefused`."""
         address = self.consumer_address(topic, broker) if code in CONSUMER_REQUESTS else self._instance.master(topic, broker)
         conn = self.open_to(address) or (yield from self.connect_to(address, topic, broker))
+        if mark is not None:
+            mark = " ".join((mark, *conn.states[LinkState].origins))
         answer: Command = yield partial(conn.request_then, code, fields, body, mark=mark)
         if answer.code:
             raise refusal_of(answer)
@@ -194,6 +202,9 @@ class Links:
             self._instance.watch(topic, self._changed)
         self._open[address] = conn
         conn.state_of(LinkState).broker = broker
+        origin, former = encode_host(conn.local).hex(), self._origins.get(address, ())
+        conn.states[LinkState].origins = (*former, RETURNED_AS + origin) if former else ()
+        self._origins[address] = (origin, *former)[:ORIGINS_MAX]
         self._changed()
         return conn
 

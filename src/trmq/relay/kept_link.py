@@ -235,10 +235,10 @@ class KeptLink:
         session, destination = self._session, self._destination
         while self._unheard_brokers < UNHEARD_BROKERS_MAX and (stream := await self._reach()) is not None:
             address, began = destination.address, self._now()
-            self._broker_address = address
+            has_returned, self._broker_address = address == self._broker_address, address
             self._unheard_brokers += 1
             try:
-                await self._use(stream)
+                await self._use(stream, has_returned=has_returned)
             finally:
                 self._host.reset(stream)
                 self._broker = self._broker_stream = None
@@ -257,14 +257,15 @@ class KeptLink:
                     await trio.sleep(DIAL_AGAIN_S)
         return UNREACHABLE
 
-    async def _use(self, stream: trio.abc.Stream) -> None:
+    async def _use(self, stream: trio.abc.Stream, *, has_returned: bool) -> None:
         session = self._session
         async with trio.open_nursery() as nursery:
             self._broker, self._broker_stream = channel_of(self._host, stream), stream
             self._connected = nursery.cancel_scope
             nursery.start_soon(run_to_end, self._broker, Receiver(self._wanted_of_broker, self._from_broker, self._flush), self._connected)
             with self._destination.until_moved() as self._trusted:
-                session.connected(self._now(), is_shadow=self._destination.is_shadow, origin=self._origin(stream))
+                origin = self._origin(stream)
+                session.connected(self._now(), is_shadow=self._destination.is_shadow, origin=origin, has_returned=has_returned)
                 self._flush()
                 await self._until(lambda: not session.is_greeting, GREETING_S)
                 if not session.is_greeting:

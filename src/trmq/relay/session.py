@@ -31,7 +31,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import encode_command, encode_response
 from trmq.wire.hand_over import OWN_LANGUAGE, NotTheMaster, not_master_answer, refusal_of
-from trmq.wire.repeat import ORIGINS_MAX, repeat_mark
+from trmq.wire.repeat import ORIGINS_MAX, RETURNED_AS, repeat_mark
 from trmq.wire.signature import NONCE
 
 from . import memberships
@@ -108,6 +108,7 @@ class Session:
         self._origin = ""
         """The connection to the broker, as `wire.repeat` names it."""
         self._former_origins: tuple[str, ...] = ()
+        self._has_returned = False
         self._ending = ""
         self._last_before_ending = 0
 
@@ -136,9 +137,11 @@ class Session:
 
     # --- the broker's connection
 
-    def connected(self, now: float, *, is_shadow: bool, origin: str = "") -> None:
-        """`is_shadow`: another port leads to the same broker. Apache's would count the client twice, so it gets no heartbeats here."""
-        self._is_shadow = is_shadow
+    def connected(self, now: float, *, is_shadow: bool, origin: str = "", has_returned: bool = False) -> None:
+        """`is_shadow`: another port leads to the same broker. Apache's would count the client twice, so it gets no heartbeats here.
+
+        `has_returned`: the last connection led to the same broker."""
+        self._is_shadow, self._has_returned = is_shadow, has_returned
         if self._origin:
             self._former_origins = (self._origin, *self._former_origins)[:ORIGINS_MAX]
         self._origin = origin
@@ -305,10 +308,11 @@ class Session:
         self._pass_on(request, encode_command(replace(command, remark=remark, flag=command.flag & ~FLAG_ONEWAY)))
 
     def _mark(self, send: Frame) -> str:
+        origins = (*self._former_origins, RETURNED_AS + self._origin) if self._has_returned else self._former_origins
         if self._last_stored is None or self._last_stored[0] > send.number:
-            return repeat_mark("", self._former_origins)
+            return repeat_mark("", origins)
         ids = decoded(self._last_stored[1]).ext.get("msgId", "")
-        return repeat_mark(ids.rpartition(",")[2], self._former_origins)  # a batch has several
+        return repeat_mark(ids.rpartition(",")[2], origins)  # a batch has several
 
     def _dismiss(self, request: Frame) -> None:
         command = request.command()

@@ -9,13 +9,16 @@ from collections.abc import Iterable
 
 REPEATED = "trmq:repeated:"
 UNIQUE_MARK = REPEATED + "unique"
-"""A repeat whose UNIQ_KEY no other send has. So one record stands for all its tries, which may all come on one connection."""
+"""A repeat whose UNIQ_KEY no other send has. So one record stands for all its tries, which may all come on one connection.
+Origins may follow."""
 FORWARDED_MARK = "trmq:forwarded"
 """A former master has not stored this send, and passes it on. A proxy's repeat may have overtaken it."""
 MARKS = REPEATED, FORWARDED_MARK
 FLAG_MARKED = 1 << 8
 """The kernel reads no remark, but it leaves a request with an unknown flag to its handler."""
 ORIGINS_MAX = 12
+RETURNED_AS = "="
+"""A proxy that had an earlier connection to the same broker adds the origin of the present one, with this prefix. That reveals NAT."""
 REPEAT_WITHIN_S = 4.0
 """A broker finds the first copy of a send that is repeated within this time."""
 
@@ -29,5 +32,5 @@ def repeat_mark(after: str, origins: Iterable[str] = ()) -> str:
 
 
 def read_repeat_mark(mark: str) -> tuple[str, list[str]]:
-    after, *origins = mark.removeprefix(REPEATED).split(" ", ORIGINS_MAX)
+    after, *origins = mark.removeprefix(REPEATED).split(" ", ORIGINS_MAX + 1)
     return after, origins

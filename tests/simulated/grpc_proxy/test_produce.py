@@ -7,6 +7,9 @@ import trio
 
 from simulated.grpc_proxy.rig import bodies, producer_settings, refused, running
 from trmq.grpc import schema as pb
+from trmq.message import encode_host
+from trmq.wire.codes import RequestCode
+from trmq.wire.repeat import RETURNED_AS, UNIQUE_MARK
 
 
 async def test_a_route_has_all_groups_at_the_address_that_the_client_used(autojump_clock, seed):
@@ -33,6 +36,19 @@ async def test_a_topic_is_found_as_soon_as_it_exists_and_until_it_is_deleted(aut
         await trio.sleep(2)
         with refused("TOPIC_NOT_FOUND"):
             await client.call("QueryRoute", topic="F")
+
+
+async def test_a_repeat_names_the_earlier_connections_to_its_broker(autojump_clock, seed):
+    async with running(seed) as rig:
+        client = rig.client()
+        await client.send("T", b"first")
+        (session,) = rig.proxy.service.sessions.values()
+        (broken,) = session.links.connections()
+        broken.close_soon("broken")
+        await client.send("T", b"second")
+        former, present = (encode_host(conn.local).hex() for conn in (broken, *session.links.connections()))
+        request = next(session.links.request("T", "a", RequestCode.SEND_MESSAGE_V2, None, mark=UNIQUE_MARK))
+        assert request.keywords["mark"] == f"{UNIQUE_MARK} {former} {RETURNED_AS}{present}"
 
 
 async def test_sends_go_on_when_their_topic_gets_fewer_queues(autojump_clock, seed):

@@ -13,6 +13,7 @@ from simulated.failover.group import Group
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, answers, cluster, heartbeat, java, pull, raw, send
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
+from trmq.broker.dedup.origins import Origins
 from trmq.broker.operations.hand_over import drain
 from trmq.errors import ConfigError
 from trmq.relay.kept_link import GREETING_S
@@ -22,6 +23,7 @@ from trmq.relay.watch import Watch
 from trmq.tls import client_host
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pop import PopMessage
+from trmq.wire.repeat import RETURNED_AS
 
 HELD = {"sys_flag": 6, "suspend_timeout_millis": 15_000, "queue_offset": 1}
 
@@ -54,6 +56,33 @@ async def test_a_message_without_a_key_whose_answer_is_lost_is_stored_once(autoj
         monkeypatch.setattr(Session, "from_broker", lose_answer)
         code, header, body = many("")
         assert (await answers(await raw(lab, java(code, 1, header, body)), 1))[0].ext["queueOffset"] == "0"
+
+
+async def test_a_repeat_at_the_same_broker_names_its_own_connection(autojump_clock, monkeypatch):
+    def overtake(self, origins, by, now):
+        named.append(origins[-1] == RETURNED_AS + by.born_host.hex())
+        return []
+
+    def lose_answer(*arguments, **more):
+        monkeypatch.undo()
+        monkeypatch.setattr(Origins, "overtake", overtake)
+        lab.world.net.reset("proxy", "broker-a")
+
+    named = []
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        monkeypatch.setattr(Session, "from_broker", lose_answer)
+        await served(lab)
+    assert named == [True]
+
+
+async def test_a_broker_forgets_both_addresses_of_a_connection_with_a_header(autojump_clock):
+    async with cluster() as lab:
+        broker = await lab.start_broker(proxy_protocol_trusted_addresses=lab.ip("proxy"))
+        await lab.start_proxy(send_proxy_protocol=True)
+        await (await served(lab)).aclose()
+        await trio.sleep(5)
+        assert [conn for some in broker.send_origins._open.values() for conn in some if conn.closed] == []
 
 
 async def test_a_greeting_without_an_answer_does_not_stall_the_link(autojump_clock, monkeypatch):

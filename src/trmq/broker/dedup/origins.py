@@ -4,15 +4,19 @@ A proxy may repeat a send on a new connection while the broker has yet to handle
 names are *overtaken*: their sends count as forwarded ones, which look for a repeat's record first. They are not closed, because any
 producer can write a mark, and another client may have that address by now.
 
+Behind NAT, a proxy knows its connections by other names than the broker does. If it has returned to the same broker, its repeat then
+overtakes all older connections from its IP address.
+
 Upholds P-PXY-6.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from itertools import takewhile
 
 from trmq.remoting import Connection
+from trmq.wire.repeat import RETURNED_AS
 
 OVERTAKEN_S = 60.0
 """A connection that lives this long was not the broken one, and gets its fast paths back."""
@@ -20,26 +24,38 @@ OVERTAKEN_S = 60.0
 
 class Origins:
     def __init__(self) -> None:
-        self._open: dict[str, list[Connection]] = {}
-        """The oldest first. With the PROXY protocol, all connections of a link have its client's address."""
+        self._open: dict[str, dict[Connection, None]] = {}
+        """By origin and by IP address, the oldest first. With the PROXY protocol, all connections of a link have its client's address."""
+        self._names: dict[Connection, tuple[str, str]] = {}
         self.overtaken: dict[Connection, float] = {}
         """Each with the time at which that ends."""
 
     def opened(self, conn: Connection) -> None:
-        self._open.setdefault(conn.born_host.hex(), []).append(conn)
+        self.closed(conn)  # a header of the PROXY protocol opens a connection again, with another address
+        self._names[conn] = conn.born_host.hex(), _all_from(conn)
+        for name in self._names[conn]:
+            self._open.setdefault(name, {})[conn] = None
 
     def closed(self, conn: Connection) -> None:
-        origin = conn.born_host.hex()
-        if others := [one for one in self._open.pop(origin, ()) if one is not conn]:
-            self._open[origin] = others
+        for name in self._names.pop(conn, ()):
+            del self._open[name][conn]
+            if not self._open[name]:
+                del self._open[name]
         self.overtaken.pop(conn, None)
 
-    def overtake(self, origins: Iterable[str], by: Connection, now: float) -> list[Connection]:
-        """Returns the open connections that have these names."""
-        found = [conn for origin in origins for conn in takewhile(lambda one: one is not by, self._open.get(origin, ()))]
+    def overtake(self, origins: Collection[str], by: Connection, now: float) -> list[Connection]:
+        """Returns the open connections that may have these names."""
+        is_behind_nat = any(one.startswith(RETURNED_AS) and one != RETURNED_AS + by.born_host.hex() for one in origins)
+        names = [_all_from(by)] if is_behind_nat else filter(str.isalnum, origins)
+        found = [conn for name in names for conn in takewhile(lambda one: one is not by, self._open.get(name, ()))]
         self.overtaken.update(dict.fromkeys(found, now + OVERTAKEN_S))
         return found
 
     def expire(self, conn: Connection, now: float) -> None:
         if now > self.overtaken[conn]:
             del self.overtaken[conn]
+
+
+def _all_from(conn: Connection) -> str:
+    """The name of all connections from this IP address. It is no origin, because those have only hex digits."""
+    return f"{conn.peer[0]}:*"

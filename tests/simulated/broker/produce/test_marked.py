@@ -24,7 +24,7 @@ from trmq.wire.codes import JSON, ROCKETMQ, ResponseCode
 from trmq.wire.command import Command, encode_command, fields_of
 from trmq.wire.hand_over import FORWARDED_FROM, NotTheMaster, refusal_of
 from trmq.wire.limits import SEND_RATE
-from trmq.wire.repeat import FORWARDED_MARK, UNIQUE_MARK, repeat_mark
+from trmq.wire.repeat import FORWARDED_MARK, RETURNED_AS, UNIQUE_MARK, repeat_mark
 
 HALF = {"TRAN_MSG": "true", "PGROUP": "p"}
 KINDS = {
@@ -294,9 +294,15 @@ async def test_a_send_that_is_handled_after_its_repeat_is_stored_once(autojump_c
         assert first < second
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a repeat that names no connection can overtake its send")
-async def test_a_send_that_is_handled_after_a_repeat_without_its_origin_is_stored_once(autojump_clock):
+@pytest.mark.parametrize("has_nat", [False, True])
+@pytest.mark.parametrize("start", [AGAIN, UNIQUE_MARK])
+async def test_a_repeat_overtakes_the_other_connections_of_its_machine_only_behind_nat(autojump_clock, start, has_nat):
     async with running() as lab:
-        broken, following = await lab.client(), await lab.client()
-        answers = await ask(following, one(), mark=UNIQUE_MARK) + await ask(broken, one())
-    assert offsets(answers) == [0, 0]
+        broken, neighbour, stranger = await lab.client(), await lab.client(), await lab.client("stranger")
+        for number, client in enumerate((broken, neighbour, stranger)):
+            await ask(client, one(f"before{number}"))
+        following = await lab.client()
+        former, present = ("7f00000900000001", "7f00000900000002") if has_nat else (origin(broken), origin(following))
+        answers = await ask(following, one(), mark=f"{start} {former} {RETURNED_AS}{present}") + await ask(broken, one())
+        assert offsets(answers) == [3, 3]
+        assert len(lab.broker.send_origins.overtaken) == (2 if has_nat else 1)

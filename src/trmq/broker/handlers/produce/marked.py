@@ -81,7 +81,7 @@ class MarkedSend:
         self._repeater = conn.state_of(Repeater)
         self._sender = self._repeater, hash(command.ext.get(FORWARDED_FROM))
         self._is_repeat = (command.remark or "").startswith(REPEATED)
-        self._is_unique = command.remark == UNIQUE_MARK
+        self._is_unique = (command.remark or "").startswith(UNIQUE_MARK)
         self._start = 0
         """No first copy lies before this log offset."""
         self._after: tuple[Address | None, int] = None, -1
