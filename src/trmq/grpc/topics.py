@@ -26,7 +26,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import fields_of
-from trmq.wire.headers.admin import CreateTopic
+from trmq.wire.headers.admin import IF_ABSENT, CreateTopic
 from trmq.wire.lite import lite_shard
 from trmq.wire.names import check_topic, is_system_topic
 
@@ -176,7 +176,7 @@ class Topics:
             raise RouteNotFound(topic.name)
         for name, count in Counter(queue.broker_name for queue in route.publish).items():
             fields = fields_of(CreateTopic(topic.name, AUTO_CREATE_TOPIC, count, count, READ | WRITE, "SINGLE_TAG", False))
-            await self._instance.ask_group(topic.name, name, RequestCode.UPDATE_AND_CREATE_TOPIC, fields)
+            await self._instance.ask_group(topic.name, name, RequestCode.UPDATE_AND_CREATE_TOPIC, fields | {IF_ABSENT: "true"})
 
     def _forget(self, name: str) -> None:
         self.known.pop(name, None)

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from simulated.grpc_proxy.rig import bodies, producer_settings, refused, running
+from trmq.client.core.instance import Instance
 from trmq.grpc import schema as pb
 from trmq.message import encode_host
 from trmq.wire.codes import RequestCode
@@ -67,6 +68,22 @@ async def test_a_topic_that_is_created_on_first_use_is_on_all_groups(autojump_cl
         await rig.client().send("New", b"first")
         await trio.sleep(40)
         assert [body for name in "ab" for body in bodies(await rig.client().receive("New", "g", broker=name))] == [b"first"]
+
+
+@pytest.mark.parametrize("protocol", ["gRPC", "remoting"])
+async def test_a_first_use_does_not_shrink_a_topic_that_was_created_meanwhile(autojump_clock, seed, monkeypatch, protocol):
+    async def ask_after_an_operator(self, address, code, fields=None, *rest, **more):
+        if code == RequestCode.UPDATE_AND_CREATE_TOPIC:
+            monkeypatch.undo()
+            await ask(self, address, code, fields | {"readQueueNums": "32", "writeQueueNums": "32"})
+        return await ask(self, address, code, fields, *rest, **more)
+
+    ask = Instance.ask
+    async with running(seed, groups=2, grpcAutoCreateTopic=True) as rig, rig.mq.producer() as producer:
+        monkeypatch.setattr(Instance, "ask", ask_after_an_operator)
+        await (rig.client() if protocol == "gRPC" else producer).send("New", b"first")
+        await trio.sleep(40)
+        assert max(queue.queue_id for queue in (await rig.admin.route("New")).publish) == 31
 
 
 @pytest.mark.parametrize("packed", [True, False])

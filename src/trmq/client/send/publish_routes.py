@@ -15,6 +15,7 @@ from trmq.errors import ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import AUTO_CREATE_TOPIC, MessageQueue
 from trmq.remoting.connection import LATE
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.admin import IF_ABSENT
 
 CREATE_S = 1.0
 """A send that created its topic waits this long for the other broker groups to create it too."""
@@ -193,6 +194,7 @@ class PublishRoutes:
         self._instance.refresh_soon(topic)
 
     async def _create_at(self, address: str, topic: str, queues: str) -> None:
+        """This asks first, because a broker that ignores `IF_ABSENT` would change a topic that it has."""
         fields = {
             "topic": topic,
             "defaultTopic": AUTO_CREATE_TOPIC,
@@ -202,6 +204,7 @@ class PublishRoutes:
             "topicFilterType": "SINGLE_TAG",
             "topicSysFlag": "0",
             "order": "false",
+            IF_ABSENT: "true",
         }
         try:
             await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
