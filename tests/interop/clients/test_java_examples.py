@@ -28,8 +28,9 @@ def test_a_project_sends_and_receives(trmq, tmp_path, heading):
     assert command("topic", "create", "orders", "-n", trmq.name_server).code == 0
     environment = os.environ | jvm.QUICK_MAVEN
     environment |= {"NAMESRV_ADDR": trmq.name_server, "JAVA_TOOL_OPTIONS": f"-Drocketmq.log.root={tmp_path}"}
+    confined = [*jvm.MAVEN, *(word for word in maven.split() if word not in jvm.MAVEN)]
     with jvm.locked("examples"):
-        done = subprocess.run([*maven.split(), "-B"], cwd=tmp_path / project, env=environment, capture_output=True, text=True, timeout=600)
+        done = subprocess.run(confined, cwd=tmp_path / project, env=environment, capture_output=True, text=True, timeout=600)
     promised = re.findall(r"`((?:sent|received) [^`]+)`", text)
     assert (done.returncode, len(promised)) == (0, 2), done.stdout + done.stderr
     assert [line for line in promised if line not in done.stdout] == []
