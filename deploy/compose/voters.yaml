@@ -5,7 +5,7 @@
 #
 # The brokers announce their services' names, which only containers can look up. So clients on the host go through the proxy.
 # A client in another container of this file takes "names0:9876;names1:9876" for its name servers.
-# No container joins another's network: after a reboot, Docker may start them in the wrong order, and does not try again.
+# No server joins another's network: after a reboot, Docker may start them in the wrong order, and does not try again.
 name: trmq-voters
 
 x-server: &server
@@ -31,17 +31,17 @@ services:
   n0:
     <<: *voter
     command: serve --voter=n0 --set=brokerIP1=n0
-    ports: ["127.0.0.1:5557:5557"]  # metrics and probes
+    ports: ["127.0.0.1:10911:10911", "127.0.0.1:5557:5557"]  # for tools that name one broker; metrics and probes
     volumes: [n0:/var/lib/trmq, backups:/var/backups/trmq]
   n1:
     <<: *voter
     command: serve --voter=n1 --set=brokerIP1=n1
-    ports: ["127.0.0.1:5558:5557"]
+    ports: ["127.0.0.1:10921:10911", "127.0.0.1:5558:5557"]
     volumes: [n1:/var/lib/trmq, backups:/var/backups/trmq]
   n2:
     <<: *voter
     command: serve --voter=n2 --set=brokerIP1=n2
-    ports: ["127.0.0.1:5559:5557"]
+    ports: ["127.0.0.1:10931:10911", "127.0.0.1:5559:5557"]
     volumes: [n2:/var/lib/trmq, backups:/var/backups/trmq]
   names0:
     <<: *server
@@ -66,6 +66,12 @@ services:
       - 127.0.0.1:9908-9915:9908-9915  # the brokers through the proxy
       - 127.0.0.1:8081:8081  # gRPC
       - 127.0.0.1:5562:5557
+  network:
+    <<: *server
+    # Only for a client's container with `network_mode: service:network`, which finds a name server and gRPC at 127.0.0.1.
+    command: proxy --grpc-port=8081 --remoting-port=9876 --advertise=127.0.0.1 --metrics-port=5557
+    depends_on: [n0, n1, n2]
+    environment: {NAMESRV_ADDR: *names}
 
 volumes:
   n0:

@@ -154,13 +154,15 @@ def test_a_compose_file_runs_and_publishes_on_loopback_what_clients_need(file: s
     assert {volume["target"] for volume in volumes} <= set(IMAGE["RUN"].split()), "a volume at a new folder would belong to root"
 
     namesrv, proxy = ("names0:9876", "proxy:9900") if brokers > 1 else ("127.0.0.1:9876", "127.0.0.1:9900")
-    found = deploy(nodes, namesrv, tmp_path, namesrv, proxy)
+    found = deploy(nodes, namesrv, tmp_path, namesrv, proxy, *(["network:9876"] if brokers > 1 else []))
     assert set(found["announced"]) == {f"{node.host or '127.0.0.1'}:10911" for node in nodes if node.arguments[0] == "serve"}
     for name, service in services.items():
-        published, listening = {port["target"] for port in service["ports"]}, set(found["ports"][name])
+        published, listening = {port["target"] for port in service.get("ports", ())}, set(found["ports"][name])
         assert published - PROXY_BLOCK <= listening
         assert listening & PROXY_BLOCK <= published
-    ports = [port for service in services.values() for port in service["ports"]]
+    ports = [port for service in services.values() for port in service.get("ports", ())]
     assert {port["host_ip"] for port in ports} == {"127.0.0.1"}
+    released = {5557, 8081, 9876, 9900, 10911} | ({9877, 10921, 10931, *range(5558, 5563)} if brokers > 1 else set())
+    assert released <= {int(port["published"]) for port in ports}
     unmapped = {port["target"] for port in ports if int(port["published"]) == port["target"]}
     assert ({9900, 9910} if brokers > 1 else {9876, 9900, 9910, 10911}) <= unmapped, "routes name the ports of the container"
