@@ -7,7 +7,7 @@ turns for expensive work. Each round of the event loop does only a part of that 
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterable
 
 import trio
@@ -54,6 +54,8 @@ class Hub:
         self.delay: LoopDelay | None = None
         """Measures the current round. Only servers have it."""
         self.refusals = Refusals()
+        self.invalid_frames: deque[tuple[Address, str]] = deque(maxlen=16)
+        """The peer and the reason of the latest ones in the log."""
         self._unfinished = 0
         self._marked: list[Connection] = []
         self._any_marked = Signal()

@@ -109,7 +109,10 @@ class ConnectionReader:
         if reason == NOT_TRUSTED:  # a balancer does this with each connection and each health check
             self._hub.refusals.add(conn.peer[0], conn.local[1], reason)
             conn.close_soon(reason, logging.DEBUG)
+        elif (conn.peer, reason) in self._hub.invalid_frames:  # another service has the address that a client dials again and again
+            conn.close_soon(reason, logging.DEBUG)
         else:
+            self._hub.invalid_frames.append((conn.peer, reason))
             conn.close_soon(reason)
 
     async def _handle(self, commands: list[Command]) -> None:

@@ -75,7 +75,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "id": report.info.broker_id,
         "address": report.info.address,
         "alive": not report.error,
-        "read_only": is_read_only(report.config),
+        "read_only": is_read_only(report.config) or report.write_perm_wiped,
         "role": report.config.get("brokerRole", ""),
         **({"epoch": int(report.runtime["haEpoch"])} if "haEpoch" in report.runtime else {}),
         "max_offset": own,

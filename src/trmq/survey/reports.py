@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -12,10 +13,12 @@ import trio
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.broker_health import UNREACHABLE_HINT
+from trmq.client.core.calls import SOON
 from trmq.errors import ConfigError, RemoteRefused, TrmqError
 from trmq.message import WRITE
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import HARuntimeInfo
+from trmq.wire.bodies.route import TopicRouteData
 from trmq.wire.bodies.sites import SiteState
 from trmq.wire.codes import RequestCode, ResponseCode
 
@@ -32,6 +35,7 @@ class BrokerReport:
     ha_error: str = ""
     denied: bool = False
     site: SiteState | None = None
+    write_perm_wiped: bool = False
 
 
 async def members_of(mq: Client, broker: str | None, *, with_standbys: bool = False) -> list[BrokerInfo]:
@@ -62,11 +66,12 @@ async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
         config = await mq.admin.broker_config(info.address)
     except TrmqError as error:
         return BrokerReport(info, error=str(error).removesuffix(UNREACHABLE_HINT), denied=is_denial(error))
+    report = BrokerReport(info, runtime=runtime, config=config, write_perm_wiped=await is_write_perm_wiped(mq, info, config))
     try:
         ha = await mq.admin.ha_status(info.address)
-        return BrokerReport(info, runtime=runtime, config=config, ha=ha, site=await _ask_site(mq, info.address, config))
+        return attrs.evolve(report, ha=ha, site=await _ask_site(mq, info.address, config))
     except TrmqError as error:
-        return BrokerReport(info, runtime=runtime, config=config, ha_error=str(error))
+        return attrs.evolve(report, ha_error=str(error))
 
 
 async def _ask_site(mq: Client, address: str, config: Mapping[str, str]) -> SiteState | None:
@@ -90,6 +95,17 @@ def is_read_only(config: Mapping[str, str]) -> bool:
     """Whether brokerPermission forbids sends."""
     permission = config.get("brokerPermission", "")
     return permission.isdecimal() and not int(permission) & WRITE
+
+
+async def is_write_perm_wiped(mq: Client, info: BrokerInfo, config: Mapping[str, str]) -> bool:
+    """Whether `mqadmin wipeWritePerm` has closed a master at the name server. The route of the topic with its group's name shows that."""
+    if info.broker_id == 0 and config.get("brokerTopicEnable") == "true" and not is_draining(config):
+        fields = {"topic": info.broker_name, "acceptStandardJsonOnly": "true"}
+        with suppress(TrmqError), trio.move_on_after(SOON):
+            answer = await mq.admin._instance.name_servers.ask(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields)
+            queues = decode_body(answer.body, TopicRouteData).queue_datas
+            return any(one.broker_name == info.broker_name and not one.perm & WRITE for one in queues)
+    return False
 
 
 def release(runtime: Mapping[str, str]) -> str:

@@ -36,7 +36,6 @@ def test_apache_4_spells_its_outgoing_rate_differently() -> None:
     assert traffic({"getTransferedTps": "2.5 1.0 0.5"})["out_per_s"] == 2.5
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the status does not ask the name servers for permissions")
 async def test_a_broker_that_wipe_write_perm_has_closed_is_read_only(autojump_clock: MockClock) -> None:
     async with running() as lab, lab.connect() as mq:
         mqadmin = RemotingClient(lab.world.host("admin"), lab.nursery)

@@ -171,7 +171,6 @@ async def test_the_saved_voters_count_and_a_list_that_is_far_from_them_is_refuse
                 file(other).load()
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: each attempt to reach another service logs a warning")
 async def test_another_service_at_a_members_address_is_logged_once(autojump_clock, seed, caplog):
     async def refuse(stream):
         await stream.send_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")

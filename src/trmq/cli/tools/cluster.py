@@ -12,7 +12,7 @@ from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.moving.broker_group import has_withdrawn_topics
-from trmq.survey.reports import is_draining, is_read_only, traffic
+from trmq.survey.reports import is_draining, is_read_only, is_write_perm_wiped, traffic
 
 from .cluster_definitions import apply_cluster as apply_cluster
 from .cluster_definitions import diff_cluster as diff_cluster
@@ -34,6 +34,7 @@ def list_cluster(*, namesrv: NameServer = None, output: Format = Output.table) -
                 row |= {"read_only": is_read_only(config), "draining": is_draining(config)}
                 with suppress(RemoteRefused):  # the user may lack the right to list topics
                     row["draining"] |= await has_withdrawn_topics(mq.admin, info.address, config)
+                row["read_only"] |= not row["draining"] and await is_write_perm_wiped(mq, info, config)
             except TrmqError as error:
                 row |= traffic({}) | {"state": str(error).removesuffix(UNREACHABLE_HINT), "read_only": False, "draining": False}
             if output is Output.table:
