@@ -48,6 +48,7 @@ def waits_for_the_disk(handler: Handler) -> Handler:
 
 def after_load(handler: Handler, broker: BrokerState, conn: Connection, command: Command, missing: NotInMemory) -> Job:
     """The job that runs the handler again. Raises `Crowded`."""
+    missing.__traceback__ = None  # its frames get the job, and that cycle would keep all requests of their read in memory
     job = Job(lambda: _load_and_run(handler, broker, conn, command, missing))
     if len(conn.jobs) >= WAITING_MAX:
         raise Crowded(conn, job)

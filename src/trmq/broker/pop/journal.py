@@ -137,7 +137,16 @@ class Journal:
     def append(self, spans: list[Span]) -> int:
         """Append one record, and return its end in the log. Raises `WouldBlock` or one of `UNWRITABLE`."""
         store, body = self._store, _encode(self.deferred + spans)
-        put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
+        try:
+            put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
+        except MessageIllegal:
+            if not self.deferred:
+                raise
+            # A small segment cannot hold them together. Without its record, a confirmed ack would be undone by a kill.
+            deferred, self.deferred = self.deferred, []
+            for one in deferred:
+                self.note([one])
+            return self.append(spans)
         self.deferred.clear()
         self.gaps += put.queue_offset != self.end  # a full disk has refused a commit
         self.end = put.queue_offset + 1

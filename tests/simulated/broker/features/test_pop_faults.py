@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from collections.abc import Awaitable, Callable
 from unittest.mock import Mock
 
@@ -14,7 +16,9 @@ from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.limits.large import Reader
 from simulated.broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
 from trmq.broker.pop.journal import QUEUE_ID, READER
+from trmq.broker.pop.search import Search
 from trmq.errors import Unreadable
+from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
 from trmq.sim.world import World
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -296,3 +300,41 @@ async def test_the_deferred_pop_of_a_push_consumer_reaches_the_next_master(autoj
         assert await pop(client) == []
         await trio.sleep(65)
         assert seen(await pop(client)) == ([(1, 1)] if end == "ack" else [(1, 1), (2, 1)])
+
+
+async def test_an_ack_is_recorded_behind_more_deferred_pops_than_a_segment_holds(autojump_clock: MockClock, monkeypatch) -> None:
+    monkeypatch.setattr("trmq.broker.pop.service.DEFERRED_S", 30)
+    monkeypatch.setattr("trmq.broker.pop.service.Pops._take_snapshots", lambda _: trio.sleep_forever())  # one would close the gap
+    world, group, small = World(3), "g" * 100, {"mapped_file_size_commit_log": 4096, "max_message_size": 2000}
+    async with running(world, **small) as lab:
+        client = await lab.client()
+        await fill(client, 28)
+        popped = [await pop(client, consumerGroup=group, maxMsgNums=1, trmqHolder=7) for _ in range(28)]
+        await trio.sleep(1)
+        assert await ack(client, popped[-1][0], consumerGroup=group) == 0
+        world.host("broker").crash("kill")
+    async with running(world, **small) as lab:
+        await trio.sleep(15)
+        assert sorted(seen(await pop(await lab.client(), consumerGroup=group))) == [(number, 1) for number in range(27)]
+
+
+async def test_a_pop_that_has_waited_for_the_disk_leaves_no_reference_cycle(autojump_clock: MockClock, monkeypatch) -> None:
+    errors, run = [NotInMemory(Mock(path="cold"), 0, 1)], Search.run
+    error = weakref.ref(errors[0])
+
+    def cold_at_first(*arguments) -> None:
+        if errors:
+            raise errors.pop()
+        run(*arguments)
+
+    monkeypatch.setattr(Search, "run", cold_at_first)
+    async with running() as lab:
+        client = await lab.client()
+        await fill(client, 1)
+        gc.disable()
+        try:
+            assert seen(await pop(client)) == [(0, 0)]
+            await trio.sleep(1)
+            assert error() is None
+        finally:
+            gc.enable()
