@@ -108,6 +108,12 @@ class GrpcClient:
         self._host, self._address, self._nursery = host, address, nursery
         self._dialling, self._ids = trio.Lock(), (f"{client_id}-{number}" for number in count())
 
+    def move_to(self, address: Address) -> None:
+        """Use this endpoint from now on. The open calls at another one fail."""
+        if address != self._address and self.wire is not None:
+            self.wire.scope.cancel()
+        self._address = address
+
     def sign(self, user: Credentials, time: str = "20260101T000000Z") -> None:
         signature = hmac.digest(user.secret_key.encode(), time.encode(), "sha1").hex()
         self.headers["authorization"] = f"MQv2-HMAC-SHA1 Credential={user.access_key}, SignedHeaders=x-mq-date-time, Signature={signature}"

@@ -8,16 +8,27 @@ from itertools import count
 
 import trio
 
+import trmq
 from trmq.errors import TrmqError
+from trmq.grpc import schema as pb
 from trmq.grpc.receipts import Receipt
-from trmq_lab.features.play import Feature
+from trmq_lab.features.play import Feature, Run
 from trmq_lab.features.pop import INVISIBLE_S, TOPIC, Story, story
+from trmq_lab.grpc_client import GrpcClient
 from trmq_specs.features import pop
 
 MESSAGE_GROUPS = 5
+PUSH, PUSH_RETRIES_MAX = "push", 16
+"""A further group if the brokers have endpoints. It acks each message, some before the record of their pop is due and some after it."""
+PUSH_WAIT_S, PUSH_WORK_S = 20.0, 0.08
 
 
 class GrpcStory(Story):
+    def __init__(self, run: Run, mq: trmq.Client) -> None:
+        super().__init__(run, mq)
+        if run.plan.own_endpoints:
+            self.retries_max[PUSH], self.done[PUSH] = PUSH_RETRIES_MAX, set()
+
     async def produce(self) -> None:
         run, client = self.run, await self.run.connect_grpc("producer", TOPIC)
         for id in count():
@@ -30,6 +41,11 @@ class GrpcStory(Story):
 
     async def consume(self, group: str) -> None:
         run, client = self.run, await self.run.connect_grpc(group, TOPIC)
+        if group == PUSH:
+            # An official client always has several calls open. With only one, the endpoint would take it for nginx.
+            for servers in run.groups * 2:
+                run.nursery.start_soon(self._consume_pushed, client, servers.name)
+            return
         while True:
             try:
                 messages = await client.receive(TOPIC, group, 1 if group == "orderly" else 4, invisible=INVISIBLE_S)
@@ -37,11 +53,29 @@ class GrpcStory(Story):
                 await trio.sleep(0.5)
                 continue
             for message in messages:
-                id, system = int(message.body), message.system_properties
-                self.received(
-                    group, id, int(system.message_group), system.delivery_attempt - 1, Receipt.parse(system.receipt_handle).handle
-                )
+                id = self._note_received(group, message)
                 run.nursery.start_soon(self.work, group, id, partial(client.change, group, message), partial(client.ack, group, message))
+
+    async def _consume_pushed(self, client: GrpcClient, broker: str) -> None:
+        while True:
+            try:
+                for message in await client.receive(TOPIC, PUSH, 4, invisible=None, wait=PUSH_WAIT_S, broker=broker):
+                    self.run.nursery.start_soon(self._work_on_pushed, client, self._note_received(PUSH, message), message)
+            except TrmqError:
+                await trio.sleep(0.5)
+
+    async def _work_on_pushed(self, client: GrpcClient, id: int, message: pb.Message) -> None:
+        await trio.sleep(self.run.rng.random() * PUSH_WORK_S)
+        self.run.note(pop.JobDone(trio.current_time(), PUSH, id))
+        self.done[PUSH].add(id)
+        with suppress(TrmqError):
+            await self.acknowledge(PUSH, id, partial(client.ack, PUSH, message))
+
+    def _note_received(self, group: str, message: pb.Message) -> int:
+        """Returns its id."""
+        id, system = int(message.body), message.system_properties
+        self.received(group, id, int(system.message_group), system.delivery_attempt - 1, Receipt.parse(system.receipt_handle).handle)
+        return id
 
 
 FEATURE = Feature(partial(story, kind=GrpcStory), page=pop, excludes=("pop",), movable=True, keeps_routes=True)

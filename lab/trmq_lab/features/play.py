@@ -15,6 +15,7 @@ import trmq
 from trmq.config import BrokerConfig
 from trmq.credentials import Credentials
 from trmq.grpc.proxy import Proxy
+from trmq.host import Address
 from trmq.sim.determinism import run_seeded
 from trmq.sim.world import SimHost
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -26,7 +27,7 @@ from trmq_lab.group_clients.official import POLL_S, LoneConsumer, keep_sending
 from trmq_lab.grpc_client import GrpcClient
 from trmq_lab.testbed.cluster import Testbed, running
 from trmq_lab.testbed.plan import MODES, Plan
-from trmq_lab.testbed.settings import NAMES
+from trmq_lab.testbed.settings import ENDPOINT, GRPC_PORT, NAMES
 from trmq_specs import pages
 from trmq_specs.clause import Verdict
 from trmq_specs.history import Event, History
@@ -35,6 +36,8 @@ T = TypeVar("T")
 Story = Callable[["Run"], Awaitable[None]]
 END_S = 2000.0
 QUIET_PAUSE_S, GRPC_ROUTE_S = 3.0, 30.0
+GRPC_FOLLOW_S = 2.0
+"""A gRPC client stays at the endpoint of a former master for up to this long, so its calls meet the change of the role."""
 INSIST_S = 45.0
 """Within this time each broker has registered again, and each client has polled its routes."""
 
@@ -184,9 +187,37 @@ class Run:
         return client
 
     async def connect_grpc(self, name: str, topic: str) -> GrpcClient:
-        """A gRPC client with a proxy of its own. While faults strike, that proxy is killed now and then."""
+        """A gRPC client with a proxy of its own, unless the brokers have endpoints."""
+
+        async def poll_route() -> None:
+            """As each official client does. Nothing else tells a proxy of a broker group that was down at its start."""
+            while True:
+                await trio.sleep(GRPC_ROUTE_S)
+                with suppress(trmq.TrmqError):
+                    await client.call("QueryRoute", topic=topic)
+
+        async def follow_master() -> None:
+            while True:
+                await trio.sleep(GRPC_FOLLOW_S)
+                client.move_to(self._broker_endpoint())
+
+        address = self._broker_endpoint() if self.plan.own_endpoints else await self._start_grpc_proxy(name)
+        client = GrpcClient(self.host(name), address, self.nursery, name)
+        self.nursery.start_soon(client.keep_alive)
+        self.nursery.start_soon(poll_route)
+        if self.plan.own_endpoints:
+            self.nursery.start_soon(follow_master)
+        return client
+
+    def _broker_endpoint(self) -> Address:
+        """That of the first group's master, or else of a slave, which may stand in."""
+        nodes = [*self.servers.masters(), *self.servers.serving, *self.servers.brokers]
+        return self.bed.ips[nodes[0]], GRPC_PORT
+
+    async def _start_grpc_proxy(self, name: str) -> Address:
+        """While faults strike, it is killed now and then."""
         world, ip = self.bed.world, f"10.0.8.{len(self.bed.world.hosts) + 1}"
-        config = BrokerConfig(namesrv_addr=f"{NAMES}:9876", bind_address=ip, grpc_server_port=8081, min_invisible_time_mills_for_recv=1)
+        config = BrokerConfig(namesrv_addr=f"{NAMES}:9876", bind_address=ip, **ENDPOINT)
 
         world.host(f"{name}-proxy", ip)  # this takes the address
 
@@ -202,19 +233,9 @@ class Run:
                 self.sometimes["a proxy was killed"] += 1
                 await trio.sleep(self.rng.random())
 
-        async def poll_route() -> None:
-            """As each official client does. Nothing else tells a proxy of a broker group that was down at its start."""
-            while True:
-                await trio.sleep(GRPC_ROUTE_S)
-                with suppress(trmq.TrmqError):
-                    await client.call("QueryRoute", topic=topic)
-
         self.nursery.start_soon(keep)
         await trio.sleep(0.1)
-        client = GrpcClient(self.host(name), (ip, 8081), self.nursery, name)
-        self.nursery.start_soon(client.keep_alive)
-        self.nursery.start_soon(poll_route)
-        return client
+        return ip, GRPC_PORT
 
 
 class NeverWhole(AssertionError):

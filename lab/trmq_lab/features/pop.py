@@ -32,6 +32,8 @@ class Story:
     def __init__(self, run: Run, mq: trmq.Client) -> None:
         self.run, self.mq, self.calm = run, mq, 1
         self.broker_group: dict[int, str] = {}
+        self.retries_max = dict(RETRIES_MAX)
+        """Of the groups that consume from the start."""
         self.sent: set[int] = set()
         self.done: dict[str, set[int]] = {group: set() for group in (*RETRIES_MAX, LATE)}
 
@@ -125,11 +127,11 @@ async def story(run: Run, kind: type[Story] = Story) -> None:
     await run.create_topic(TOPIC, queues=3)
     told = kind(run, await run.connect())
     run.nursery.start_soon(told.produce)
-    for group in RETRIES_MAX:
+    for group in told.retries_max:
         run.nursery.start_soon(told.consume, group)
     await trio.sleep(CALM_S)
     told.calm = 0
-    groups = dict(RETRIES_MAX)
+    groups = dict(told.retries_max)
     if run.plan.mode == "sync-pair" and not run.others:
         groups[LATE] = LATE_RETRIES_MAX
         await told.lose_master()

@@ -54,6 +54,7 @@ class FeatureStory(StoryCampaign):
 
     name: str
     fault: str | None = None
+    own_endpoints: bool = False
     level = "features"
 
     def draw(self, seed: int) -> Plan:
@@ -61,7 +62,7 @@ class FeatureStory(StoryCampaign):
         plans = (draw(number, feature.without) for number in count(seed))
         plan = next(plan for plan in plans if plan.mode in feature.modes)
         groups = 2 if seed % 16 >= 12 and not feature.judged_by_group else feature.groups_min
-        plan = attrs.evolve(plan, seed=seed, groups=groups, proxy=feature.proxy)
+        plan = attrs.evolve(plan, seed=seed, groups=groups, proxy=feature.proxy, own_endpoints=self.own_endpoints)
         return plan if self.fault is None else with_kind(plan, self.fault)
 
     def feature(self) -> Feature:
@@ -78,5 +79,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = parser_of("features", "Tell a feature's story under random faults.", 150)
     parser.add_argument("name", choices=sorted(features()))
     parser.add_argument("--fault", choices=[UNREADABLE], help="every run gets this kind of fault")
+    parser.add_argument("--own-endpoints", action="store_true", help="gRPC clients use an endpoint in the process of a broker")
     given = parser.parse_args(arguments)
-    return command(FeatureStory(given.name, given.fault), given)
+    return command(FeatureStory(given.name, given.fault, given.own_endpoints), given)

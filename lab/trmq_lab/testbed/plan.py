@@ -70,6 +70,8 @@ class Plan:
     """The brokers have a masterSpreadNumber."""
     busy_slaves: bool = False
     """The slaves defer dispatch as under a heavy load, which no simulated workload reaches."""
+    own_endpoints: bool = False
+    """Each broker has a gRPC endpoint in its process, and the gRPC clients use that of a master."""
 
     @property
     def mode(self) -> str:
@@ -83,7 +85,7 @@ class Plan:
         size = f"{self.groups} groups of {self.brokers} brokers" if self.groups > 1 else f"{self.brokers} brokers"
         mode = f"{self.controllers} controllers" if self.controllers else self.mode
         flags = "sync_flush", "reckless", "applications", "preferred", "window", "push_consumers", "proxy", "host_names", "tapped"
-        also = [name for name in (*flags, "spread", "busy_slaves") if getattr(self, name)]
+        also = [name for name in (*flags, "spread", "busy_slaves", "own_endpoints") if getattr(self, name)]
         return ", ".join([f"seed {self.seed}: {size}", mode, *also, "/".join(dict.fromkeys(self.kinds))])
 
 

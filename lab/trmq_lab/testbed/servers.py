@@ -13,13 +13,14 @@ from trmq.broker.round import Role
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
 from trmq.controller.state import BrokerGroup
+from trmq.host import Address
 from trmq.replica.epochs import EpochList
 from trmq.sim.disk import Call
 from trmq.sim.world import SimHost
 from trmq_lab.taps.disks import DiskLog
 from trmq_lab.testbed.nodes import LOOK_S
 from trmq_lab.testbed.plan import NEARLY_FULL
-from trmq_lab.testbed.settings import CONTROLLER_PORT, SEGMENT, SMALL, VOTE_PORT
+from trmq_lab.testbed.settings import CONTROLLER_PORT, ENDPOINT, SEGMENT, SMALL, VOTE_PORT
 from trmq_lab.testbed.supervisor import Supervisor
 from trmq_specs.healing import LogSpans
 from trmq_specs.history import (
@@ -60,6 +61,22 @@ class WatchedBroker(Broker):
     def _round_started(self, role: Role) -> None:
         super()._round_started(role)
         self.on_round()
+
+
+class BrokerWithEndpoint(WatchedBroker):
+    """As `trmq serve --grpc-port`, but its endpoint does not drain before a stop."""
+
+    async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._run_endpoint)
+            await super().run(task_status=task_status)
+            nursery.cancel_scope.cancel()
+
+    async def _run_endpoint(self) -> None:
+        from trmq.grpc.proxy import Proxy  # it needs an extra
+
+        await self.rounds.began.wait()
+        await Proxy(self.host, self.config, self.local_port).run()
 
 
 class GroupEvents(list[Event]):
@@ -124,7 +141,7 @@ class Servers:
         config = BrokerConfig(**self._keys(host.name))
         if self.bed.observer:
             self.bed.observer.role_begins(host, config)
-        broker = WatchedBroker(host, config)
+        broker = (BrokerWithEndpoint if self.plan.own_endpoints else WatchedBroker)(host, config)
         broker.on_round = partial(self._round_began, host, broker)
         broker.before_master = partial(self._becomes_master, host)
         return broker
@@ -139,6 +156,8 @@ class Servers:
             keys |= {"duplicate_window_keys": WINDOW_KEYS, "duplicate_window_ms": WINDOW_S * 1000}
         if plan.spread:
             keys["master_spread_number"] = 1 + plan.seed % plan.brokers
+        if plan.own_endpoints:
+            keys |= ENDPOINT
         if plan.host_names:
             keys["broker_ip1"] = node
         return keys | self._keys_of_mode(node) | self._config

@@ -13,11 +13,13 @@ from trmq.grpc.proxy import Proxy
 from trmq.remoting.hub import Hub
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import LocalCommand
+from trmq_lab.features.search import FeatureStory
 from trmq_lab.grpc_client import GrpcClient
+from trmq_specs.clause import FEATURE_MODES
 
 
 @pytest.fixture
-def direct(monkeypatch):
+def as_objects(monkeypatch):
     """The codes of the requests that have come as objects."""
     codes, handle = set(), MainPort.handle
 
@@ -26,9 +28,14 @@ def direct(monkeypatch):
             codes.add(command.code)
         return handle(port, conn, command)
 
-    monkeypatch.setattr(Hub, "is_late", False)
     monkeypatch.setattr(MainPort, "handle", noting)
     return codes
+
+
+@pytest.fixture
+def direct(monkeypatch, as_objects):
+    monkeypatch.setattr(Hub, "is_late", False)
+    return as_objects
 
 
 @asynccontextmanager
@@ -70,3 +77,10 @@ async def test_a_cancelled_receive_gives_its_message_back_from_inside_the_commit
         await trio.sleep(0.1)
         await client.send("T", b"x")
         assert [one.system_properties.delivery_attempt for one in await client.receive("T", "g", invisible=None)] == [1]
+
+
+@pytest.mark.slow
+def test_random_faults_break_no_clause_on_the_direct_path(profile, seed, as_objects):
+    seeds = range(seed, seed + 150) if profile == "long" else range(len(FEATURE_MODES))
+    assert FeatureStory("grpc_pop", own_endpoints=True).search(seeds).violations == []
+    assert not kernel.compiled or as_objects == {RequestCode.POP_MESSAGE, RequestCode.BATCH_ACK_MESSAGE}
