@@ -43,6 +43,8 @@ PING_GAP_S, PING_AHEAD_S = 0.05, 2.0
 """A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
 `PING_AHEAD_S` before the deadline of one of them. The gap is short: a response may count as lost if its connection ends before the
 ping."""
+PING_BYTES, PING_HEAD = 17, bytes([0, 0, 8, 6, 0, 0, 0, 0, 0])
+"""A frame that asks for an answer to a ping. Source: RFC 9113, 6.7."""
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
@@ -161,6 +163,8 @@ class Channel:
         self._unpinged, self._pinged = deque[Watch](maxlen=STREAMS_MAX), list[Watch]()
         self._ping_at, self._pings_later = -math.inf, False
         """When the next ping for watched responses is due, and whether a task waits for that time."""
+        self._writes_later = False
+        """A task will write the answer to the peer's ping, unless a response takes it along before."""
         self._host, self._stream, self._methods, self._budget = host, stream, methods, budget
         self._h2 = ngh2.Connection(ngh2.Role.SERVER, _OPTIONS)
         self._read_headers = kernel.native.HeaderReader(METADATA).read if kernel.compiled else read_headers
@@ -265,12 +269,16 @@ class Channel:
 
     async def _read(self) -> None:
         while data := await self._stream.receive_some(READ_BYTES):
-            self.now, before = trio.current_time(), self.requests
+            previous_read_at, before = self.now, self.requests
+            self.now = trio.current_time()
             self._h2.receive_data(data)
             self._is_reading = True
             self._take_events()
             self._is_reading = False
-            if self.requests > before or self._to_write.is_set():
+            if len(data) == PING_BYTES and data.startswith(PING_HEAD) and self.now < previous_read_at + PING_GAP_S:
+                # Java and Go send a ping after each response, to measure the bandwidth. Its answer can share the next response's write.
+                self._write_within_gap()
+            elif self.requests > before or self._to_write.is_set():
                 self._account()
                 for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
                     await trio.lowlevel.checkpoint()
@@ -462,6 +470,16 @@ class Channel:
             self._account()
         if not self._to_write.is_set() and (self._h2.want_write or self._counted or self._h2.queued_body_size()):
             self._to_write.set()
+
+    def _write_within_gap(self) -> None:
+        if not self._writes_later:
+            self._writes_later = True
+            self._nursery.start_soon(self._write_later)
+
+    async def _write_later(self) -> None:
+        await trio.sleep(PING_GAP_S)
+        self._writes_later = False
+        self._write_now()
 
     async def _write(self) -> None:
         while True:

@@ -87,7 +87,8 @@ def test_a_record_becomes_the_same_message(seed):
         return translator().deliver(records, topic.SerializeToString(), ("0 77777 9;0 0 4", 17, 30, 0, "a"), ["paid", "again"], 3, 1234)
 
     for records, (responses, receipts) in taken(seed, popped_record, deliver):
-        assert responses.startswith(first := framed(pb.ReceiveMessageResponse(status=OK)))
+        first = framed(pb.ReceiveMessageResponse(status=OK))
+        assert responses.startswith(first)
         responses = responses.removeprefix(first)
         for stored, noted in zip(decode_received(records, "a", Received), receipts, strict=True):
             assert (stored.queue.topic, stored.tag in ("paid", "again"), stored.reconsume_times <= 3) == ("T", True, True)

@@ -166,7 +166,7 @@ class Pops(Feature):
 
     def unchanged(self, place: tuple[str, str, int]) -> Progress | None:
         """What `progress` would return, if that is known without the queue."""
-        offsets, known = self.offsets, self.table.get(place)  # type: ignore[arg-type]  # an equal tuple is much cheaper than a `Place`
+        offsets, known = self.offsets, self.table.get(place)  # type: ignore[call-overload]  # an equal tuple is much cheaper than a `Place`
         if known is None or known.found_at != self.store.queues_dropped or known.name in offsets.resets:
             return None
         return known if (stored := offsets.table.get(known.name)) is not None and stored.get(place[2]) == known.committed else None
