@@ -5,7 +5,7 @@ a reader ignores a span that would leave a gap, so the offsets in the gap are de
 possible, and consumers go on when the disk is full.
 
 A push consumer usually acks within milliseconds. So the spans of its pops may be *deferred*: they go in front of those of the next record.
-A deferred span finishes no message, and an ack never overtakes it.
+Such a span finishes no message, and an ack never overtakes it. Spans that a blocked log cannot take wait in the same list.
 
 The records are in a queue of Apache's revive topic that neither Apache's broker nor a client uses. From time to time the master states
 everything again. The consumer offset of `READER` says where the last complete snapshot begins.
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -116,7 +116,8 @@ def restated(progress: Progress, now: Callable[[], float]) -> Iterator[Span]:
 class Journal:
     """The writing end. One per round of a master."""
 
-    def __init__(self, store: Store, topic: str, now_ms: Callable[[], int]) -> None:
+    def __init__(self, store: Store, topic: str, now_ms: Callable[[], int], is_void: Callable[[Place, int], bool]) -> None:
+        """`is_void` says whether a deletion or a reset has ended what a span at that log offset states."""
         self.topic = topic
         self.visible = Watermark()
         """A queue offset. The store dispatches a record when it is as safe as the messages that consumers get."""
@@ -125,7 +126,10 @@ class Journal:
         self.gaps = 0
         """How many records were found missing since the last snapshot began."""
         self.deferred: list[Span] = []
-        self._store, self._now_ms = store, now_ms
+        self.blocked: Callable[[], Awaitable[None]] | None = None
+        """If `append` has raised `WouldBlock` since the last record: waits for the end of its cause."""
+        self._blocked_at_phy = 0
+        self._store, self._now_ms, self._is_void = store, now_ms, is_void
 
     async def open(self) -> None:
         """Wait until all records of earlier masters can be read."""
@@ -136,30 +140,54 @@ class Journal:
 
     def append(self, spans: list[Span]) -> int:
         """Append one record, and return its end in the log. Raises `WouldBlock` or one of `UNWRITABLE`."""
+        if self.blocked is not None:
+            self._drop_void()
         store, body = self._store, _encode(self.deferred + spans)
         try:
             put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
+        except WouldBlock as blocked:
+            self.blocked, self._blocked_at_phy = blocked.over, store.max_phy
+            raise
         except MessageIllegal:
             if not self.deferred:
                 raise
             # A small segment cannot hold them together. Without its record, a confirmed ack would be undone by a kill.
-            deferred, self.deferred = self.deferred, []
-            for one in deferred:
-                self.note([one])
+            self._append_each_deferred()
             return self.append(spans)
+        self.blocked = None
         self.deferred.clear()
         self.gaps += put.queue_offset != self.end  # a full disk has refused a commit
         self.end = put.queue_offset + 1
         return put.phy_offset + put.size
 
     def note(self, spans: list[Span]) -> int | None:
-        """`append`, but a failure is only counted. Returns None then."""
+        """`append`, but returns None after a failure. The spans are deferred if the log is blocked, and else count as a gap."""
         try:
             return self.append(spans)
-        except (WouldBlock, *UNWRITABLE):
+        except WouldBlock:
+            self.deferred += spans
+        except UNWRITABLE:
             self.gaps += 1
             self.deferred.clear()
-            return None
+        return None
+
+    def _append_each_deferred(self) -> None:
+        rest, self.deferred = self.deferred, []
+        try:
+            while rest:
+                try:
+                    self.append(rest[:1])
+                except MessageIllegal:
+                    self.gaps += 1
+                del rest[0]
+        finally:
+            self.deferred = rest
+
+    def _drop_void(self) -> None:
+        """Behind a deletion, a span that has waited could finish messages of the next group or topic with that name."""
+        valid = [one for one in self.deferred if not self._is_void(one.place, self._blocked_at_phy - 1)]
+        self.gaps += len(valid) < len(self.deferred)
+        self.deferred = valid
 
 
 class Replay:

@@ -21,8 +21,9 @@ from weakref import WeakValueDictionary
 import msgspec
 import trio
 
-from trmq.broker.base.master_work import wait_for_disk
+from trmq.broker.base.master_work import wait_for_disk, write_all
 from trmq.broker.feature import READS_OF_A_RECORD, BrokerServices, Feature
+from trmq.broker.tables.deletion import GROUP
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, RemoteProtocolError
@@ -60,6 +61,8 @@ SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
 """A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
 DEFERRED_S, DEFERRED_SPANS_MAX = 0.05, 32
 """Deferred spans get a record of their own after this time, or when they are so many."""
+BLOCKED_SPANS_MAX = 256
+"""When so many spans wait for a blocked log, requests wait too."""
 EXPIRED_A_STEP = 1_000
 SLAVE_IDS = 1 << 30
 """A broker id has 64 bits, and a `revive_qid` 32."""
@@ -81,7 +84,7 @@ class Pops(Feature):
         self.deleted, self.holds, self.batcher = broker.deleted, broker.holds, broker.batcher
         self.put, self.now_ms = broker.put, broker.now_ms
         self.topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
-        self.journal = Journal(self.store, self.topic, self.now_ms)
+        self.journal = Journal(self.store, self.topic, self.now_ms, self._is_void)
         self.table = LeaseTable()
         """The queues that have leases, or were used lately."""
         self.decisions = Decisions()
@@ -131,11 +134,20 @@ class Pops(Feature):
         if self.store.paused is not None:
             raise WouldBlock(self.store.paused)
         if self._serving:
+            if self.journal.blocked is not None:
+                self._check_blocked()
             return
         self.end_head_start()
         if trio.current_time() < self._loading_until:
             raise WouldBlock(self._wait_for_journal)
         raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
+
+    def _check_blocked(self) -> None:
+        journal = self.journal
+        if len(journal.deferred) >= BLOCKED_SPANS_MAX:
+            self.note([])
+            if journal.deferred and journal.blocked is not None:
+                raise WouldBlock(journal.blocked)
 
     def check_offsets(self) -> None:
         """Raises like `check` while a journal is read. It may raise a group's offset, and so undo a move."""
@@ -232,8 +244,12 @@ class Pops(Feature):
 
     def note(self, spans: list[Span]) -> None:
         """Write a record for which no answer waits."""
-        if not self.broker.is_slave and self.journal.note(spans) is not None:
+        if self.broker.is_slave:
+            return
+        if self.journal.note(spans) is not None:
             self.batcher.commit_soon()
+        elif self.journal.deferred:
+            self._deferred.set()
 
     def defer(self, spans: list[Span]) -> None:
         """Let these spans, which finish no message, wait for the next record."""
@@ -261,9 +277,24 @@ class Pops(Feature):
         """Commit the appended records and these spans, and wait until they are visible. Raises `DiskFull`.
 
         If the journal cannot be written, this waits only for the commit. Otherwise the caller would append its records again and again."""
-        end = 0 if self.journal.note(spans) is None else self.journal.end
-        await self.batcher.commit()
-        await self.journal.visible.reach(end)
+        journal = self.journal
+
+        def append() -> int:
+            nonlocal spans
+            try:
+                journal.append(spans)
+            except WouldBlock:
+                # These spans cannot wait: the disk may refuse their dead letters meanwhile, or their group may be reset.
+                journal.gaps += bool(spans)
+                spans = []
+                raise
+            except UNWRITABLE:
+                journal.gaps += 1
+                return 0
+            return journal.end
+
+        (end,) = await write_all([append], self.batcher.commit)
+        await journal.visible.reach(end)
 
     def wake(self, place: Place) -> None:
         """Let the held pops of its queue look again."""
@@ -288,6 +319,9 @@ class Pops(Feature):
                 self._lowered.add(place)
         elif self._serving or self._lowered is not None:
             self.note([Span(place, offset, offset, anew=True)])
+
+    def _is_void(self, place: Place, phy: int) -> bool:
+        return self.deleted.covers(GROUP + place.group, phy) or self.deleted.covers(place.topic, phy) or self.offsets.reset_pending(*place)
 
     def _add(self, progress: Progress) -> Progress:
         self.table.add(progress)
@@ -320,6 +354,8 @@ class Pops(Feature):
                 nursery.start_soon(self.stranded.run)
                 while True:
                     await self._deferred.wait()
+                    if self.journal.blocked is not None:
+                        await self.journal.blocked()
                     await trio.sleep(DEFERRED_S)
                     self._write_deferred()
         finally:
@@ -336,7 +372,7 @@ class Pops(Feature):
         self._loaded.set()
 
     def _hold_requests(self) -> None:
-        self.journal, self.decisions = Journal(self.store, self.topic, self.now_ms), Decisions()
+        self.journal, self.decisions = Journal(self.store, self.topic, self.now_ms, self._is_void), Decisions()
         self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
 
     def _forget(self) -> None:

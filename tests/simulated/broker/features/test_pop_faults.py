@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import gc
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
@@ -15,8 +16,10 @@ from trio.testing import MockClock
 from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.limits.large import Reader
 from simulated.broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
-from trmq.broker.pop.journal import QUEUE_ID, READER
+from trmq.broker.pop.journal import QUEUE_ID, READER, record_at
 from trmq.broker.pop.search import Search
+from trmq.broker.tables.deletion import GROUP
+from trmq.common.record import decode_record
 from trmq.errors import Unreadable
 from trmq.host import NotInMemory
 from trmq.log import Pull, PullStatus
@@ -302,9 +305,8 @@ async def test_the_deferred_pop_of_a_push_consumer_reaches_the_next_master(autoj
         assert seen(await pop(client)) == ([(1, 1)] if end == "ack" else [(1, 1), (2, 1)])
 
 
-async def test_an_ack_is_recorded_behind_more_deferred_pops_than_a_segment_holds(autojump_clock: MockClock, monkeypatch) -> None:
+async def test_an_ack_is_recorded_behind_more_deferred_pops_than_a_segment_holds(autojump_clock, no_snapshots, monkeypatch) -> None:
     monkeypatch.setattr("trmq.broker.pop.service.DEFERRED_S", 30)
-    monkeypatch.setattr("trmq.broker.pop.service.Pops._take_snapshots", lambda _: trio.sleep_forever())  # one would close the gap
     world, group, small = World(3), "g" * 100, {"mapped_file_size_commit_log": 4096, "max_message_size": 2000}
     async with running(world, **small) as lab:
         client = await lab.client()
@@ -316,6 +318,67 @@ async def test_an_ack_is_recorded_behind_more_deferred_pops_than_a_segment_holds
     async with running(world, **small) as lab:
         await trio.sleep(15)
         assert sorted(seen(await pop(await lab.client(), consumerGroup=group))) == [(number, 1) for number in range(27)]
+
+
+@pytest.fixture
+def no_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One would close a gap."""
+    monkeypatch.setattr("trmq.broker.pop.service.Pops._take_snapshots", lambda _: trio.sleep_forever())
+
+
+@asynccontextmanager
+async def blocked_log(lab: BrokerRig) -> AsyncIterator[Client]:
+    """Sends the messages 0 to 27. The write of message 28 then takes 3 s, and no record has room behind it. Yields another client."""
+    producer, consumer = await lab.client("producer"), await lab.client()
+    await fill(producer, 28)
+    await trio.sleep(1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 0)
+        async with trio.open_nursery() as nursery:
+            lab.disk.hold = lambda: 3.0
+            nursery.start_soon(producer.send, "T", b"28")
+            await trio.sleep(0.1)
+            lab.disk.hold = None
+            yield consumer
+    await trio.sleep(1)
+
+
+@pytest.mark.parametrize(("holder", "acked"), [(0, 0), (0, 1), (7, 1)])
+async def test_pops_behind_a_blocked_write_and_their_ack_survive_a_kill(autojump_clock, no_snapshots, holder: int, acked: int) -> None:
+    """Their spans also exceed a segment."""
+    world, group, small = World(3), "g" * 100, {"mapped_file_size_commit_log": 4096, "max_message_size": 2000}
+    async with running(world, **small) as lab:
+        async with blocked_log(lab) as client:
+            popped = [await pop(client, consumerGroup=group, maxMsgNums=1, trmqHolder=holder) for _ in range(28)]
+            if acked:
+                assert await ack(client, popped[-1][0], consumerGroup=group) == 0
+        world.host("broker").crash("kill")
+    async with running(world, **small) as lab:
+        await trio.sleep(15)
+        assert sorted(seen(await pop(await lab.client(), consumerGroup=group))) == [*((number, 1) for number in range(28 - acked)), (28, 0)]
+
+
+async def test_a_pop_waits_when_many_spans_wait_for_a_blocked_write(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("trmq.broker.pop.service.BLOCKED_SPANS_MAX", 2)
+    async with running() as lab, blocked_log(lab) as client:
+        await pop(client, maxMsgNums=1)
+        assert lab.broker.store.log.blocked is not None
+        assert seen(await pop(client, maxMsgNums=1)) == [(1, 0)]
+        assert lab.broker.store.log.blocked is None
+
+
+async def test_a_span_that_has_waited_is_not_written_behind_its_groups_deletion(autojump_clock, no_snapshots) -> None:
+    async with running() as lab:
+        async with blocked_log(lab) as client:
+            await pop(client)
+            lab.broker.deleted.note(GROUP + "g", lab.broker.store.max_phy)
+        assert decode_record(record_at(lab.broker.store, lab.broker.pops.topic, QUEUE_ID, 0)).body == b"[]"
+
+
+async def test_settling_behind_a_blocked_write_waits_for_a_visible_record(autojump_clock) -> None:
+    async with running() as lab, blocked_log(lab):
+        await lab.broker.pops.settle([])
+        assert lab.broker.pops.journal.visible.value == 1
 
 
 async def test_a_pop_that_has_waited_for_the_disk_leaves_no_reference_cycle(autojump_clock: MockClock, monkeypatch) -> None:
