@@ -7,8 +7,9 @@ All workers inherit one Unix datagram socket. To listen, a worker sends a reques
                     then one byte for each connection, with its descriptor
 
 A port is open while a worker has a channel for it. So a client can use a port at once that only one worker knows yet.
-The channels number ports times workers. When half of the descriptors are in use, a port gets only its first one. Without a free descriptor,
-no port could accept a connection, and no worker could be started again.
+The channels number ports times workers. Without a free descriptor, no port could accept a connection, and no worker could be started again.
+So a new port reserves one for each worker, and a late or restarted worker finds its own. When half of the descriptors are reserved, further
+ports get only their first worker.
 
 Rejected: SO_REUSEPORT. A second proxy would silently share the ports, perhaps for another broker group. Also, only some systems balance
 with it, and by a hash, which spreads a few connections badly.
@@ -36,6 +37,8 @@ REQUEST_BYTES_MAX = 2048
 GATHER_S = 1.0
 """How long a new port waits for all workers. Else the first one would get all clients that return after a restart, and keep them."""
 RETRY_S = 0.02
+DESCRIPTORS_A_WORKER = 4
+"""Its three pipes, and the one that reports its end."""
 
 
 class SharedPorts:
@@ -46,6 +49,7 @@ class SharedPorts:
         self._requests, self._workers_end = socket.socketpair(type=socket.SOCK_DGRAM)
         self.descriptor = self._workers_end.fileno()
         self._has_warned = False
+        self._reserved_count = DESCRIPTORS_A_WORKER * worker_count
         self._ports: dict[tuple[Address, str], _Port] = {}
         """By the requested address and the key. Closed ones stay, so that port 0 gets the same number after the death of all workers."""
 
@@ -78,8 +82,7 @@ class SharedPorts:
                 return
             _answer(channel, port.address)
             task_status.started()
-            has_room = channel.fileno() < open_files_max() // 2  # the system assigns the lowest free number
-            if has_room or not port.has_worker:
+            if port.worker_count == self._worker_count or not port.has_worker:
                 await port.serve(channel)
             elif not self._has_warned:
                 self._has_warned = True
@@ -90,15 +93,21 @@ class SharedPorts:
         if port is None or port.is_closed:
             listeners = await self._host.listen(address if port is None else (address[0], port.address[1]), key=key)
             bound = self._host.bound(listeners[0])
-            port = self._ports[address, key] = _Port(bound, [listener.detach() for listener in listeners], self._worker_count)
+            worker_count = self._reserve(len(listeners)) if port is None else port.worker_count
+            port = self._ports[address, key] = _Port(bound, [listener.detach() for listener in listeners], worker_count)
             for listening in port.sockets:
                 nursery.start_soon(port.accept, listening)
         return port
 
+    def _reserve(self, socket_count: int) -> int:
+        """Returns how many workers a new port gets."""
+        self._reserved_count += socket_count + self._worker_count
+        return self._worker_count if self._reserved_count <= open_files_max() // 2 else 1
+
 
 class _Port:
     def __init__(self, address: Address, sockets: list[socket.socket], worker_count: int) -> None:
-        self.address, self.sockets, self._worker_count = address, sockets, worker_count
+        self.address, self.sockets, self.worker_count = address, sockets, worker_count
         self.is_closed = False
         self._channels: deque[socket.socket] = deque()
         self._has_all_workers = trio.Event()
@@ -110,7 +119,7 @@ class _Port:
     async def serve(self, channel: socket.socket) -> None:
         """Give this worker its share of the connections, until it closes the channel or dies."""
         self._channels.append(channel)
-        if len(self._channels) >= self._worker_count:
+        if len(self._channels) >= self.worker_count:
             self._has_all_workers.set()
         try:
             await trio.lowlevel.wait_readable(channel)

@@ -123,6 +123,21 @@ async def test_a_supervisor_that_is_short_of_descriptors_keeps_one_worker_for_ea
             nursery.cancel_scope.cancel()
 
 
+async def test_a_late_worker_gets_the_early_ports_although_descriptors_are_short_by_then(monkeypatch) -> None:
+    ports = shared_ports.SharedPorts(RealHost("."), 2)
+    host = WorkerHost(os.dup(ports.descriptor))
+    with host._requests, trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ports.run)
+            (first,) = await host.listen(("127.0.0.1", 0))
+            monkeypatch.setattr(shared_ports, "open_files_max", lambda: 0)
+            (late,) = await host.listen(("127.0.0.1", 0))
+            await first.aclose()
+            async with late, await trio.open_tcp_stream(*host.bound(late)):
+                await trio.aclose_forcefully(await late.accept())
+            nursery.cancel_scope.cancel()
+
+
 def test_the_port_belongs_to_one_command_and_the_workers_end_with_it(broker: Server, tmp_path: Path) -> None:
     port = free_port(above=FIRST_MASTER)
     with Command(tmp_path, *two_workers(broker, port)).start() as proxy:
