@@ -31,7 +31,7 @@ from .failover.roles import ElectedRoles
 from .operations.forwarding import forwards
 from .operations.hand_over import successor_registered
 from .operations.leftovers import Leftovers
-from .operations.role_change import apply_change, save_change
+from .operations.role_change import apply_change
 from .operations.roster import beside_registration, write_last_entry
 from .roles.loading import refit_tables
 from .roles.manual_reader import ManualReader
@@ -136,8 +136,7 @@ class Rounds:
         if truncation is not None:
             note_damage(broker, truncation)
         if change is not None:
-            apply_change(broker, change)
-            await save_change(broker)
+            await apply_change(broker, change)
         if self._elected is not None:
             await self._elected.take_role()
         if truncation is not None and broker.is_slave:  # a new master keeps a tail that only it has

@@ -25,7 +25,7 @@ from .cluster.cluster_lookup import refuse_duplicate_broker
 from .failover.roles import prepare_store
 from .failover.vote import broker_ids, configured_group
 from .operations.addresses import check_own_name, find_own_ip
-from .operations.role_change import request_change
+from .operations.role_change import NO_ROOM, request_change
 from .roles.loading import load_tables
 from .round import Role, Rounds
 from .state import BrokerState
@@ -43,8 +43,8 @@ class Broker(BrokerState):
     async def change_role(self, role: str, broker_id: int = 0) -> None:
         """Make the running broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role.
 
-        Raises `ConfigError` if role and id do not fit, another running broker has the id, the log lacks a damaged tail, or this broker
-        stops first.
+        Raises `ConfigError` if role and id do not fit, another running broker has the id, the log lacks a damaged tail, the disk is
+        full, or this broker stops first.
         """
         change = RoleChange(role, broker_id)
         await request_change(self, change)
@@ -53,6 +53,8 @@ class Broker(BrokerState):
             raise ConfigError(f"the broker stopped before it served as {role}")
         if self.config.broker_role != role and (refusal := self.replica.refusal_to_lead):
             raise ConfigError(refusal)
+        if (self.config.broker_role, self.config.broker_id) != (role, broker_id):
+            raise ConfigError(NO_ROOM)
 
     def check_keys(self) -> None:
         """Raises the errors of `run` that need neither store nor port."""

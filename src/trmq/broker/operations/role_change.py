@@ -7,7 +7,6 @@ before the tables of the new role. A crash at any point therefore leaves what a 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 
 import trio
 
@@ -18,10 +17,11 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.common.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
-from trmq.errors import ConfigError, DiskFull
-from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.errors import ConfigError
 
 logger = logging.getLogger("trmq.broker")
+
+NO_ROOM = "the disk has no room to save a new role: free some space, or stop this broker and set the role in its file"
 
 
 async def request_change(broker: BrokerState, change: RoleChange) -> None:
@@ -45,33 +45,36 @@ async def request_change(broker: BrokerState, change: RoleChange) -> None:
             )
         await _check_ha_port(broker)
     total, free = broker.host.disk.space("")
-    if total and free < ELECTION_BYTES:  # `save_change` would wait, and the broker would serve nobody
-        raise ConfigError("the disk has no room to save a new role: free some space, or stop this broker and set the role in its file")
+    if total and free < ELECTION_BYTES:
+        raise ConfigError(NO_ROOM)
     broker.rounds.change_role(change)
 
 
-def apply_change(broker: BrokerState, change: RoleChange) -> None:
-    """Call this between two rounds. The end of the last one may have shown damage: then a slave stays a slave."""
-    config, keys = _with_role(broker.config, change)
-    if not config.is_slave and (refusal := broker.replica.refusal_to_lead):
+async def apply_change(broker: BrokerState, change: RoleChange) -> None:
+    """Call this between two rounds. The end of the last one may have shown damage: then a slave stays a slave.
+
+    A change that the disk refuses is undone, or a restart would leave the group with two masters or none. A wait for room might never
+    end: between two rounds nobody consumes, and a slave removes no file."""
+    if change.role != "SLAVE" and (refusal := broker.replica.refusal_to_lead):
         logger.error("%s", refusal)
         return
+    former = RoleChange(broker.config.broker_role, broker.config.broker_id)
+    _set_role(broker, change)
+    await broker.metadata.write_or_wait()
+    if broker.metadata.is_marked(updates.PATH):
+        logger.error("%s", NO_ROOM)
+        was_replaced = bool(broker.replication.newer)  # a new round as the master would take sends again, and they would be lost
+        if not was_replaced:
+            _set_role(broker, former)
+
+
+def _set_role(broker: BrokerState, change: RoleChange) -> None:
+    config, keys = _with_role(broker.config, change)
     logger.info("changing the role from %s to %s, brokerId=%d", broker.config.broker_role, config.broker_role, config.broker_id)
     broker.use_config(config)
     broker.config_version = next_version(broker.config_version, broker.now_ms())
     broker.config_updates = noted(broker.config_updates, broker.configured, keys)
     broker.metadata.mark(updates.PATH)
-
-
-async def save_change(broker: BrokerState) -> None:
-    """No role serves before it is saved. A restart would bring the old one back, and leave the group with two masters or none."""
-    await broker.metadata.write_or_wait()
-    if broker.metadata.is_marked(updates.PATH):
-        logger.error("the new role waits until the disk takes %s: free some space, or restart with the role in the file", updates.PATH)
-    while broker.metadata.is_marked(updates.PATH) and not broker.rounds.closes_store:
-        await trio.sleep(SPACE_RETRY_S)  # no event reports free space
-        with suppress(DiskFull):
-            await broker.metadata.write()
 
 
 def _with_role(config: BrokerConfig, change: RoleChange) -> tuple[BrokerConfig, dict[str, str]]:

@@ -17,8 +17,9 @@ from simulated.broker.pair import OK, Pair, members, pair, put, switch
 from trmq.broker import service
 from trmq.broker.base.transitions import RoleChange
 from trmq.broker.clients import housekeeping
+from trmq.broker.roles.master_role import MasterRole
 from trmq.broker.service import Broker
-from trmq.config import BrokerConfig
+from trmq.config import BrokerConfig, updates
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 from trmq.log.commitlog import limits
 from trmq.message import MessageQueue
@@ -367,16 +368,31 @@ async def test_a_role_that_a_full_disk_cannot_save_is_refused(autojump_clock: Mo
         assert not broker.is_slave
 
 
-async def test_a_role_outlasts_a_restart_although_the_disk_fills_during_the_change(autojump_clock: MockClock) -> None:
+async def test_a_broker_serves_in_its_former_role_if_the_disk_refuses_the_new_one(autojump_clock: MockClock) -> None:
+    async with pair() as two:
+        _, slave = members(two)
+        assert (await put(await two.client(), b"first")).code == OK
+        await trio.sleep(30)
+        two.lab.crash("a")
+        await trio.sleep(5)
+        two.lab.world.host("broker-a1").disk.fail("write", errno.ENOSPC, path=f"{updates.PATH}*", times=1000)
+        with trio.fail_after(60), pytest.raises(ConfigError, match="no room"):
+            await slave.change_role("ASYNC_MASTER")
+        assert slave.is_slave
+        assert "brokerRole" not in slave.config_updates
+        assert await stored(two, "a1") == [b"first"]
+
+
+@pytest.mark.parametrize("was_replaced", [False, True])
+async def test_a_demotion_that_the_disk_refuses_holds_only_for_a_replaced_master(autojump_clock: MockClock, was_replaced: bool) -> None:
     async with pair(slaves=0) as two:
         await trio.sleep(30)
-        disk = two.lab.world.host("broker-a").disk
-        two.lab.brokers["a"].rounds.change_role(change := RoleChange("SLAVE", 1))
-        disk.capacity = disk.used // 2  # the files that the broker deletes make no room either
-        await trio.sleep(60)
-        assert not change.done.is_set()
-        disk.capacity = None
-        await change.done.wait()
-        two.lab.crash("a")
-        restarted = await two.master()
-    assert restarted.is_slave
+        broker = two.lab.brokers["a"]
+        assert isinstance(broker.role, MasterRole)
+        if was_replaced:
+            broker.role.give_way("127.0.0.9:10911")
+        two.lab.world.host("broker-a").disk.fail("write", errno.ENOSPC, path=f"{updates.PATH}*", times=1000)
+        broker.rounds.change_role(change := RoleChange("SLAVE", 1))
+        with trio.fail_after(60):
+            await change.done.wait()
+        assert broker.is_slave == was_replaced
