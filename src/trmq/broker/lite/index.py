@@ -136,9 +136,9 @@ class _Search:
 
 
 class LiteIndex:
-    """One per round of a master. `kept_since(topic)` is the time (ms) before which a last message means that its lite topic has expired."""
+    """One per round of a master. `kept_since` is that of `LiteTopics`."""
 
-    def __init__(self, store: Store, deleted: DeletedTopics, position_topic: str, kept_since: Callable[[str], int]) -> None:
+    def __init__(self, store: Store, deleted: DeletedTopics, position_topic: str, kept_since: Callable[[str, int], int]) -> None:
         self.unsettled: deque[Unsettled] = deque()
         self._store, self._deleted, self._position_topic, self._kept_since = store, deleted, position_topic, kept_since
         self._newest: dict[Key, Entry] = {}  # of the unsettled records
@@ -151,9 +151,9 @@ class LiteIndex:
         """The last message. None if the lite topic has none, or has expired."""
         key = topic, lite_keys(name, "")[0]
         found = (self._newest.get(key) if unsettled else None) or self._find(key)
-        if found is None or not self._is_kept(topic, found) or self._store.corrected(found.phy, found.store_ms) < self._kept_since(topic):
+        if found is None or not self._is_kept(topic, found):
             return None
-        return found
+        return None if self._store.corrected(found.phy, found.store_ms) < self._kept_since(topic, found.phy) else found
 
     def message(self, topic: str, name: str, head: Entry, offset: int) -> Entry | None:
         """None if the log does not have it."""

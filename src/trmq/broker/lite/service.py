@@ -23,8 +23,9 @@ from trmq.log import Put
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, REVIVE_TOPIC_PREFIX, TRANSACTION_MASK
 from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import Signal, paced
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
-from trmq.wire.lite import EXPIRATION, check_lite_topic, lmq_name
+from trmq.wire.lite import EXPIRATION, EXPIRED, check_lite_topic, lmq_name
 from trmq.wire.pop import MESSAGES_MAX
 
 from .index import RETRY_S, Entry, LiteIndex
@@ -75,9 +76,33 @@ class LiteTopics(Feature):
         config = self.topics.get(topic)
         return -1 if config is None else int(config.attributes.get(EXPIRATION, -1))
 
-    def kept_since(self, topic: str) -> int:
+    def kept_since(self, topic: str, phy: int = 0) -> int:
+        """The time (ms) before which a last message at this log offset means that its lite topic has expired."""
+        return max(self._by_expiration(topic), self._by_earlier_expirations(topic, phy))
+
+    def _by_expiration(self, topic: str) -> int:
         minutes, config = self.expiration(topic), self.broker.config
         return self.broker.now_ms() - max(minutes * 60_000, config.min_lite_ttl) if minutes > 0 else 0
+
+    def _by_earlier_expirations(self, topic: str, phy: int) -> int:
+        if (config := self.topics.get(topic)) is None or EXPIRED not in config.attributes:
+            return 0
+        ms, log_end = map(int, config.attributes[EXPIRED].split(":"))
+        return ms + self.broker.store_service.clock.corrections.total_ms if phy < log_end else 0
+
+    def with_expired(self, wanted: TopicConfig) -> TopicConfig:
+        """A topic's next configuration. An expiry leaves no record, so a longer expiration alone would bring lite topics back."""
+        topic, clock = wanted.topic_name, self.broker.store_service.clock
+        # A tool may have copied the attribute from another broker group, where it speaks of another log.
+        attributes = {name: value for name, value in wanted.attributes.items() if name != EXPIRED}
+        if (minutes := self.expiration(topic)) > 0 and minutes != int(attributes.get(EXPIRATION, -1)):
+            # After a reboot with a wrong clock, all lite topics may only seem expired.
+            unconfirmed_ms = 0 if clock.doubt is None else clock.doubt.ms
+            ms = max(self._by_expiration(topic) - unconfirmed_ms, self._by_earlier_expirations(topic, 0))
+            attributes[EXPIRED] = f"{ms - clock.corrections.total_ms}:{self.store.max_phy}"
+        elif (known := self.topics.get(topic)) is not None and EXPIRED in known.attributes:
+            attributes[EXPIRED] = known.attributes[EXPIRED]
+        return msgspec.structs.replace(wanted, attributes=attributes)
 
     # --- messages
 

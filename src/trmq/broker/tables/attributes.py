@@ -27,6 +27,7 @@ TOPIC_VALUES: dict[str, Values] = {
     retention.RESERVE_TIME: None,  # `check_policy` checks these two
     retention.UNTIL_READ: None,
     lite.EXPIRATION: range(-1, 30 * 24 * 60 + 1),
+    lite.EXPIRED: None,
     limits.SEND_RATE: limits.RATES,
     SENDS_STATE: frozenset({PREPARED, PAUSED}),
     recall.MOVED_TIMERS: None,

@@ -16,6 +16,7 @@ from support.patching import costly_items
 from trmq.broker.handlers.consume import lite
 from trmq.host import WouldBlock
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, UNIQ_KEY, encode_properties
+from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode
 
@@ -315,13 +316,36 @@ async def test_a_notification_for_a_lite_consumer_is_refused(autojump_clock: Moc
         assert (await ask(client, RequestCode.NOTIFICATION, queueId=-1, bornTime=0, isLiteConsumer="true")).code == INVALID
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the expiry of a lite topic leaves no record")
-async def test_a_longer_expiration_brings_no_lite_topic_back(autojump_clock: MockClock) -> None:
-    async with running(min_lite_ttl=60_000) as lab:
+@pytest.mark.parametrize("change", ["+lite.topic.expiration=20", "-lite.topic.expiration", "-trmq.state.lite.expired"])
+async def test_a_longer_expiration_brings_no_lite_topic_back(autojump_clock: MockClock, change: str) -> None:
+    async with running(world := World(1), min_lite_ttl=60_000) as lab:
         client = await prepared(await lab.client(), "+lite.topic.expiration=1")
-        await send(client, "a0")
+        await send(client, "a0", "b0", "c0")
+        await trio.sleep(40)
+        await send(client, "b1")
+        await trio.sleep(30)
+        assert [(await create_topic(client, one)).code for one in ("+lite.topic.expiration=10", change)] == [0, 0]
+    async with running(world, min_lite_ttl=60_000) as lab:
         await trio.sleep(70)
-        assert (await create_topic(client, "+lite.topic.expiration=10")).code == 0
+        await send(client := await lab.client(), "c1")
+        await control(client, "a", "b", "c")
+        assert sorted(await drain(client)) == ["b0", "b1", "c1"]
+
+
+async def test_no_client_declares_lite_topics_expired(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await prepared(await lab.client(), f"+trmq.state.lite.expired={1 << 60}:{1 << 60}")
+        await send(client, "a0")
         await control(client, "a")
+        assert await drain(client) == ["a0"]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a change of minLiteTTl leaves no record")
+async def test_a_longer_minimum_brings_no_lite_topic_back(autojump_clock: MockClock) -> None:
+    async with running(world := World(1), min_lite_ttl=60_000) as lab:
+        await send(await prepared(await lab.client(), "+lite.topic.expiration=1"), "a0")
+        await trio.sleep(70)
+    async with running(world, min_lite_ttl=600_000) as lab:
+        await control(client := await lab.client(), "a")
         delivered = await drain(client)
     assert delivered == []

@@ -113,7 +113,7 @@ def _check_rights(broker: BrokerState, conn: Connection, command: Command, known
 def _update(broker: BrokerState, config: TopicConfig) -> None:
     if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
         broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
-    broker.topics.update(config)
+    broker.topics.update(broker.lite.with_expired(config))
 
 
 def answer_when_published(broker: BrokerState, command: Command) -> Job:
