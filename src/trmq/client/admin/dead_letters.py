@@ -22,12 +22,14 @@ from trmq import message as names
 from trmq.client.core.broker_groups import BrokerGroups
 from trmq.client.core.instance import Instance
 from trmq.client.core.routes import TopicRoute
-from trmq.client.fetch.pull_source import plain_pull, read_at
+from trmq.client.fetch.pull_source import READER_GROUP, plain_pull, read_at
 from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message, Received, SendStatus
 from trmq.client.values.retry import BROKER_ADDS
-from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
+from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, StoredMessage, encode_properties
+from trmq.wire.bodies import decode_body, encode_body
+from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.fate import FOR_POPS
 from trmq.wire.names import INNER_PRODUCER_GROUP
@@ -248,12 +250,37 @@ class DeadLetters:
                 return Resent(Outcome.FAILED, topic, obstacle)
             queue = MessageQueue(copy.topic, letter.queue.broker_name, 0) if for_pops else None  # the group pops the topic there
             queue = queue or await self._queue_beside(letter, topic)
-            return Resent(Outcome.WOULD_RESEND, topic) if dry_run else await self._send(copy, topic, queue)
+            if dry_run:
+                return Resent(Outcome.WOULD_RESEND, topic)
+            return await (self._send(copy, topic, queue) if again else self._send_once(letter, letter.origin_topic, copy, topic, queue))
         except TrmqError as error:
-            return Resent(Outcome.UNKNOWN if isinstance(error, SendFailed) and error.unknown else Outcome.FAILED, topic, str(error))
+            return _failure(topic, error)
+
+    async def _send_once(self, letter: DeadLetter, origin: str, copy: Message, topic: str, queue: MessageQueue | None) -> Resent:
+        """Two runs could both find no copy. So each takes a queue lock, whose queue id is the dead letter's offset, and searches again.
+
+        After an unknown outcome or a cancellation, the copy may still reach the key index. Then the lock stays until it expires."""
+        instance, home = self._instance, letter.queue
+        await instance.refresh(home.topic)
+        if (master := instance.master(home.topic, home.broker_name)) is None:
+            raise ConnectionLost(f"{home.broker_name} has no master: repeat the resend when it has one", definite=True)
+        place = WireQueue(home.broker_name, letter.offset % (1 << 31), home.topic)
+        lock = encode_body(LockBatchRequestBody(READER_GROUP, instance.new_key(), [place]))
+        answer = await instance.ask(master, RequestCode.LOCK_BATCH_MQ, {}, lock)
+        if not decode_body(answer.body, LockBatchResponseBody).lock_ok_mq_set:
+            return Resent(Outcome.UNKNOWN, topic, "another run is resending it, or was interrupted: repeat the resend in a minute")
+        try:
+            found = await self._earlier_copy(letter, origin)
+            resent = await self._send(copy, topic, queue) if found is None else Resent(Outcome.ALREADY_RESENT, found)
+        except TrmqError as error:
+            resent = _failure(topic, error)
+        if resent.outcome is not Outcome.UNKNOWN:
+            with suppress(TrmqError):
+                await instance.ask(master, RequestCode.UNLOCK_BATCH_MQ, {}, lock)
+        return resent
 
     async def _earlier_copy(self, letter: DeadLetter, origin: str) -> str | None:
-        """The topic that has a copy of this dead letter."""
+        """The topic that has a copy of this dead letter. Raises `ConfigError` if no key index can tell."""
         if (original := _original(letter)).resent_to:
             return original.resent_to
         for topic, route_of in resend_topics(self._group, origin).items():
@@ -267,7 +294,10 @@ class DeadLetters:
         """The copy is gone with that broker group. But its drain has left a second dead letter, which names the copy's topic."""
         with suppress(RouteNotFound):
             route = await self._admin.route(letter.queue.topic)
-            for other in map(_original, await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)):
+            indexed = await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)
+            if not indexed and letter.properties.get(names.UNIQ_KEY):
+                raise ConfigError("no key index (messageIndexEnable) has it, so an earlier resend is unknown: give --again to send it")
+            for other in map(_original, indexed):
                 if other.id == _original(letter).id and other.resent_to:
                     return other.resent_to
         return None
@@ -310,6 +340,10 @@ class DeadLetters:
             if stored.queue.topic.startswith(DLQ_PREFIX):
                 return Resent(Outcome.FAILED, topic, "the copy is a dead letter too, because the group holds queue locks")
         return Resent(Outcome.RESENT, topic)
+
+
+def _failure(topic: str, error: TrmqError) -> Resent:
+    return Resent(Outcome.UNKNOWN if isinstance(error, SendFailed) and error.unknown else Outcome.FAILED, topic, str(error))
 
 
 def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *, for_pops: bool) -> Message:

@@ -12,7 +12,7 @@ import trmq
 from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client.consume.records import DAMAGES
 from simulated.client.lab import running
-from trmq.client.admin.dead_letters import Outcome
+from trmq.client.admin.dead_letters import DeadLetters, Outcome
 from trmq.errors import CorruptRecord
 
 
@@ -218,11 +218,36 @@ async def test_a_stopped_orderly_group_gets_its_resent_letter(autojump_clock):
         assert [(await letters.resend(letter)).topic async for letter in letters] == ["%RETRY%g"]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only the key index shows an earlier resend")
 async def test_a_broker_without_a_key_index_gets_no_second_copy(autojump_clock: trio.testing.MockClock) -> None:
     async with running() as lab, lab.connect() as mq:
         lab.crash("a")
         await lab.start_broker("a", message_index_enable=False)
         await bury(mq, 1)
-        both = [await outcomes(mq), await outcomes(mq)]
-    assert both == [[Outcome.RESENT], [Outcome.ALREADY_RESENT]]
+        assert await outcomes(mq, dry_run=True) == await outcomes(mq) == [Outcome.FAILED]
+        assert await outcomes(mq, again=True) == [Outcome.RESENT]
+        assert await outcomes(mq) == [Outcome.FAILED]
+
+
+@pytest.mark.parametrize(("slow_step", "other"), [("_send", Outcome.UNKNOWN), ("_queue_beside", Outcome.ALREADY_RESENT)])
+async def test_two_runs_at_once_make_one_copy(
+    autojump_clock: trio.testing.MockClock, monkeypatch: Any, slow_step: str, other: Outcome
+) -> None:
+    """The second run comes while the first has the lock, or between its search and its lock."""
+    step, both = getattr(DeadLetters, slow_step), list[Outcome]()
+
+    async def slowly(*args: Any) -> Any:
+        await trio.sleep(10)
+        return await step(*args)
+
+    async def run(after_s: float) -> None:
+        await trio.sleep(after_s)
+        both.extend(await outcomes(mq))
+
+    monkeypatch.setattr(DeadLetters, slow_step, slowly)
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run, 0)
+            nursery.start_soon(run, 5)
+        assert set(both) == {Outcome.RESENT, other}
+        assert [one.max_offset for one in await mq.admin.topic_stats("%RETRY%G")] == [1]
