@@ -7,7 +7,7 @@ import re
 from support.source_tree import ROOT, read
 
 PAGE = ROOT / "docs" / "known-defects.md"
-EXPECTED_FAILURE = re.compile(r'(?ms)^@pytest\.mark\.xfail\(\s*strict=True,[^"]*reason="known defect: .*?^(?:async )?def (\w+)')
+EXPECTED_FAILURE = re.compile(r"(?ms)^@known_defect\(.*?^(?:async )?def (\w+)")
 
 
 def test_the_list_names_exactly_the_expected_failures() -> None:

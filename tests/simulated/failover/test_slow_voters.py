@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from simulated.failover.group import OK, group
+from support.defects import known_defect
 from trmq.broker.cluster.assignment import Failover
 from trmq.broker.failover.vote import PATH
 from trmq.broker.failover.voter import QUORUM_TIMEOUT_S
@@ -55,7 +56,7 @@ async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a preferred voter with a slow disk deposes the master")
+@known_defect("a preferred voter with a slow disk deposes the master")
 async def test_a_preferred_voter_with_a_slow_disk_leaves_the_master_alone(autojump_clock, seed):
     assert await epochs_with_a_slow_preferred_voter(seed) == 0
 

@@ -10,6 +10,7 @@ import trio
 
 from simulated.broker.harness import Client
 from simulated.failover.group import MODES, OK, Group, group, until
+from support.defects import known_defect
 from trmq.broker.roles import change_reader
 from trmq.broker.roles.slave_role import SlaveRole
 from trmq.broker.table_log.change_writer import NEW_SLAVE_S
@@ -330,7 +331,7 @@ async def test_an_empty_slave_does_not_wait_for_a_commit_that_needs_it(autojump_
         made[slave].host.resume()
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the disk's limit for sends also stops changes of tables")
+@known_defect("the disk's limit for sends also stops changes of tables")
 async def test_a_group_whose_disks_are_too_full_for_sends_takes_a_commit(autojump_clock):
     async with group("vote") as made:
         _, client = await begin(made)

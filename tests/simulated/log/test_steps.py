@@ -11,6 +11,7 @@ import trio
 
 from simulated.log.step_sizes import WIDE, QueuesPerStep, calls_in_a_step
 from simulated.log.store_world import BORN, SMALL, Machine, everything, put, serving
+from support.defects import known_defect
 from support.patching import costly_items
 from trmq.common.record import HEAD_V4, MAGIC_V1, encode_record
 from trmq.host import WouldBlock
@@ -275,7 +276,7 @@ async def test_more_keys_than_a_file_takes_may_come_when_one_is_just_full(autoju
         assert len(service.store.query("T", "0", 9, 0, 1 << 60)[0]) == 2
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: all queues of a deleted topic are dropped in one step")
+@known_defect("all queues of a deleted topic are dropped in one step")
 async def test_a_deleted_topic_drops_a_few_queues_at_a_time(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     costly_items(monkeypatch, per_step=32)
     async with serving(Machine(), WIDE) as service:

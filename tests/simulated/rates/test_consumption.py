@@ -10,6 +10,7 @@ from simulated.broker.pair import Pair
 from simulated.client import lab, static_rig
 from simulated.grpc_proxy.rig import running
 from simulated.rates.rig import KINDS, Members, backlog, fill, shares
+from support.defects import known_defect
 from trmq.broker.handlers.consume.pull import HeldPull
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL, UNTIL_RESUMED
@@ -259,7 +260,7 @@ async def test_a_broker_refuses_a_rate_that_is_none(autojump_clock, rate):
         assert (answer.code, "a number from 1 to" in answer.remark) == (ResponseCode.INVALID_PARAMETER, True)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: master and slave each give a group its rate")
+@known_defect("master and slave each give a group its rate")
 async def test_master_and_slave_share_the_rate_of_a_group(autojump_clock):
     async def read(client):
         with trio.move_on_after(10):

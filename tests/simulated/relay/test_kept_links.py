@@ -13,6 +13,7 @@ from simulated.failover.group import Group
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, answers, cluster, heartbeat, java, pull, raw, send
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
+from support.defects import known_defect
 from trmq.broker.dedup.origins import Origins
 from trmq.broker.operations.hand_over import drain
 from trmq.errors import ConfigError
@@ -283,7 +284,7 @@ async def test_a_new_proxy_leaves_a_slave_that_one_name_server_still_lists_as_th
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a master that stops waits for producers behind a proxy")
+@known_defect("a master that stops waits for producers behind a proxy")
 async def test_a_stop_does_not_wait_for_a_producer_whose_sends_the_proxy_has_moved(autojump_clock):
     async with cluster() as lab:
         group = Group(lab, "vote", 3, {"hand_over_drain_ms": 35_000})
@@ -338,14 +339,16 @@ async def test_a_slave_of_trmq_gets_the_pops_after_the_first(autojump_clock):
         assert [await popped(stream, opaque) for opaque in (2, 3)] == [ResponseCode.POLLING_TIMEOUT, ResponseCode.SUCCESS]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a silent link does not notice its master's reboot")
-async def test_a_send_is_answered_although_the_masters_machine_reboots(autojump_clock):
+@known_defect("a silent link does not notice its master's reboot")
+async def test_a_send_is_answered_although_the_masters_machine_reboots(autojump_clock, monkeypatch):
+    """The master must have read the request. A simulated machine that boots resets each connection with unread bytes."""
     async with cluster("a") as lab:
         await lab.start_proxy()
         stream, machine = await served(lab), lab.world.host("broker-a")
-        machine.pause()
-        await stream.send_all(send(2))
-        await trio.sleep(0.1)
+        with monkeypatch.context() as patch:
+            patch.setattr(Session, "from_broker", lambda *arguments, **more: None)  # the answer is lost with the machine
+            await stream.send_all(send(2))
+            await trio.sleep(0.1)
         machine.crash("power")
         await lab.start_broker()
         with trio.move_on_after(1.5) as waiting:

@@ -10,6 +10,7 @@ from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client import static_rig
 from simulated.client.lab import ClusterRig, running, take
 from simulated.grpc_proxy import rig as grpc
+from support.defects import known_defect
 from trmq.client.client import STRATEGIES
 from trmq.errors import ConfigError, TrmqError
 from trmq.metrics.broker.lag import IN_FLIGHT, LAG, READY, STUCK, Lag
@@ -305,7 +306,7 @@ async def test_a_group_on_a_static_topic_can_be_stuck(autojump_clock):
         assert await scraped(lab.brokers["a"], STUCK) == {("g", "no_member"): 1}
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: only a pull tells a broker who owns a queue")
+@known_defect("only a pull tells a broker who owns a queue")
 async def test_a_member_that_hangs_with_a_full_cache_is_named_after_a_restart_of_the_broker(autojump_clock):
     async def report():
         hanging = await Pair(lab).client(name="hanging")

@@ -11,6 +11,7 @@ from simulated.broker.harness import Client, running
 from simulated.broker.pair import pair
 from simulated.client.lab import take
 from simulated.log.step_sizes import calls_in_a_step
+from support.defects import known_defect
 from support.patching import costly_items
 from trmq.broker.compaction import writer
 from trmq.broker.compaction.snapshots import Snapshots
@@ -214,7 +215,7 @@ async def test_a_consumer_steps_over_holes_and_retries_a_kept_message(autojump_c
         assert "cannot be popped" in (await client.ask(RequestCode.POP_MESSAGE, pop)).remark
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a pull reads all unread seals in one step")
+@known_defect("a pull reads all unread seals in one step")
 async def test_a_pull_reads_a_few_seals_at_a_time(autojump_clock, monkeypatch):
     async with running(**SMALL) as lab:
         client, unread = await with_snapshot(lab), iter([True] * 100)

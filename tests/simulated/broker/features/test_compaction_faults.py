@@ -12,6 +12,7 @@ from simulated.broker.features.compacting import SEGMENT, SMALL, create, expire,
 from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.pair import pair
 from simulated.broker.stopping import does_not_serve
+from support.defects import known_defect
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.compaction import service, writer
 from trmq.broker.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
@@ -370,7 +371,7 @@ async def test_a_message_that_fits_no_snapshot_is_refused_and_the_largest_accept
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a disk that stays full has snapshots copied again and again")
+@known_defect("a disk that stays full has snapshots copied again and again")
 async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, monkeypatch):
     async with running(**SMALL) as lab:
         client, store = await lab.client(), lab.broker.store

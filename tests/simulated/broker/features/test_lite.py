@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from simulated.broker.harness import Client, running
 from simulated.broker.lite_helpers import ack, ask, control, create_group, create_topic, drain, pop, prepared, send
+from support.defects import known_defect
 from support.patching import costly_items
 from trmq.broker.handlers.consume import lite
 from trmq.host import WouldBlock
@@ -340,7 +341,7 @@ async def test_no_client_declares_lite_topics_expired(autojump_clock: MockClock)
         assert await drain(client) == ["a0"]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a change of minLiteTTl leaves no record")
+@known_defect("a change of minLiteTTl leaves no record")
 async def test_a_longer_minimum_brings_no_lite_topic_back(autojump_clock: MockClock) -> None:
     async with running(world := World(1), min_lite_ttl=60_000) as lab:
         await send(await prepared(await lab.client(), "+lite.topic.expiration=1"), "a0")

@@ -15,6 +15,7 @@ from simulated.broker.popping import ack, pop, seen
 from simulated.broker.produce.batching import JAVA_5, batch, create, filled
 from simulated.client.lab import take
 from simulated.log.step_sizes import calls_in_a_step
+from support.defects import known_defect
 from support.patching import costly_items
 from trmq.client.values.messages import Received, decode_pulled
 from trmq.common import inner_batch
@@ -180,7 +181,7 @@ class Steps(trio.abc.Instrument):
         self.number += 1
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: an inner batch is decoded in one step")
+@known_defect("an inner batch is decoded in one step")
 async def test_a_large_batch_is_decoded_a_few_messages_at_a_time(autojump_clock, monkeypatch):
     async with running() as lab:
         await create(client := await lab.client())

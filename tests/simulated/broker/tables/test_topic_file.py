@@ -12,6 +12,7 @@ from trio.testing import MockClock
 from simulated.broker.harness import CONFIG, bodies, running
 from simulated.broker.pair import pair
 from simulated.broker.produce.batching import create
+from support.defects import known_defect
 from trmq.broker.roles import loading
 from trmq.broker.service import Broker
 from trmq.broker.tables.topics import CHANGES_PATH, PATH, queues
@@ -127,7 +128,7 @@ async def test_a_change_that_a_hung_disk_lacks_is_no_success_also_when_it_is_rep
         assert codes == [ResponseCode.SYSTEM_ERROR] * 2
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a stop waits until a log of format 1 is read")
+@known_defect("a stop waits until a log of format 1 is read")
 async def test_a_stop_ends_the_reading_of_a_log_of_format_1(autojump_clock, monkeypatch):
     def stop_within_a_long_log(*_):
         broker.stop()

@@ -10,6 +10,7 @@ from trio.testing import MockClock
 from simulated.client.lab import pair, running, take
 from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from simulated.failover.group import Group
+from support.defects import known_defect
 from trmq.broker.tables.mappings import next_logic_offset
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -188,7 +189,7 @@ async def test_a_queue_whose_only_part_has_no_logical_offsets_is_no_move(autojum
         assert restarted.topics.mappings["S"].hosted_queues[0] == [Part("b", 1, 2, -1)]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: a restart forgets the groups that lack a mapping's epoch")
+@known_defect("a restart forgets the groups that lack a mapping's epoch")
 async def test_all_groups_get_the_epoch_although_the_new_leader_restarts(autojump_clock: MockClock) -> None:
     async with running("a", "b", "c") as lab:
         operator = Operator(lab)
@@ -205,7 +206,7 @@ async def test_all_groups_get_the_epoch_although_the_new_leader_restarts(autojum
     assert epochs == [2, 2, 2]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="known defect: the lag of each part is counted alone")
+@known_defect("the lag of each part is counted alone")
 async def test_a_group_at_the_end_of_the_last_part_has_no_lag(autojump_clock: MockClock) -> None:
     async with running("a", "b") as lab, lab.connect() as mq:
         operator = await created(lab)
