@@ -190,7 +190,7 @@ def test_the_site_builds_without_a_warning_and_without_the_network(tmp_path: Pat
 def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> None:
     pages = [*ROOT.glob("README*.md"), *DOCS.glob("*.md"), *DOCS.glob("internals/*.md"), *DOCS.glob("zh/*.md")]
     pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/**/*.py")]
-    elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
+    elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d|\.Final)")  # "Final" ends a version
     from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?![\w,\[\]]* @ git\+)(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
     assert [(page.name, found) for page in pages for found in elsewhere.findall(page.read_text())] == []
     assert [page.name for page in [*pages, *SOURCE.rglob("*.py")] if from_an_index.search(page.read_text())] == []

@@ -180,6 +180,7 @@ def test_who_waits_for_bytes_that_the_disk_cannot_read_is_told(disk: RealDisk, m
     def pread(fd: int, size: int, offset: int) -> bytes:
         raise OSError(errno.EIO, "Input/output error")
 
+    monkeypatch.setattr(real_file, "RWF_NOWAIT", 8)  # some builds of Python lack it, and would not call `preadv`
     monkeypatch.setattr(os, "preadv", preadv)
     monkeypatch.setattr(os, "pread", pread)
     disk.memory_only = True
