@@ -22,6 +22,8 @@ async def switch(injector: Injector, old: str, new: str) -> None:
     """Demote the master if it runs, then promote the slave. If the slave stops before that, the old master is promoted again."""
     lab = injector.lab
     await _change_role(injector, old, 2 if lab.roles[new] == 1 else 1)
+    if injector.up(old) and not lab.brokers[old].is_slave:  # its disk has refused the demotion, so `trmq ha promote` would refuse too
+        return
     await _change_role(injector, new, 0)
     if injector.master(old) == old:
         await _change_role(injector, old, 0)

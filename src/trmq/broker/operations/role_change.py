@@ -7,6 +7,7 @@ before the tables of the new role. A crash at any point therefore leaves what a 
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 import trio
 
@@ -17,7 +18,7 @@ from trmq.broker.state import BrokerState
 from trmq.broker.tables.log_start import ELECTION_BYTES
 from trmq.common.broker_roles import ROLES
 from trmq.config import BrokerConfig, changed, noted, updates
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, DiskFull
 
 logger = logging.getLogger("trmq.broker")
 
@@ -54,13 +55,14 @@ async def apply_change(broker: BrokerState, change: RoleChange) -> None:
     """Call this between two rounds. The end of the last one may have shown damage: then a slave stays a slave.
 
     A change that the disk refuses is undone, or a restart would leave the group with two masters or none. A wait for room might never
-    end: between two rounds nobody consumes, and a slave removes no file."""
+    end: between two rounds nobody consumes, and a slave removes no file. It does wait for a descriptor, as the later steps do."""
     if change.role != "SLAVE" and (refusal := broker.replica.refusal_to_lead):
         logger.error("%s", refusal)
         return
     former = RoleChange(broker.config.broker_role, broker.config.broker_id)
     _set_role(broker, change)
-    await broker.metadata.write_or_wait()
+    with suppress(DiskFull):
+        await broker.reserve.with_descriptors(broker.metadata.write)
     if broker.metadata.is_marked(updates.PATH):
         logger.error("%s", NO_ROOM)
         was_replaced = bool(broker.replication.newer)  # a new round as the master would take sends again, and they would be lost

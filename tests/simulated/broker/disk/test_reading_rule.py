@@ -14,7 +14,10 @@ from simulated.broker.popping import ack, fill, pop, seen
 from simulated.broker.stopping import does_not_serve, stops
 from simulated.broker.timed import after, later, recall
 from simulated.broker.transacting import begin, bodies, end, producer, stored
+from trmq.broker.base.transitions import RoleChange
+from trmq.broker.operations.role_change import apply_change
 from trmq.broker.roles.truncation import end_tables
+from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, ConnectionLost
 from trmq.message import HALF_TOPIC, OP_HALF_TOPIC
 from trmq.sim.world import World
@@ -115,15 +118,20 @@ async def test_a_bad_table_is_taken_neither_for_a_missing_nor_for_a_torn_one(aut
 
 
 async def test_a_new_master_without_a_free_descriptor_waits(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def save_role_with_the_last_descriptor(broker: BrokerState, change: RoleChange) -> None:
+        await apply_change(broker, change)
+        broker.store.indexes.files.close()
+        lab.disk.handles = 0
+
     monkeypatch.setattr("trmq.sim.world.RESERVED_FILES", 0)  # it is used up
     async with running() as lab:
         await begin(client := await producer(lab), "open")
         await end(client, sent := await begin(client))
         await lab.broker.change_role("SLAVE", 1)
         await trio.sleep(20)
-        lab.broker.store.indexes.files.close()
-        lab.disk.handles = 0
-        await lab.broker.change_role("ASYNC_MASTER", 0)
+        monkeypatch.setattr("trmq.broker.round.apply_change", save_role_with_the_last_descriptor)
+        with trio.fail_after(60):
+            await lab.broker.change_role("ASYNC_MASTER", 0)
         await trio.sleep(30)
         assert lab.broker.transactions.ledger is None
         lab.disk.handles = None

@@ -396,3 +396,19 @@ async def test_a_demotion_that_the_disk_refuses_holds_only_for_a_replaced_master
         with trio.fail_after(60):
             await change.done.wait()
         assert broker.is_slave == was_replaced
+
+
+async def test_a_change_waits_for_a_descriptor_to_save_the_role(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.sim.world.RESERVED_FILES", 0)
+    async with pair() as two:
+        await trio.sleep(30)
+        slave, disk = two.lab.brokers["a1"], two.lab.world.host("broker-a1").disk
+        two.lab.crash("a")
+        disk.handles = 0
+        slave.rounds.change_role(change := RoleChange("ASYNC_MASTER", 0))
+        await trio.sleep(20)
+        assert not change.done.is_set()
+        disk.handles = None
+        with trio.fail_after(60):
+            await change.done.wait()
+        assert not slave.is_slave
