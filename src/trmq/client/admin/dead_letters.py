@@ -17,6 +17,7 @@ from enum import StrEnum
 from typing import NamedTuple, Protocol, Self
 
 import attrs
+import trio
 
 from trmq import message as names
 from trmq.client.core.broker_groups import BrokerGroups
@@ -26,8 +27,8 @@ from trmq.client.fetch.pull_source import READER_GROUP, plain_pull, read_at
 from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message, Received, SendStatus
 from trmq.client.values.retry import BROKER_ADDS
-from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, StoredMessage, encode_properties
+from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
+from trmq.message import DLQ_PREFIX, QUEUE_LOCK_MS, RETRY_PREFIX, MessageQueue, StoredMessage, encode_properties
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -39,6 +40,8 @@ from .key_query import UNCUT, KeyQuery
 from .results import QueueStats
 
 PAGE = 32
+LOCK_AGAIN_S = 1.0
+NOT_INDEXED = "an earlier resend is unknown, because no key index (messageIndexEnable) has this dead letter"
 NOT_RESENT = frozenset(
     {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.TRAN_MSG, names.POP_CK, names.WAIT, names.DEAD_LETTER_REASON}
     | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES, names.MOVED_FROM, names.DEAD_LETTER_ORIGINAL}
@@ -64,6 +67,13 @@ class Original(NamedTuple):
 
     def is_resent_as(self, message: Received | StoredMessage) -> bool:
         return message.properties.get(names.DEAD_LETTER_ID) == self.id
+
+
+class _EarlierCopy(NamedTuple):
+    """The topic in which a search has found a copy of a dead letter. `doubt` says why it may have missed one."""
+
+    topic: str | None = None
+    doubt: str = ""
 
 
 def resend_topics(group: str, origin: str) -> dict[str, str]:
@@ -104,7 +114,7 @@ class Outcome(StrEnum):
 
 @attrs.frozen
 class Resent:
-    """What `resend` did with one dead letter. `topic` is where the copy goes. `detail` is the reason of a failure."""
+    """What `resend` did with one dead letter. `topic` is where the copy goes. `detail` is the reason of a failure, or a warning."""
 
     outcome: Outcome
     topic: str | None
@@ -237,8 +247,9 @@ class DeadLetters:
             return Resent(Outcome.FAILED, None, f"it has no property {names.RETRY_TOPIC}, so its original topic is unknown")
         topic = letter.origin_topic if to_origin else RETRY_PREFIX + self._group
         try:
-            if not again and (found := await self._earlier_copy(letter, letter.origin_topic)) is not None:
-                return Resent(Outcome.ALREADY_RESENT, found)
+            earlier = _EarlierCopy() if again else await self._earlier_copy(letter, letter.origin_topic)
+            if earlier.topic is not None:
+                return Resent(Outcome.ALREADY_RESENT, earlier.topic)
             for_pops = not to_origin and await self._is_for_pops(letter, letter.origin_topic)
             copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None, for_pops=for_pops)
             if for_pops and await self._is_drained(letter):  # the sign of the resend would be retired with that broker group
@@ -251,7 +262,7 @@ class DeadLetters:
             queue = MessageQueue(copy.topic, letter.queue.broker_name, 0) if for_pops else None  # the group pops the topic there
             queue = queue or await self._queue_beside(letter, topic)
             if dry_run:
-                return Resent(Outcome.WOULD_RESEND, topic)
+                return Resent(Outcome.WOULD_RESEND, topic, earlier.doubt)
             return await (self._send(copy, topic, queue) if again else self._send_once(letter, letter.origin_topic, copy, topic, queue))
         except TrmqError as error:
             return _failure(topic, error)
@@ -260,47 +271,54 @@ class DeadLetters:
         """Two runs could both find no copy. So each takes a queue lock, whose queue id is the dead letter's offset, and searches again.
 
         After an unknown outcome or a cancellation, the copy may still reach the key index. Then the lock stays until it expires."""
-        instance, home = self._instance, letter.queue
-        await instance.refresh(home.topic)
-        if (master := instance.master(home.topic, home.broker_name)) is None:
-            raise ConnectionLost(f"{home.broker_name} has no master: repeat the resend when it has one", definite=True)
-        place = WireQueue(home.broker_name, letter.offset % (1 << 31), home.topic)
-        lock = encode_body(LockBatchRequestBody(READER_GROUP, instance.new_key(), [place]))
-        answer = await instance.ask(master, RequestCode.LOCK_BATCH_MQ, {}, lock)
-        if not decode_body(answer.body, LockBatchResponseBody).lock_ok_mq_set:
-            return Resent(Outcome.UNKNOWN, topic, "another run is resending it, or was interrupted: repeat the resend in a minute")
+        place = WireQueue(letter.queue.broker_name, letter.offset % (1 << 31), letter.queue.topic)
+        lock = encode_body(LockBatchRequestBody(READER_GROUP, self._instance.new_key(), [place]))
+        locked_at = await self._lock(letter.queue, lock)
         try:
-            found = await self._earlier_copy(letter, origin)
-            resent = await self._send(copy, topic, queue) if found is None else Resent(Outcome.ALREADY_RESENT, found)
+            earlier = await self._earlier_copy(letter, origin)
+            resent = await self._send(copy, topic, queue) if earlier.topic is None else Resent(Outcome.ALREADY_RESENT, earlier.topic)
+            resent = attrs.evolve(resent, detail=resent.detail or earlier.doubt)
         except TrmqError as error:
             resent = _failure(topic, error)
-        if resent.outcome is not Outcome.UNKNOWN:
+        if locked_at is not None and resent.outcome is not Outcome.UNKNOWN:
             with suppress(TrmqError):
-                await instance.ask(master, RequestCode.UNLOCK_BATCH_MQ, {}, lock)
+                await self._instance.ask(locked_at, RequestCode.UNLOCK_BATCH_MQ, {}, lock)
         return resent
 
-    async def _earlier_copy(self, letter: DeadLetter, origin: str) -> str | None:
-        """The topic that has a copy of this dead letter. Raises `ConfigError` if no key index can tell."""
+    async def _lock(self, home: MessageQueue, lock: bytes) -> str | None:
+        """The master that has granted the lock. This waits until another run's lock ends.
+
+        None if there is no lock to get, as when the master is down or the user lacks the right. The resend then goes on without it."""
+        with suppress(TrmqError), trio.move_on_after(QUEUE_LOCK_MS / 1000 + 2 * LOCK_AGAIN_S):
+            await self._instance.refresh(home.topic)
+            while (master := self._instance.master(home.topic, home.broker_name)) is not None:
+                answer = await self._instance.ask(master, RequestCode.LOCK_BATCH_MQ, {}, lock)
+                if decode_body(answer.body, LockBatchResponseBody).lock_ok_mq_set:
+                    return master
+                await trio.sleep(LOCK_AGAIN_S)  # a broker tells only a group's members of a free lock
+        return None
+
+    async def _earlier_copy(self, letter: DeadLetter, origin: str) -> _EarlierCopy:
         if (original := _original(letter)).resent_to:
-            return original.resent_to
+            return _EarlierCopy(original.resent_to)
         for topic, route_of in resend_topics(self._group, origin).items():
             with suppress(RouteNotFound):
                 query = KeyQuery(letter.message_id, unique=True, topic=topic)
                 if await query.any_is(original.is_resent_as, self._admin._groups, await self._admin.route(route_of)):
-                    return topic
+                    return _EarlierCopy(topic)
         return await self._resent_in_drained_group(letter)
 
-    async def _resent_in_drained_group(self, letter: DeadLetter) -> str | None:
+    async def _resent_in_drained_group(self, letter: DeadLetter) -> _EarlierCopy:
         """The copy is gone with that broker group. But its drain has left a second dead letter, which names the copy's topic."""
         with suppress(RouteNotFound):
             route = await self._admin.route(letter.queue.topic)
             indexed = await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)
             if not indexed and letter.properties.get(names.UNIQ_KEY):
-                raise ConfigError("no key index (messageIndexEnable) has it, so an earlier resend is unknown: give --again to send it")
+                return _EarlierCopy(doubt=NOT_INDEXED)
             for other in map(_original, indexed):
                 if other.id == _original(letter).id and other.resent_to:
-                    return other.resent_to
-        return None
+                    return _EarlierCopy(other.resent_to)
+        return _EarlierCopy()
 
     async def _is_drained(self, letter: DeadLetter) -> bool:
         homes = {queue.broker_name for queue in (await self._instance.route(letter.queue.topic)).publish}

@@ -12,8 +12,12 @@ import trmq
 from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client.consume.records import DAMAGES
 from simulated.client.lab import running
-from trmq.client.admin.dead_letters import DeadLetters, Outcome
-from trmq.errors import CorruptRecord
+from support.defects import known_defect
+from trmq.client.admin.dead_letters import NOT_INDEXED, DeadLetters, Outcome, Resent
+from trmq.client.core.instance import Instance
+from trmq.errors import ConnectionLost, CorruptRecord
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import encode_response
 
 
 async def bury(mq: trmq.Client, count: int, topic: str = "T", **options: Any) -> None:
@@ -218,20 +222,64 @@ async def test_a_stopped_orderly_group_gets_its_resent_letter(autojump_clock):
         assert [(await letters.resend(letter)).topic async for letter in letters] == ["%RETRY%g"]
 
 
+@known_defect("only the key index shows an earlier resend")
 async def test_a_broker_without_a_key_index_gets_no_second_copy(autojump_clock: trio.testing.MockClock) -> None:
     async with running() as lab, lab.connect() as mq:
         lab.crash("a")
         await lab.start_broker("a", message_index_enable=False)
         await bury(mq, 1)
-        assert await outcomes(mq, dry_run=True) == await outcomes(mq) == [Outcome.FAILED]
-        assert await outcomes(mq, again=True) == [Outcome.RESENT]
-        assert await outcomes(mq) == [Outcome.FAILED]
+        both = [await outcomes(mq), await outcomes(mq)]
+    assert both == [[Outcome.RESENT], [Outcome.ALREADY_RESENT]]
 
 
-@pytest.mark.parametrize(("slow_step", "other"), [("_send", Outcome.UNKNOWN), ("_queue_beside", Outcome.ALREADY_RESENT)])
-async def test_two_runs_at_once_make_one_copy(
-    autojump_clock: trio.testing.MockClock, monkeypatch: Any, slow_step: str, other: Outcome
-) -> None:
+@pytest.mark.parametrize(("indexes", "detail"), [(True, ""), (False, NOT_INDEXED)], ids=["index", "no index"])
+async def test_a_resend_warns_only_without_a_key_index(autojump_clock: trio.testing.MockClock, indexes: bool, detail: str) -> None:
+    async with running() as lab, lab.connect() as mq:
+        lab.crash("a")
+        await lab.start_broker("a", message_index_enable=indexes)
+        await bury(mq, 1)
+        letters = mq.admin.dead_letters_of("G")
+        both = [await letters.resend(letter, dry_run=dry_run) async for letter in letters for dry_run in (True, False)]
+        assert [(one.outcome, one.detail) for one in both] == [(Outcome.WOULD_RESEND, detail), (Outcome.RESENT, detail)]
+
+
+@pytest.mark.parametrize("cause", ["no right", "no master", "no connection"])
+async def test_a_resend_goes_on_without_its_lock(autojump_clock: trio.testing.MockClock, monkeypatch: Any, cause: str) -> None:
+    ask, master = Instance.ask, Instance.master
+
+    async def lose_lock(self: Instance, address: str, code: int, *args: Any, **more: Any) -> Any:
+        if code == RequestCode.LOCK_BATCH_MQ:
+            raise ConnectionLost("the master is down")
+        return await ask(self, address, code, *args, **more)
+
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        letters = mq.admin.dead_letters_of("G")
+        (letter,) = [letter async for letter in letters]
+        if cause == "no right":
+            handlers = lab.brokers["a"].handlers
+            handlers[RequestCode.LOCK_BATCH_MQ] = lambda _, __, command: encode_response(command, ResponseCode.NO_PERMISSION)
+        elif cause == "no master":
+            monkeypatch.setattr(Instance, "master", lambda self, topic, name: None if topic == "%DLQ%G" else master(self, topic, name))
+        else:
+            monkeypatch.setattr(Instance, "ask", lose_lock)
+        assert (await letters.resend(letter)).outcome is Outcome.RESENT
+
+
+async def test_a_repeat_outwaits_the_lock_of_a_resend_in_doubt(autojump_clock: trio.testing.MockClock, monkeypatch: Any) -> None:
+    async def lose_copy(*args: Any) -> Resent:
+        return Resent(Outcome.UNKNOWN, None)
+
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        with monkeypatch.context() as patch:
+            patch.setattr(DeadLetters, "_send", lose_copy)
+            assert await outcomes(mq) == [Outcome.UNKNOWN]
+        assert await outcomes(mq) == [Outcome.RESENT]
+
+
+@pytest.mark.parametrize("slow_step", ["_send", "_queue_beside"])
+async def test_two_runs_at_once_make_one_copy(autojump_clock: trio.testing.MockClock, monkeypatch: Any, slow_step: str) -> None:
     """The second run comes while the first has the lock, or between its search and its lock."""
     step, both = getattr(DeadLetters, slow_step), list[Outcome]()
 
@@ -249,5 +297,5 @@ async def test_two_runs_at_once_make_one_copy(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run, 0)
             nursery.start_soon(run, 5)
-        assert set(both) == {Outcome.RESENT, other}
+        assert set(both) == {Outcome.RESENT, Outcome.ALREADY_RESENT}
         assert [one.max_offset for one in await mq.admin.topic_stats("%RETRY%G")] == [1]
