@@ -43,8 +43,8 @@ PING_GAP_S, PING_AHEAD_S = 0.05, 2.0
 """A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
 `PING_AHEAD_S` before the deadline of one of them. The gap is short: a response may count as lost if its connection ends before the
 ping."""
-PING_BYTES, PING_HEAD = 17, bytes([0, 0, 8, 6, 0, 0, 0, 0, 0])
-"""A frame that asks for an answer to a ping. Source: RFC 9113, 6.7."""
+PING_BYTES, PING_ACK_HEAD = 17, bytes([0, 0, 8, 6, 1, 0, 0, 0, 0])
+"""The frame that answers a ping. Source: RFC 9113, 6.7."""
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
@@ -163,8 +163,8 @@ class Channel:
         self._unpinged, self._pinged = deque[Watch](maxlen=STREAMS_MAX), list[Watch]()
         self._ping_at, self._pings_later = -math.inf, False
         """When the next ping for watched responses is due, and whether a task waits for that time."""
-        self._writes_later = False
-        """A task will write the answer to the peer's ping, unless a response takes it along before."""
+        self._ping_ack, self._ping_ack_at, self._acks_later = b"", -math.inf, False
+        """The answer to the peer's ping that waits for the next write, when it must leave alone, and whether a task waits for that time."""
         self._host, self._stream, self._methods, self._budget = host, stream, methods, budget
         self._h2 = ngh2.Connection(ngh2.Role.SERVER, _OPTIONS)
         self._read_headers = kernel.native.HeaderReader(METADATA).read if kernel.compiled else read_headers
@@ -275,16 +275,13 @@ class Channel:
             self._is_reading = True
             self._take_events()
             self._is_reading = False
-            if len(data) == PING_BYTES and data.startswith(PING_HEAD) and self.now < previous_read_at + PING_GAP_S:
-                # Java and Go send a ping after each response, to measure the bandwidth. Its answer can share the next response's write.
-                self._write_within_gap()
-            elif self.requests > before or self._to_write.is_set():
+            if self.requests > before or self._to_write.is_set():
                 self._account()
                 for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
                     await trio.lowlevel.checkpoint()
                 self._flush()  # only now, so that the answer to a ping shares the write of the responses
             else:  # no further response is near, so a switch to the writing task would gather nothing
-                self._write_now()
+                self._write_now(peer_is_busy=self.now < previous_read_at + PING_GAP_S)
             while self._blocked or self.request_bytes > WINDOW_BYTES:
                 await self._room.wait()
 
@@ -471,15 +468,20 @@ class Channel:
         if not self._to_write.is_set() and (self._h2.want_write or self._counted or self._h2.queued_body_size()):
             self._to_write.set()
 
-    def _write_within_gap(self) -> None:
-        if not self._writes_later:
-            self._writes_later = True
-            self._nursery.start_soon(self._write_later)
+    def _hold_ping_ack(self, frame: bytes) -> None:
+        """Java and Go send a ping after each response, to measure the bandwidth. Its answer can share the next response's write."""
+        self._ping_ack, self._ping_ack_at = frame, self.now + PING_GAP_S
+        if not self._acks_later:
+            self._acks_later = True
+            self._nursery.start_soon(self._ack_later)
 
-    async def _write_later(self) -> None:
-        await trio.sleep(PING_GAP_S)
-        self._writes_later = False
-        self._write_now()
+    async def _ack_later(self) -> None:
+        while self._ping_ack:
+            due = self._ping_ack_at
+            await trio.sleep_until(due)
+            if self._ping_ack and self._ping_ack_at == due:
+                self._send(b"")
+        self._acks_later = False
 
     async def _write(self) -> None:
         while True:
@@ -495,20 +497,27 @@ class Channel:
             else:
                 self._write_now()
 
-    def _write_now(self) -> None:
+    def _write_now(self, *, peer_is_busy: bool = False) -> None:
         """Write without waiting. The writing task goes on with what is left."""
         if not self._blocked and (data := self._h2.data_to_send(CHUNK_BYTES)):
-            sent = self._host.send_now(self._stream, data)
-            if sent < len(data):
-                self._blocked, self._unsent = True, memoryview(data)[sent:]
+            if peer_is_busy and len(data) == PING_BYTES and data.startswith(PING_ACK_HEAD) and not self._ping_ack:
+                self._hold_ping_ack(data)
             else:
-                self._budget.renew(self)
-            if self._blocked or len(data) >= CHUNK_BYTES:
-                self._to_write.set()
+                self._send(data)
         # The events of a write say that a response has left, or that the connection has ended with it. Both must wait for its last byte.
         if not self._blocked:
             self._take_events()
         self._account()
+
+    def _send(self, data: bytes) -> None:
+        data, self._ping_ack = self._ping_ack + data, b""
+        sent = self._host.send_now(self._stream, data)
+        if sent < len(data):
+            self._blocked, self._unsent = True, memoryview(data)[sent:]
+        else:
+            self._budget.renew(self)
+        if self._blocked or len(data) >= CHUNK_BYTES:
+            self._to_write.set()
 
     def _account(self) -> None:
         held = self._call_bytes + self.request_bytes + self._h2.queued_body_size()

@@ -8,7 +8,7 @@ from simulated.grpc_proxy.rig import bodies, refused, running
 from trmq.broker.server.ports import MainPort
 from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
-from trmq.grpc.http2 import Channel, Method, framed
+from trmq.grpc.http2 import PING_GAP_S, Channel, Method, framed
 from trmq.remoting import Budget, parse_address
 from trmq_lab.grpc_client import GrpcClient
 
@@ -159,3 +159,45 @@ async def test_calls_are_read_while_a_large_response_drains_over_a_slow_link(aut
         nursery.cancel_scope.cancel()
     assert len(writes_before) == 2
     assert writes_before[-1] < len(writes) // 2
+
+
+async def test_the_answer_to_a_ping_shares_the_next_response_or_leaves_alone(autojump_clock):
+    class Link:
+        async def receive_some(self, size):
+            return await incoming.receive()
+
+        def send_now(self, stream, data):
+            client.receive_data(data)
+            writes.append({type(event) for event in client.events()} & {ngh2.PingAcknowledged, ngh2.ResponseReceived})
+            return len(data)
+
+    async def step():
+        if data := client.data_to_send():
+            outgoing.send_nowait(data)
+        await trio.sleep(PING_GAP_S / 7.5)
+
+    (outgoing, incoming), link, writes, taken = trio.open_memory_channel(9), Link(), [], []
+    channel = Channel(link, {b"/call": Method(taken.append, 9)}, Budget(), link, ("a", 1), ("b", 2))
+    client = ngh2.Connection(ngh2.Role.CLIENT)
+    client.initiate_connection()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(channel.run, 1000)
+        for _ in range(2):  # the settings, and their acknowledgement
+            await step()
+        writes.clear()
+        for _ in range(10):  # this takes several gaps
+            client.ping()
+            await step()
+            number = client.send_request([(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"x"), (b":path", b"/call")])
+            client.send_data(number, EMPTY, end_stream=True)
+            await step()
+            channel.complete(taken.pop(), [EMPTY])
+            await step()
+        assert writes == [{ngh2.PingAcknowledged, ngh2.ResponseReceived}] * 10
+        for wait_s in PING_GAP_S, 0:  # no response follows; after the first wait, the connection is no longer busy
+            writes.clear()
+            client.ping()
+            await step()
+            await trio.sleep(wait_s)
+            assert writes == [{ngh2.PingAcknowledged}]
+        nursery.cancel_scope.cancel()
