@@ -257,7 +257,7 @@ async def test_a_resend_goes_on_without_its_lock(autojump_clock: trio.testing.Mo
         letters = mq.admin.dead_letters_of("G")
         (letter,) = [letter async for letter in letters]
         if cause == "no right":
-            handlers = lab.brokers["a"].handlers
+            handlers = lab.brokers["a"].handlers = dict(lab.brokers["a"].handlers)
             handlers[RequestCode.LOCK_BATCH_MQ] = lambda _, __, command: encode_response(command, ResponseCode.NO_PERMISSION)
         elif cause == "no master":
             monkeypatch.setattr(Instance, "master", lambda self, topic, name: None if topic == "%DLQ%G" else master(self, topic, name))
