@@ -327,6 +327,13 @@ def rest_switch(stream: trio.abc.Stream) -> Callable[[bool], None]:
     return getattr(transport, "set_resting", lambda resting: None)
 
 
+def priority_switch(stream: trio.abc.Stream) -> Callable[[bool], None]:
+    """A function that says whether the stream has *priority*: its next bytes are near, and the other tasks of its server can wait some ms.
+    The host may then return its reads without a checkpoint, because a round of the event loop costs more than a small read."""
+    *_, transport = layers_of(stream)
+    return getattr(transport, "set_priority", lambda has_priority: None)
+
+
 def reported(disk: Disk, path: str, error: Unreadable) -> Unreadable:
     """A disk raises the result of this for each failed read."""
     if disk.on_unreadable is not None:

@@ -275,12 +275,12 @@ class Channel:
             self._is_reading = True
             self._take_events()
             self._is_reading = False
-            if self.requests > before or self._to_write.is_set():
+            if self.requests > before + 1 or self._to_write.is_set():
                 self._account()
                 for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
                     await trio.lowlevel.checkpoint()
                 self._flush()  # only now, so that the answer to a ping shares the write of the responses
-            else:  # no further response is near, so a switch to the writing task would gather nothing
+            else:  # at most one further response is near, so a switch to the writing task would gather little
                 self._write_now(peer_is_busy=self.now < previous_read_at + PING_GAP_S)
             while self._blocked or self.request_bytes > WINDOW_BYTES:
                 await self._room.wait()

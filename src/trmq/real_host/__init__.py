@@ -11,6 +11,7 @@ from .file import RealFile
 from .limits import raise_file_limit
 from .locks import claim_folder
 from .machine import RealHost, SteadyClock
+from .poller import allow_priority
 from .stream import RealStream
 from .threads import NO_THREAD
 
@@ -21,6 +22,7 @@ __all__ = [
     "RealHost",
     "RealStream",
     "SteadyClock",
+    "allow_priority",
     "claim_folder",
     "environment_credentials",
     "environment_name_servers",

@@ -36,6 +36,7 @@ class FairPoller:
         self._evicted: set[int] = set()
         self._sending: set[int] = set()
         self._others, self._resting = Waiters(0.0), Waiters(REST_S)
+        self.allows_priority = False
 
     @property
     def is_small(self) -> bool:
@@ -148,3 +149,8 @@ def current_poller() -> FairPoller:
         found = FairPoller()
         _current.set(found)
         return found
+
+
+def allow_priority() -> None:
+    """Let `host.priority_switch` take effect. It speaks only for its own server, so no other may carry messages in this event loop."""
+    current_poller().allows_priority = hasattr(select, "poll")

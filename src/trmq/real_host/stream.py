@@ -15,7 +15,7 @@ import trio
 
 from trmq.host import Buffer
 
-from .channels import SocketChannel
+from .channels import LONG_STEP_S, NEXT_BYTES_S, SocketChannel
 from .poller import BUSY_S, current_poller
 
 READ_SIZE_MIN, READ_SIZE_MAX = 16 * 1024, 256 * 1024
@@ -42,7 +42,9 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._waits_since = 0.0
         self._sending = False
         self._ended = False
-        self._resting = self._expects_more = False
+        self._resting = self._expects_more = self._has_priority = False
+        self._step_ends_at: float | None = None
+        """Until then, reads with priority keep the event loop. None if the last read has given it up."""
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         size_max = 65536 if max_bytes is None else operator.index(max_bytes)
@@ -57,7 +59,8 @@ class RealStream(trio.abc.HalfCloseableStream):
             try:
                 if self._resting and not self._expects_more:
                     await self._poller.readable_at_rest(self._fd)
-                else:
+                elif not (self._has_priority and self._is_readable_soon(now)):
+                    self._step_ends_at = None
                     await self._poller.readable(self._fd, now if busy else 0.0)
                 size = self._read_size
                 data = os.read(self._fd, size if size < size_max else size_max)
@@ -73,6 +76,20 @@ class RealStream(trio.abc.HalfCloseableStream):
                 if self._fd < 0:
                     await self._closed()
                 raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
+
+    def set_priority(self, has_priority: bool) -> None:
+        """See `host.priority_switch`."""
+        self._has_priority = has_priority and self._poller.allows_priority
+
+    def _is_readable_soon(self, now: float) -> bool:
+        """Wait a moment for the next bytes, as `Copier.has_priority` does. False if other tasks must have their turn first."""
+        if self._step_ends_at is None:
+            self._step_ends_at = now if trio.lowlevel.current_statistics().tasks_runnable else now + LONG_STEP_S
+        if now >= self._step_ends_at:
+            return False
+        waiting = select.poll()
+        waiting.register(self._fd, select.POLLIN)
+        return bool(waiting.poll(NEXT_BYTES_S * 1000))
 
     def set_resting(self, resting: bool) -> None:
         """See `host.rest_switch`. A rest begins with the next read."""

@@ -21,6 +21,8 @@ READS_A_SECOND, BURST_READS = 50, 50
 """A leaky bucket: the slave is busy when its reads are `BURST_READS` ahead of this rate."""
 LOAD_MAX = BURST_READS + 5
 """So a pause of about 0.1 s ends a busy time, however long that was."""
+ALONE_S = 0.25
+"""A reader of a backlog is never held, so only its last request shows it. Its next one is expected for this long."""
 _CHANGES_TOPIC = MEMBER_TOPIC_PREFIX.encode()
 
 
@@ -32,6 +34,8 @@ class Deferral:
         """When the deferred records must be dispatched. Infinite if there are none."""
         self.burst_reads = BURST_READS
         """With 0, the slave counts as busy at any load."""
+        self.asked_at = -inf
+        """When somebody last needed the newest records."""
         self._size = 0
         self._size_max = DEFERRED_BYTES_MAX if kernel.compiled else DEFERRED_BYTES_MAX_IN_PYTHON
         self._segment_size, self._has_readers = segment_size, has_readers
@@ -56,6 +60,10 @@ class Deferral:
         if size:
             self._size, self.due_at = size, min(self.due_at, self._appended_at + DEFERRED_S_MAX)
         return True
+
+    def is_left_alone(self) -> bool:
+        """Whether copying is all that this slave has to do: it is busy, and nobody reads there."""
+        return self._size > 0 and self._appended_at > self.asked_at + ALONE_S
 
     def take(self) -> int:
         """End the wait, and return the number of deferred bytes."""

@@ -20,7 +20,7 @@ import trio
 
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError, ReplicaError, Unreadable
-from trmq.host import Host, WouldBlock
+from trmq.host import Host, WouldBlock, priority_switch
 from trmq.log import StoreService
 from trmq.log.base.retention import copying_stops
 from trmq.log.follower import Follower
@@ -121,7 +121,6 @@ class Slave:
         self.problem = "not connected yet"
         self.deferral = Deferral(self._service.store.log.segment_size, self._has_readers)
         self._dispatcher = Dispatcher(self._follower, self.deferral)
-        self.dispatch_deferred = self._dispatcher.dispatch_deferred
         self._session: SlaveSession | None = None
         """The current session, or the last one."""
         self._reporter: Reporter | None = None
@@ -167,6 +166,11 @@ class Slave:
 
     def _pause_s(self, attempt_s: float, *, log_grew: bool) -> float:
         return self._backoff.pause_s(attempt_s, log_grew=log_grew)
+
+    def dispatch_deferred(self) -> None:
+        """Call this before looking at the queues."""
+        self.deferral.asked_at = self._clock()
+        self._dispatcher.dispatch_deferred()
 
     def try_sooner(self) -> None:
         """End the pause before the next attempt."""
@@ -232,10 +236,13 @@ class Slave:
         return session, reporter
 
     async def _read(self, stream: trio.abc.Stream, session: SlaveSession, reporter: Reporter) -> None:
+        set_priority = priority_switch(stream)
         with trio.move_on_at(session.deadline) as self._silence:
             while data := await stream.receive_some(READ_BYTES):
                 if (rest := self._on_read(session, reporter, data)) is not None:
                     await rest()
+                # Under SYNC_FLUSH, the report waits for the task that flushes.
+                set_priority(not session.sync_flush and self.deferral.is_left_alone())
             raise CannotFollow("the master closed the replication connection: it stopped, or it refused this slave and logged why")
         raise CannotFollow(f"the master sent nothing for {session.silence_s:g} s")
 

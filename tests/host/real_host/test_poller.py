@@ -7,12 +7,13 @@ import socket
 import time
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
 
-from trmq.host import rest_switch
+from trmq.host import priority_switch, rest_switch
 from trmq.real_host import RealHost, RealStream, poller
 from trmq.real_host import stream as real_stream
 from trmq.real_host.poller import current_poller
@@ -166,3 +167,30 @@ async def test_a_large_input_rests_only_before_its_first_part(tmp_path, mock_clo
             await trio.testing.wait_all_tasks_blocked()
             assert sum(map(len, parts)) == 30_000
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="only Linux lets the host choose whom it wakes")
+async def test_a_stream_with_priority_keeps_the_loop_for_one_step(tmp_path, monkeypatch):
+    host, now = RealHost(tmp_path), 1.0
+    monkeypatch.setattr(real_stream, "time", SimpleNamespace(monotonic=lambda: now))
+    (listener,) = await host.listen(("127.0.0.1", 0))
+    with socket.create_connection(host.bound(listener)) as peer:
+        async with listener, await listener.accept() as stream, trio.open_nursery() as nursery:
+            peer.sendall(b"abcd")
+            priority_switch(stream)(True)
+            with trio.testing.assert_checkpoints():  # its master may run in the same loop
+                assert await stream.receive_some(1) == b"a"
+
+            poller.allow_priority()
+            priority_switch(stream)(True)
+            await trio.testing.wait_all_tasks_blocked()
+            with trio.testing.assert_no_checkpoints():
+                assert await stream.receive_some(1) == b"b"
+
+            now += real_stream.LONG_STEP_S
+            with trio.testing.assert_checkpoints():
+                assert await stream.receive_some(1) == b"c"
+
+            nursery.start_soon(trio.lowlevel.checkpoint)
+            with trio.testing.assert_checkpoints():  # another task is ready to run
+                assert await stream.receive_some(1) == b"d"

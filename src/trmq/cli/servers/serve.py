@@ -23,7 +23,7 @@ from trmq.broker.service import Broker
 from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
 from trmq.config import BrokerConfig, Loaded
 from trmq.host import address_text
-from trmq.real_host import RealHost, raise_file_limit, use_batch_scheduling
+from trmq.real_host import RealHost, allow_priority, raise_file_limit, use_batch_scheduling
 from trmq.remoting import parse_address, server_budget
 from trmq.runtime.nursery import unless
 from trmq.tls import expect_name
@@ -118,6 +118,8 @@ async def _serve(
         async with trio.open_nursery() as inner:
             proxy = _proxy_of(broker)
             relay = own_relay(RealHost(folder), broker.config, budget, with_own_name_server=broker.registration.with_own_name_server)
+            if proxy is None and relay is None and namesrv_port is None:
+                allow_priority()
             orphaned = trio.Event() if siblings is None else siblings.orphaned
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, (proxy, relay), drains, orphaned)
             if siblings is not None:
