@@ -23,6 +23,7 @@ from turns import Line, Turns, add_options, kinds_of, report
 import trmq.sync
 from interop.access import ROOT, SETTINGS
 from interop.unnoticed import proxy_of
+from process.rig.nodes import WITH_TIMERS
 from process.rig.ports import LOOPBACK
 from process.rig.probes import call
 from process.rig.processes import ServerProcess
@@ -116,7 +117,11 @@ class ClusterShopSide(ShopSide):
     """trmq has three voters behind its proxy. Apache has three brokers under its controller and no proxy: its DLedger is far slower."""
 
     def __init__(self, stack: ExitStack, kind: Kind, load: list[str]) -> None:
-        super().__init__(stack, kind, "vote" if kind.system == "trmq" else "controller", {}, load)
+        super().__init__(stack, kind, "vote" if kind.system == "trmq" else "controller", WITH_TIMERS[kind.system], load)
+
+    def _stoppable(self) -> list[ServerProcess]:
+        """After a stop, Apache's slaves skip a part of their work, and its JVMs compile again."""
+        return []
 
     def entrance(self, stack: ExitStack) -> list[str]:
         cluster = self.cluster

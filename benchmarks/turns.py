@@ -32,6 +32,8 @@ RISE = 1.03
 COMPILING = 0.15
 """A side is not warm while its compilers take more than this share of a core. The rate can stay level for 12 s meanwhile."""
 WARM_WINDOW_S = {"apache": 4.0, "trmq": 2.0}
+STOP_IN_WARM_UP_S = 12
+"""About as long as the other side's turns, so that the same timeouts strike."""
 MIB = 1 << 20
 
 
@@ -145,9 +147,9 @@ class Turns:
                 self._note(side, f"still got faster or still compiled when its warm-up was ended after {spent:.0f} s")
                 break
             windows.append(self._window(side, self.warm_window_s(kind), f"warm {spent:.0f} s"))
-            if kind.system == "apache" and len(windows) == 4:  # what its JVMs compile again after a stop belongs to the warm-up
+            if kind.system == "apache" and len(windows) in (2, 4):  # what its JVMs compile again after a stop belongs to the warm-up
                 side.pause()
-                time.sleep(2)
+                time.sleep(STOP_IN_WARM_UP_S)
                 side.resume()
         return side
 
