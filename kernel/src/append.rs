@@ -11,6 +11,7 @@ use crate::gathered::{Gathered, KEY_SIZE};
 use crate::inner_batch;
 use crate::properties::{Names, Summary, key_hash, topic_hash};
 use crate::record::{INNER_FLAGS, PLAIN_FLAGS, PROPERTIES_BYTES_MAX, Record, Shared, TOPIC_BYTES_MAX, TRANSACTION_COMMIT};
+use crate::scratch::Scratch;
 use crate::sends::{Asked, Commit, Request, Send, Sends};
 use crate::waiting::{self, HALF_TOPIC, OP_HALF_TOPIC, Pairs, REAL_QID, REAL_TOPIC, TIMER_OUT_MS, TIMER_TOPIC, TimerRules, Wait, add_pair};
 
@@ -89,11 +90,11 @@ pub struct Committed<'a> {
 
 #[derive(Default)]
 pub struct Appended<'a> {
-    pub records: Vec<u8>,
+    pub records: Scratch,
     pub gathered: Gathered<'a>,
     /// Where the records of each request, or each copy, end.
     pub ends: Vec<i64>,
-    pub answers: Vec<u8>,
+    pub answers: Scratch,
     /// The topic and the TIMER_OUT_MS of each new timer.
     pub timers: Vec<(&'a [u8], i64)>,
     pub commits: Vec<Committed<'a>>,

@@ -1,12 +1,13 @@
 //! What the indexes get for consecutive records of the log. A master, a slave and recovery gather it alike.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 
 use crate::select::UNIT_SIZE;
 
 /// Bytes of a packed key: hash 4 | log offset 8 | store time 8.
 pub const KEY_SIZE: usize = 20;
+/// This many runs are searched one by one, which costs less than hashing a topic.
+const SEARCHED_MAX: usize = 16;
 
 /// Consecutive units of one queue. Their records lie in `phy..end` of the log.
 pub struct UnitRun<'a> {
@@ -26,24 +27,28 @@ pub struct Gathered<'a> {
     pub runs: Vec<UnitRun<'a>>,
     pub checksums: Vec<u32>,
     pub keys: Vec<u8>,
+    /// Of the runs behind the first `SEARCHED_MAX`.
     numbers: HashMap<(&'a [u8], i32), usize>,
 }
 
 impl<'a> Gathered<'a> {
     /// With room for this many runs, because a table that grows hashes its keys again.
     pub fn for_runs(count: usize) -> Self {
-        Self { runs: Vec::with_capacity(count), numbers: HashMap::with_capacity(count), ..Self::default() }
+        Self { runs: Vec::with_capacity(count), numbers: HashMap::with_capacity(count.saturating_sub(SEARCHED_MAX)), ..Self::default() }
     }
 
     /// The number of the queue's run. A new one begins at the queue offset that `first` gives. It may stay empty.
     pub fn run_of(&mut self, topic: &'a [u8], queue_id: i32, first: impl FnOnce() -> Option<i64>) -> Option<usize> {
-        let place = match self.numbers.entry((topic, queue_id)) {
-            Entry::Occupied(known) => return Some(*known.get()),
-            Entry::Vacant(place) => place,
-        };
+        let among_first = self.runs.iter().take(SEARCHED_MAX).position(|run| run.queue_id == queue_id && run.topic == topic);
+        if let Some(known) = among_first.or_else(|| self.numbers.get(&(topic, queue_id)).copied()) {
+            return Some(known);
+        }
         let (first, number) = (first()?, self.runs.len());
         self.runs.push(UnitRun { topic, queue_id, first, next: first, phy: 0, end: 0, units: Vec::new(), bytes: 0 });
-        Some(*place.insert(number))
+        if number >= SEARCHED_MAX {
+            self.numbers.insert((topic, queue_id), number);
+        }
+        Some(number)
     }
 
     pub fn next_offset(&self, run: usize) -> Option<i64> {

@@ -137,8 +137,8 @@ impl<'a> Json<'a> {
 /// A number as Java prints it.
 pub fn long(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    need(digits.len() <= 18 && (*digits.first()? != b'0' || text.len() == 1) && digits.iter().all(u8::is_ascii_digit))?;
-    let value = digits.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'));
+    need(digits.len() <= 18 && (*digits.first()? != b'0' || text.len() == 1))?;
+    let value = digits.iter().try_fold(0, |sum, digit| digit.is_ascii_digit().then(|| sum * 10 + i64::from(digit - b'0')))?;
     Some(if digits.len() < text.len() { -value } else { value })
 }
 

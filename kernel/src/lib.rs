@@ -19,6 +19,7 @@ pub mod pulls;
 #[cfg(feature = "python")]
 mod python;
 pub mod record;
+pub mod scratch;
 pub mod select;
 mod send_fields;
 pub mod sends;

@@ -10,6 +10,7 @@ use crate::bytes::{Reader, need};
 use crate::header::{Fields, Frame, FrameLimits};
 use crate::inner_batch;
 use crate::json::long;
+use crate::scratch::Scratch;
 use crate::select::{self, Room, UNIT_SIZE, Unit};
 
 const PULL_MESSAGE: i32 = 11;
@@ -31,7 +32,7 @@ pub struct Pull {
 #[derive(Default)]
 pub struct Pulls {
     pub pulls: Vec<Pull>,
-    pub shapes: Vec<u8>,
+    pub shapes: Scratch,
 }
 
 #[derive(Default)]

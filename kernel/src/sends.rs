@@ -9,6 +9,7 @@ use crate::header::{Envelope, Frame, FrameLimits};
 use crate::inner_batch::INNER_BASE;
 use crate::properties::{NAME_END, Names, Summary, VALUE_END, pairs, topic_hash};
 use crate::record::{COMPRESSED, PLAIN_FLAGS, PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX, TRANSACTION_COMMIT, TRANSACTION_PREPARED};
+use crate::scratch::Scratch;
 use crate::send_fields::{EndFields, SendFields};
 use crate::waiting::{Pairs, Wait, add_pair};
 
@@ -112,7 +113,7 @@ pub struct Sends {
     pub has_transactions: bool,
     pub requests: Vec<Request>,
     pub messages: Vec<Message>,
-    pub text: Vec<u8>,
+    pub text: Scratch,
     pub key_hashes: Vec<i32>,
 }
 

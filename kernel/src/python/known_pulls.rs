@@ -116,16 +116,19 @@ impl Decision {
 }
 
 /// The broker's state during one call.
-#[derive(FromPyObject)]
 struct Moment<'py> {
-    #[pyo3(item(0))]
     facts: Object<'py>,
-    #[pyo3(item(1))]
     recent: Option<PyRef<'py, RecentWrites>>,
-    #[pyo3(item(2))]
     min_phy: i64,
-    #[pyo3(item(3))]
     has_resets: bool,
+}
+
+impl<'py> FromPyObject<'_, 'py> for Moment<'py> {
+    type Error = PyErr;
+
+    fn extract(tuple: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        tuple.extract().map(|(facts, recent, min_phy, has_resets)| Moment { facts, recent, min_phy, has_resets })
+    }
 }
 
 /// One answer. The ranges lie in `Answers`.
