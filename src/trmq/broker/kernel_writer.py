@@ -86,5 +86,5 @@ class KernelWriter:
         self._store.append_run(records, checks, units, keys, ends)
         stats = self._stats
         stats.kernel_puts += len(checks)
-        for (queue, _, _, _, some), size in zip(units, sizes, strict=True):
-            stats.put(queue.topic, len(some) // UNIT_SIZE, size)
+        for number, (queue, _, _, _, some) in enumerate(units):  # `zip` is slow with a keyword
+            stats.put(queue.topic, len(some) // UNIT_SIZE, sizes[number])

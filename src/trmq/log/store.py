@@ -466,9 +466,9 @@ class Store(StoreReader):
             keyed += indexed
         if keyed and index is not None:
             index.put_all(keyed)
-        if self.on_arrival is not None:
+        if (on_arrival := self.on_arrival) is not None:
             for queue in touched:
-                self.on_arrival(queue.topic, queue.queue_id, queue.index.max_offset)
+                on_arrival(queue.topic, queue.queue_id, queue.index.max_offset)
 
     def mark_flushed(self, end: int) -> None:
         """Everything below `end` is durable."""

@@ -316,9 +316,9 @@ class HoldDriver(Generic[C]):
 
     def serve_at_once(self) -> None:
         """Retry the pulls of the queues that were marked while `quiet` was set. If they are many, wake the task instead."""
-        if self._has_marked_in_kernel:
+        if (in_kernel := self.holds.in_kernel) is not None and in_kernel.has_marked:
             self.serve_in_kernel()
-            if self._has_marked_in_kernel:
+            if in_kernel.has_marked:
                 self._work.set()
         if not self.holds.arrived:
             return

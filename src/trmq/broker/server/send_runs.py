@@ -35,6 +35,7 @@ END_TRANSACTION = int(RequestCode.END_TRANSACTION)
 SEND_CODES = frozenset(map(int, (RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE)))
 SENDS, BATCHES, COMMITS = (Command(int(code), 0) for code in (RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE, END_TRANSACTION))
 """A run decodes no request. These placeholders give the metrics a request code."""
+_END = attrgetter("end")
 
 
 def rare_properties(broker: BrokerState) -> tuple[list[bytes], list[bytes]]:
@@ -105,7 +106,8 @@ class SendRuns:
         answers = [_answer_to_commit(end, asked) for _, end, _, _, asked in commits]
         if send_ends := sorted(set(ends).difference([answer.end for answer in answers])):
             answers.append(RunAnswer(request, frames or None, send_ends[-1], sends.waits, send_ends))
-        return sorted(answers, key=attrgetter("end"))
+        answers.sort(key=_END)
+        return answers
 
     def _waiting(self, sends: Sends, *, has_access_control: bool) -> Waiting:
         """Which messages that wait in a system topic the kernel may take now.

@@ -205,7 +205,8 @@ class OffsetTable(Table):
         if self.resets and queue_id in self.resets.get(key, ()):
             return False
         queues = self.table.get(key)
-        if queues is None or queue_id not in queues:
+        before = None if queues is None else queues.get(queue_id)
+        if queues is None or before is None:
             if not self._has_room():
                 return False
             if queues is None:
@@ -214,7 +215,7 @@ class OffsetTable(Table):
                 queues = self.table[key] = {}
             # If a crash lost this first offset, the group would start at the queue's end, and skip what arrived meanwhile.
             self._soon()
-        if (before := queues.get(queue_id)) != offset:
+        if before != offset:
             queues[queue_id] = offset
             self.changed(key, before is not None and offset > before)
             if self._watcher is not None:  # `on_change` without its call: most pulls come here
