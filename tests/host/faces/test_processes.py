@@ -63,9 +63,9 @@ import os, socket, trio
 from trmq.real_host import machine
 
 async def connect_and_fork(*address):
-    machine._open_stream = open_stream
     stream = await open_stream(*address)
-    if not os.fork():
+    connects.append(address)
+    if len(connects) == 1 and not os.fork():
         os.close(alive)
         os.read(parent_ends, 1)
         os._exit(0)
@@ -76,6 +76,7 @@ async def use(address):
     await stream.send_all(b"used")
     await stream.aclose()
 
+connects = []
 parent_ends, alive = os.pipe()
 open_stream, machine._open_stream = machine._open_stream, connect_and_fork
 with socket.create_server(("127.0.0.1", 0)) as server:
