@@ -114,14 +114,13 @@ class SecureShopSide(ShopSide):
 
 
 class ClusterShopSide(ShopSide):
-    """trmq has three voters behind its proxy. Apache has three brokers under its controller and no proxy: its DLedger is far slower."""
+    """trmq has three voters behind its proxy. Apache has three brokers under its controller and no proxy: its DLedger is far slower.
+
+    Measure Apache's side alone. A stop between turns unsettles it, and its idle servers would take most of a core from the other side.
+    """
 
     def __init__(self, stack: ExitStack, kind: Kind, load: list[str]) -> None:
         super().__init__(stack, kind, "vote" if kind.system == "trmq" else "controller", WITH_TIMERS[kind.system], load)
-
-    def _stoppable(self) -> list[ServerProcess]:
-        """After a stop, Apache's slaves skip a part of their work, and its JVMs compile again."""
-        return []
 
     def entrance(self, stack: ExitStack) -> list[str]:
         cluster = self.cluster
