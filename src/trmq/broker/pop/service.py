@@ -33,7 +33,8 @@ from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
-from trmq.message import ORIGIN_MESSAGE_ID, RETRY_PREFIX, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, encode_host, message_id
+from trmq.log.index.key_index import QUERY_MAX
+from trmq.message import ORIGIN_MESSAGE_ID, RETRY_PREFIX, RETRY_TOPIC, REVIVE_TOPIC_PREFIX, UNIQ_KEY, StoredMessage, encode_host, message_id
 from trmq.runtime.signals import Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fate import FOR_POPS
@@ -104,6 +105,8 @@ class Pops(Feature):
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
         self._spent: deque[tuple[Progress, int, Lease]] = deque()
+        self._inherited_ms = 0
+        """The store time at which the log ended when the journal was read."""
         self._snapshot_at = 0
         self._dying, self._changed, self._urgent = Signal(), Signal(), Signal()
         self.hand_back_until = -math.inf
@@ -399,6 +402,7 @@ class Pops(Feature):
         """Read the journal, and begin to serve. Raises one of `UNUSABLE`."""
         lowered = self._lowered = set()
         await self.journal.open()
+        self._inherited_ms = self.store.last_store_ms
         self._snapshot_at = self.journal.end + SNAPSHOT_RECORDS
         if not self.broker.is_slave:
             await self.give_head_start(READS_OF_A_RECORD * (self.journal.end - (self.offsets.query(READER, self.topic, QUEUE_ID) or 0)))
@@ -470,6 +474,8 @@ class Pops(Feature):
         origin = {ORIGIN_MESSAGE_ID: message_id(encode_host(message.store_host), phy)} | own
         if topic != retry_topic(group) or RETRY_TOPIC not in origin:
             origin[RETRY_TOPIC] = asked_topic(topic, group)
+        if self._has_dead_letter(dlq_topic(group), message, origin, lease):
+            return
         origin = with_reason(origin, lease.failure)
         self.topics.create(dlq_topic(group), 1)
         request = PutRequest.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
@@ -477,6 +483,19 @@ class Pops(Feature):
             self.put(request)
         except MessageIllegal:  # the properties have no room for two more
             self.put(msgspec.structs.replace(request, properties=own))
+
+    def _has_dead_letter(self, topic: str, message: StoredMessage, properties: dict[str, str], lease: Lease) -> bool:
+        """Whether an earlier master stored it, and died before the journal said so. False proves nothing. Raises `WouldBlock`."""
+        if lease.pop_ms > self._inherited_ms or UNIQ_KEY not in properties:
+            return False
+        search = self.store.search(topic, properties[UNIQ_KEY], QUERY_MAX, 0, 1 << 62, max(0, message.phy_offset + 1))
+        read_nowait(self.store.disk, search.step)
+        for view in search.found:
+            dead = decode_record(view, check_crc=False)
+            is_of_this_lease = lease.pop_ms <= dead.store_ms <= self._inherited_ms and not self.deleted.covers(topic, dead.phy_offset)
+            if is_of_this_lease and dead.body == message.body and properties.items() <= dead.properties.items():
+                return True
+        return False
 
     async def _finish_dead_letters(self, written: list[tuple[Progress, int, Lease]]) -> bool:
         """Returns False if the disk was full."""

@@ -381,6 +381,44 @@ async def test_settling_behind_a_blocked_write_waits_for_a_visible_record(autoju
         assert lab.broker.pops.journal.visible.value == 1
 
 
+async def test_a_dead_letter_whose_span_was_blocked_is_not_repeated_after_a_kill(autojump_clock, monkeypatch) -> None:
+    """The two messages are equal, and only the first one's dead letter has room behind the blocked write."""
+    monkeypatch.setattr("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 300)
+    async with running(world := World(3)) as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        client = await lab.client()
+        for _ in range(2):
+            await client.send("T", b"0", {"UNIQ_KEY": "K"})
+        await pop(client, invisibleTime=2000)
+        await trio.sleep(1)
+        lab.disk.hold = lambda: 3.0
+        await client.send("T", b"1")
+        with trio.fail_after(30):
+            while (queue := lab.broker.store.queue("%DLQ%g", 0)) is None or not queue.max_offset:
+                await trio.sleep(0.1)
+        assert queue.max_offset == 1
+        lab.disk.hold = None
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        await trio.sleep(5)
+        dead = await (await lab.client()).pull("%DLQ%g")
+        assert (lab.broker.offsets.query("g", "T", 0), dead.ext["maxOffset"]) == (2, "2")
+
+
+async def test_a_dead_letter_from_before_a_reset_does_not_replace_the_next(autojump_clock) -> None:
+    async with running(world := World(3)) as lab:
+        lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
+        await (client := await lab.client()).send("T", b"0", {"UNIQ_KEY": "K"})
+        await pop(client, invisibleTime=500)
+        await trio.sleep(5)
+        lab.broker.offsets.commit("g", "T", 0, 0)
+        assert seen(await pop(client, invisibleTime=20_000)) == [(0, 0)]
+    async with running(world) as lab:
+        await trio.sleep(25)
+        assert (await (await lab.client()).pull("%DLQ%g")).ext["maxOffset"] == "2"
+
+
 async def test_a_pop_that_has_waited_for_the_disk_leaves_no_reference_cycle(autojump_clock: MockClock, monkeypatch) -> None:
     errors, run = [NotInMemory(Mock(path="cold"), 0, 1)], Search.run
     error = weakref.ref(errors[0])
