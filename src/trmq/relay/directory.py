@@ -62,10 +62,12 @@ class Group:
             return Patience.NONE
         return Patience.FOR_ELECTION if self.awaits_election(now) else Patience.AFTER_FAILURE
 
+    def stand_in(self, now: float) -> str:
+        return self.slaves[min(self.slaves)] if self.slaves and not self.takes_sends(now) else ""
+
     def addresses(self, now: float) -> dict[int, str]:
         """Where the port of each broker id leads. The master's is "" while nobody is known for it."""
-        stand_in = self.slaves[min(self.slaves)] if self.slaves and not self.takes_sends(now) else ""
-        return {MASTER_ID: stand_in or self.master, **self.slaves}
+        return {MASTER_ID: self.stand_in(now) or self.master, **self.slaves}
 
     def shadows(self, now: float) -> frozenset[int]:
         """The ids of the slaves to which the master's port leads."""

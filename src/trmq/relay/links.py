@@ -17,6 +17,7 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.remoting import Budget
 from trmq.remoting.server import Admission
+from trmq.route.views import MASTER_ID
 from trmq.runtime.signals import Signal, paced
 from trmq.tls import read_proxy_header, without_tls
 from trmq.tls.accepting import HANDSHAKE_RECORD
@@ -27,6 +28,7 @@ from .copying import copy_both_ways
 from .destination import Destination, Dialler, log
 from .kept_link import KeptLink
 from .room import Rooms
+from .stand_ins import StandIns
 
 FIRST_READ_BYTES = 4096
 LOOK_S = 5.0
@@ -64,9 +66,16 @@ class Links:
     `refused(group, address)` is told of a broker that says that it is not the master."""
 
     def __init__(
-        self, host: Host, config: BrokerConfig, budget: Budget[Link], port: int, dialler: Dialler, refused: Callable[[str, str], None]
+        self,
+        host: Host,
+        config: BrokerConfig,
+        budget: Budget[Link],
+        port: int,
+        dialler: Dialler,
+        refused: Callable[[str, str], None],
+        stand_ins: StandIns,
     ) -> None:
-        self._refused = refused
+        self._refused, self._stand_ins = refused, stand_ins
         self._layered, self._config, self._budget, self._dialler = host, config, budget, dialler
         self._tls = host if config.remoting_tls_ends_at_proxy and isinstance(host, TlsHost) else None
         self._host = host = without_tls(host)
@@ -161,6 +170,10 @@ class Links:
             self._host.ends(link.stream)  # fails if the client has reset the connection during the wait
             address = destination.address
             with destination.while_copying():
+                is_stand_in = destination.broker_id == MASTER_ID and not destination.expects_master
+                if is_stand_in and not await self._stand_ins.takes_pops(address):
+                    destination.warn("pops", f"its TLS could hide pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
+                    return
                 await broker.send_all(first)
                 if await copy_both_ways(self._host, link.stream, broker, self.rooms.answers):
                     destination.lost(address)

@@ -15,6 +15,7 @@ from trmq.host import Address, WouldBlock, address_text
 from trmq.remoting import Answer, Connection, Job, RemotingClient
 from trmq.route.answers import encode_route
 from trmq.route.views import keep_zone
+from trmq.tls.accepting import Accepted
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.route import WITH_DOWN, WITH_SILENT, BrokerMemberGroup, ClusterInfo, ProxiedClusterInfo, ProxyFacts, TopicList
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
@@ -22,6 +23,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.route import VIA_PROXY, GetRouteInfo
 
 from .routes import Served, any_master, cluster_for_client, members_for_client, route_for_client
+from .stand_ins import StandIns
 
 READS = (
     RequestCode.GET_KV_CONFIG,
@@ -59,7 +61,10 @@ ServedGroups = Callable[[Address, Collection[str]], Awaitable[Mapping[str, Serve
 class NamePort:
     """A `remoting.Service`."""
 
-    def __init__(self, remoting: RemotingClient, names: NameServers, served: ServedGroups, config: BrokerConfig) -> None:
+    def __init__(
+        self, remoting: RemotingClient, names: NameServers, served: ServedGroups, config: BrokerConfig, stand_ins: StandIns
+    ) -> None:
+        self._stand_ins, self._passes_tls = stand_ins, not config.remoting_tls_ends_at_proxy
         self._remoting, self._names, self._served = remoting, names, served
         self._body_bytes_max, self._jobs_max = config.request_body_bytes_max, config.requests_in_flight_max
         self._handlers: dict[int, Handler] = {
@@ -93,6 +98,8 @@ class NamePort:
         served = await self._served(conn.local, [group.broker_name for group in route.broker_datas if group.broker_addrs])
         if not served:
             raise RemoteProtocolError(f"the proxy has no port for a broker of the topic {header.topic}; its log says why")
+        if self._passes_tls and isinstance(conn.stream, Accepted) and conn.stream.tls is not None:
+            served = await self._stand_ins.checked(served)
         standard = bool(header.accept_standard_json_only) or _reads_standard_json(command)
         return _ok(command, encode_route(route_for_client(route, served), quoted_keys=standard))
 

@@ -19,14 +19,19 @@ class Served(NamedTuple):
     takes_sends: bool
     shadows: frozenset[int] = frozenset()
     """The slaves to which the master's port leads too."""
+    stand_in: str = ""
+    """The own address of that slave, while there is no master."""
+    hides_master: bool = False
+    """This client must not take a slave for the master; see `stand_ins`."""
 
     def distinct(self) -> dict[int, str]:
-        return {id: address for id, address in self.addresses.items() if id not in self.shadows}
+        omitted = {MASTER_ID} if self.hides_master else self.shadows
+        return {id: address for id, address in self.addresses.items() if id not in omitted}
 
 
 def route_for_client(route: TopicRouteData, served: Mapping[str, Served]) -> TopicRouteData:
-    """A route always names a master. A producer that polls during an election would else fail until its next poll, and a pop consumer asks
-    nobody else. A group without a master has no write permission instead, as with Apache's acting master."""
+    """A route names a master, unless it `hides_master`. A producer that polls during an election would else fail until its next poll, and a
+    pop consumer asks nobody else. A group without a master has no write permission instead, as with Apache's acting master."""
     brokers = [_at(one, served[one.broker_name].distinct()) for one in route.broker_datas if one.broker_name in served]
     queues = [
         one if served[one.broker_name].takes_sends else replace(one, perm=one.perm & ~WRITE)

@@ -27,6 +27,7 @@ from .links import Links, check_tls
 from .name_port import NamePort
 from .numbering import Numbering
 from .routes import Served
+from .stand_ins import StandIns
 from .watch import Watch
 
 DRAIN_S = 3.5
@@ -65,11 +66,12 @@ class Relay:
             self._watch = Watch(remoting, names, self._directory, self._apply)
             names.on_generation = self._switched
             self._numbering = Numbering(remoting, names, self._directory, self._apply)
-            name_port = NamePort(remoting, names, self._served, config)
+            stand_ins = StandIns(RemotingClient(host, nursery))
+            name_port = NamePort(remoting, names, self._served, config, stand_ins)
             serve = partial(serve_remoting, key="remotingListenPort")
             self._address = await nursery.start(serve, host, name_port, (config.bind_address, config.remoting_listen_port), limits, budget)
             dialler = Dialler(host, self._dial_failed, self._watch.hurry)
-            self.links = links = Links(host, config, budget, self._address[1], dialler, self._refused)
+            self.links = links = Links(host, config, budget, self._address[1], dialler, self._refused, stand_ins)
             self._ports = BrokerPorts(plain_host, (config.bind_address, self._address[1]), links.serve, nursery)
             nursery.start_soon(links.run)
             nursery.start_soon(self._watch.run)
@@ -129,5 +131,5 @@ class Relay:
         for name in names:
             if MASTER_ID in (steps := self._ports.steps(name)) and name in groups:
                 addresses = {id: self._advertised.address(dialled, step) for id, step in steps.items()}
-                served[name] = Served(addresses, groups[name].takes_sends(now), groups[name].shadows(now))
+                served[name] = Served(addresses, groups[name].takes_sends(now), groups[name].shadows(now), groups[name].stand_in(now))
         return served

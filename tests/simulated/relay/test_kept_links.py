@@ -339,6 +339,30 @@ async def test_a_slave_of_trmq_gets_the_pops_after_the_first(autojump_clock):
         assert [await popped(stream, opaque) for opaque in (2, 3)] == [ResponseCode.POLLING_TIMEOUT, ResponseCode.SUCCESS]
 
 
+@pytest.mark.parametrize("is_trmq", [False, True])
+async def test_tls_that_passes_through_reaches_only_trmqs_slave_as_the_master(autojump_clock, monkeypatch, tmp_path, is_trmq):
+    ca = Authority(tmp_path / "ca")
+    async with cluster() as lab:
+        keys = ca.mutual(lab.ip("proxy")) | {"tls_mode": "permissive", "tls_enable": False}
+        await lab.start_master()
+        await lab.start_slave(**keys)
+        await lab.start_proxy(**keys)
+        await trio.sleep(2)  # the slave has joined
+        await served(lab)
+        await trio.sleep(15)  # it has the topic
+        if not is_trmq:
+            monkeypatch.setattr("trmq.broker.server.ports.NONCE", "unknown")
+        lab.crash()
+        await trio.sleep(4)
+        code = None
+        with suppress(OSError):
+            code = await popped(await raw(lab, b"", host=client_host(lab.world.host("client"), ca.client())), 2)
+        assert code == (ResponseCode.SUCCESS if is_trmq else None)
+        async with lab.connect(tls=ca.client()) as mq, mq.reader("T") as reader:
+            assert list((await mq.admin.route("T")).brokers["a"]) == [0 if is_trmq else 1]
+            assert len(await reader.getmany(timeout=5)) == 1
+
+
 @known_defect("a silent link does not notice its master's reboot")
 async def test_a_send_is_answered_although_the_masters_machine_reboots(autojump_clock, monkeypatch):
     """The master must have read the request. A simulated machine that boots resets each connection with unread bytes."""
