@@ -1,8 +1,8 @@
 """`DeadLetters`: reads a group's dead-letter topic, and sends its messages again.
 
 A dead letter stays in its topic until retention deletes it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
-the property DEAD_LETTER_ID. So the key index tells whether a dead letter was resent, and an interrupted run can be repeated. A dead
-letter that a drain has moved goes by the name of its `Original`, so the two count as one.
+the property DEAD_LETTER_ID. So the key index, or else `ResentCopies`, tells whether a dead letter was resent, and an interrupted run can be
+repeated. A dead letter that a drain has moved goes by the name of its `Original`, so the two count as one.
 
 The copy goes to the group's retry topic, because other groups have handled the message. If the group only pops, the broker moves the copy
 on (`pop_resend`). Neither works for a group that consumes in order, or for a `LiteConsumer`.
@@ -20,7 +20,7 @@ import attrs
 import trio
 
 from trmq import message as names
-from trmq.client.core.broker_groups import BrokerGroups
+from trmq.client.core.broker_groups import BrokerGroups, GroupAddresses
 from trmq.client.core.instance import Instance
 from trmq.client.core.routes import TopicRoute
 from trmq.client.fetch.pull_source import READER_GROUP, plain_pull, read_at
@@ -37,11 +37,12 @@ from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.pop import RETRY_V2, real_topic
 
 from .key_query import UNCUT, KeyQuery
+from .resent_copies import ResentCopies
 from .results import QueueStats
 
 PAGE = 32
 LOCK_AGAIN_S = 1.0
-NOT_INDEXED = "an earlier resend is unknown, because no key index (messageIndexEnable) has this dead letter"
+NOT_INDEXED = "an earlier resend is unknown: the broker has no key index (messageIndexEnable), and refuses to read a topic that may have it"
 NOT_RESENT = frozenset(
     {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.TRAN_MSG, names.POP_CK, names.WAIT, names.DEAD_LETTER_REASON}
     | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES, names.MOVED_FROM, names.DEAD_LETTER_ORIGINAL}
@@ -146,6 +147,7 @@ class Queries(Protocol):
     _groups: BrokerGroups
 
     async def _dead_letter_queues(self, group: str) -> list[QueueStats]: ...
+    async def _queue_stats(self, topic: str, groups: Mapping[str, GroupAddresses]) -> list[QueueStats]: ...
     async def message_by_id(self, offset_message_id: str) -> Received: ...
     async def route(self, topic: str) -> TopicRoute: ...
     async def _way_for_pops(self, group: str, letter: DeadLetter, origin: str) -> bool: ...
@@ -184,6 +186,7 @@ class DeadLetters:
         """Queue, next offset and end."""
         self._page: deque[DeadLetter] = deque()
         self._damaged: list[tuple[MessageQueue, int]] = []
+        self._copies = ResentCopies(instance)
         self._retry_topic_works = False
         self._for_pops: set[tuple[str, str]] = set()
         """The topics that the group is known to pop, each with a broker group."""
@@ -306,19 +309,35 @@ class DeadLetters:
                 query = KeyQuery(letter.message_id, unique=True, topic=topic)
                 if await query.any_is(original.is_resent_as, self._admin._groups, await self._admin.route(route_of)):
                     return _EarlierCopy(topic)
-        return await self._resent_in_drained_group(letter)
-
-    async def _resent_in_drained_group(self, letter: DeadLetter) -> _EarlierCopy:
-        """The copy is gone with that broker group. But its drain has left a second dead letter, which names the copy's topic."""
-        with suppress(RouteNotFound):
+        try:
             route = await self._admin.route(letter.queue.topic)
-            indexed = await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)
-            if not indexed and letter.properties.get(names.UNIQ_KEY):
-                return _EarlierCopy(doubt=NOT_INDEXED)
-            for other in map(_original, indexed):
-                if other.id == _original(letter).id and other.resent_to:
-                    return _EarlierCopy(other.resent_to)
+        except RouteNotFound:
+            return _EarlierCopy()
+        indexed = await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)
+        if not indexed and letter.properties.get(names.UNIQ_KEY):
+            return await self._copy_without_index(letter, origin)
+        # The copy may be gone with a drained broker group. But the drain has left a second dead letter, which names the copy's topic.
+        for other in map(_original, indexed):
+            if other.id == original.id and other.resent_to:
+                return _EarlierCopy(other.resent_to)
         return _EarlierCopy()
+
+    async def _copy_without_index(self, letter: DeadLetter, origin: str) -> _EarlierCopy:
+        doubt = ""
+        for topic, route_of in resend_topics(self._group, origin).items():
+            try:
+                brokers = (await self._admin.route(route_of)).brokers
+            except RouteNotFound:
+                continue
+            try:
+                for stats in await self._admin._queue_stats(topic, brokers):
+                    if await self._copies.has_copy(stats, _original(letter).id, letter.store_ms):
+                        return _EarlierCopy(topic)
+            except RemoteRefused as error:
+                if error.code != ResponseCode.NO_PERMISSION:
+                    raise
+                doubt = NOT_INDEXED
+        return _EarlierCopy(doubt=doubt)
 
     async def _is_drained(self, letter: DeadLetter) -> bool:
         homes = {queue.broker_name for queue in (await self._instance.route(letter.queue.topic)).publish}

@@ -12,7 +12,6 @@ import trmq
 from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client.consume.records import DAMAGES
 from simulated.client.lab import running
-from support.defects import known_defect
 from trmq.client.admin.dead_letters import NOT_INDEXED, DeadLetters, Outcome, Resent
 from trmq.client.core.instance import Instance
 from trmq.errors import ConnectionLost, CorruptRecord
@@ -222,22 +221,26 @@ async def test_a_stopped_orderly_group_gets_its_resent_letter(autojump_clock):
         assert [(await letters.resend(letter)).topic async for letter in letters] == ["%RETRY%g"]
 
 
-@known_defect("only the key index shows an earlier resend")
-async def test_a_broker_without_a_key_index_gets_no_second_copy(autojump_clock: trio.testing.MockClock) -> None:
+@pytest.mark.parametrize("to_origin", [False, True])
+async def test_a_broker_without_a_key_index_gets_no_second_copy(autojump_clock: trio.testing.MockClock, to_origin: bool) -> None:
     async with running() as lab, lab.connect() as mq:
         lab.crash("a")
         await lab.start_broker("a", message_index_enable=False)
-        await bury(mq, 1)
-        both = [await outcomes(mq), await outcomes(mq)]
-    assert both == [[Outcome.RESENT], [Outcome.ALREADY_RESENT]]
+        await bury(mq, 40)
+        letters = mq.admin.dead_letters_of("G")
+        for letter in [letter async for letter in letters][:35]:
+            both = [await letters.resend(letter, to_origin=to_origin) for _ in range(2)]
+            assert [(one.outcome, one.detail) for one in both] == [(Outcome.RESENT, ""), (Outcome.ALREADY_RESENT, "")]
+        assert await outcomes(mq) == [Outcome.ALREADY_RESENT] * 35 + [Outcome.RESENT] * 5
 
 
 @pytest.mark.parametrize(("indexes", "detail"), [(True, ""), (False, NOT_INDEXED)], ids=["index", "no index"])
-async def test_a_resend_warns_only_without_a_key_index(autojump_clock: trio.testing.MockClock, indexes: bool, detail: str) -> None:
+async def test_a_resend_warns_only_if_it_cannot_search(autojump_clock: trio.testing.MockClock, indexes: bool, detail: str) -> None:
     async with running() as lab, lab.connect() as mq:
         lab.crash("a")
         await lab.start_broker("a", message_index_enable=indexes)
         await bury(mq, 1)
+        await mq.admin.create_topic("T", perm=2)
         letters = mq.admin.dead_letters_of("G")
         both = [await letters.resend(letter, dry_run=dry_run) async for letter in letters for dry_run in (True, False)]
         assert [(one.outcome, one.detail) for one in both] == [(Outcome.WOULD_RESEND, detail), (Outcome.RESENT, detail)]
