@@ -20,7 +20,8 @@ RESET_ON_TAKEOVER, RESET_ON_UNSUBSCRIBE = "lite.sub.reset.offset.exclusive", "li
 EXPIRATION = "lite.topic.expiration"
 """An attribute of a parent topic, in minutes."""
 EXPIRED = "trmq.state.lite.expired"
-"""`MS:LOG_OFFSET`, which only the broker sets. A lite topic whose last message is before both has expired under an earlier `EXPIRATION`."""
+"""`MS:LOG_OFFSET:MIN_TTL`, which only the broker sets. A lite topic whose last message is before the first two has expired under earlier
+settings. The third is the `minLiteTTl` that has applied since."""
 POLICY_LAST, POLICY_MIN, POLICY_MAX = range(3)
 NAME_CHARS_MAX = 128
 _NAME = re.compile(rf"[^$,\s\x00-\x1f]{{1,{NAME_CHARS_MAX}}}")

@@ -10,6 +10,7 @@ import math
 from collections import OrderedDict
 from collections.abc import Iterable
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -46,8 +47,16 @@ def lite_topic_of(place: Place) -> tuple[str, str]:
     return topic, name
 
 
+class Expired(NamedTuple):
+    """The attribute `EXPIRED`."""
+
+    ms: int = 0
+    log_end: int = 0
+    min_ttl_ms: int | None = None
+
+
 class LiteTopics(Feature):
-    """Requests call `check` first. Its tasks append nothing, so they go on after `stop`, until the round ends."""
+    """Requests call `check` first. The tasks beside `run` append nothing, so they go on after `stop`, until the round ends."""
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
@@ -80,28 +89,37 @@ class LiteTopics(Feature):
         """The time (ms) before which a last message at this log offset means that its lite topic has expired."""
         return max(self._by_expiration(topic), self._by_earlier_expirations(topic, phy))
 
+    def _expired(self, topic: str) -> Expired:
+        if (config := self.topics.get(topic)) is None or EXPIRED not in config.attributes:
+            return Expired()
+        return Expired(*map(int, config.attributes[EXPIRED].split(":")))
+
+    def _min_ttl_ms(self, topic: str) -> int:
+        noted = self._expired(topic).min_ttl_ms
+        return self.broker.config.min_lite_ttl if noted is None else noted
+
     def _by_expiration(self, topic: str) -> int:
-        minutes, config = self.expiration(topic), self.broker.config
-        return self.broker.now_ms() - max(minutes * 60_000, config.min_lite_ttl) if minutes > 0 else 0
+        minutes = self.expiration(topic)
+        return self.broker.now_ms() - max(minutes * 60_000, self._min_ttl_ms(topic)) if minutes > 0 else 0
 
     def _by_earlier_expirations(self, topic: str, phy: int) -> int:
-        if (config := self.topics.get(topic)) is None or EXPIRED not in config.attributes:
-            return 0
-        ms, log_end = map(int, config.attributes[EXPIRED].split(":"))
-        return ms + self.broker.store_service.clock.corrections.total_ms if phy < log_end else 0
+        expired = self._expired(topic)
+        return expired.ms + self.broker.store_service.clock.corrections.total_ms if phy < expired.log_end else 0
 
     def with_expired(self, wanted: TopicConfig) -> TopicConfig:
         """A topic's next configuration. An expiry leaves no record, so a longer expiration alone would bring lite topics back."""
         topic, clock = wanted.topic_name, self.broker.store_service.clock
         # A tool may have copied the attribute from another broker group, where it speaks of another log.
         attributes = {name: value for name, value in wanted.attributes.items() if name != EXPIRED}
-        if (minutes := self.expiration(topic)) > 0 and minutes != int(attributes.get(EXPIRATION, -1)):
+        minutes, min_ttl_ms = int(attributes.get(EXPIRATION, -1)), self.broker.config.min_lite_ttl
+        ms, log_end, _ = self._expired(topic)
+        if self.expiration(topic) > 0 and (self.expiration(topic), self._min_ttl_ms(topic)) != (minutes, min_ttl_ms):
             # After a reboot with a wrong clock, all lite topics may only seem expired.
             unconfirmed_ms = 0 if clock.doubt is None else clock.doubt.ms
             ms = max(self._by_expiration(topic) - unconfirmed_ms, self._by_earlier_expirations(topic, 0))
-            attributes[EXPIRED] = f"{ms - clock.corrections.total_ms}:{self.store.max_phy}"
-        elif (known := self.topics.get(topic)) is not None and EXPIRED in known.attributes:
-            attributes[EXPIRED] = known.attributes[EXPIRED]
+            ms, log_end = ms - clock.corrections.total_ms, self.store.max_phy
+        if minutes > 0 or log_end:
+            attributes[EXPIRED] = f"{ms}:{log_end}:{min_ttl_ms}"
         return msgspec.structs.replace(wanted, attributes=attributes)
 
     # --- messages
@@ -175,6 +193,13 @@ class LiteTopics(Feature):
     def start(self, nursery: trio.Nursery) -> None:
         self._inherited = self.store.max_phy
         nursery.start_soon(self._serve)
+        super().start(nursery)
+
+    async def run(self) -> None:
+        """This master's `minLiteTTl` may differ from the last one's."""
+        async for topic in paced(list(self.topics.table)):
+            if self.expiration(topic) > 0 and self._expired(topic).min_ttl_ms != self.broker.config.min_lite_ttl:
+                self.topics.update(self.with_expired(self.topics.table[topic]))
 
     async def _serve(self) -> None:
         try:
@@ -185,6 +210,7 @@ class LiteTopics(Feature):
             self._forget()
 
     def stop(self) -> None:
+        super().stop()
         self._inherited = math.inf
 
     @property

@@ -12,7 +12,6 @@ from trio.testing import MockClock
 
 from simulated.broker.harness import Client, running
 from simulated.broker.lite_helpers import ack, ask, control, create_group, create_topic, drain, pop, prepared, send
-from support.defects import known_defect
 from support.patching import costly_items
 from trmq.broker.handlers.consume import lite
 from trmq.host import WouldBlock
@@ -341,12 +340,12 @@ async def test_no_client_declares_lite_topics_expired(autojump_clock: MockClock)
         assert await drain(client) == ["a0"]
 
 
-@known_defect("a change of minLiteTTl leaves no record")
-async def test_a_longer_minimum_brings_no_lite_topic_back(autojump_clock: MockClock) -> None:
+async def test_a_longer_minimum_prolongs_only_the_lite_topics_that_are_left(autojump_clock: MockClock) -> None:
     async with running(world := World(1), min_lite_ttl=60_000) as lab:
-        await send(await prepared(await lab.client(), "+lite.topic.expiration=1"), "a0")
+        await send(client := await prepared(await lab.client(), "+lite.topic.expiration=1"), "a0")
         await trio.sleep(70)
+        await send(client, "b0")
     async with running(world, min_lite_ttl=600_000) as lab:
-        await control(client := await lab.client(), "a")
-        delivered = await drain(client)
-    assert delivered == []
+        await trio.sleep(100)
+        await control(client := await lab.client(), "a", "b")
+        assert await drain(client) == ["b0"]
