@@ -141,7 +141,7 @@ class Assignment:
                 return  # the lock was lost meanwhile, and a newer lock does not belong to this cache
             await self.commit([cache], confirmed=True)
             self.forget(cache)
-            await self.locks.give_back([cache.queue])
+            await self.locks.give_back([cache.queue], patient=True)
 
     @contextmanager
     def _until_gone(self, cache: ProcessQueue[Delivery]) -> Iterator[None]:

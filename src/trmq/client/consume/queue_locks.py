@@ -15,7 +15,7 @@ from typing import Protocol
 import trio
 
 from trmq.client.core.instance import Instance
-from trmq.client.core.parallel import ask_each, log_level
+from trmq.client.core.parallel import NO_ANSWER, ask_each, log_level
 from trmq.client.values.delivery import Delivery
 from trmq.client.values.process_queue import FOR_EVER, Lease, ProcessQueue, caches_by_broker
 from trmq.errors import ConnectionLost, TrmqError
@@ -23,6 +23,7 @@ from trmq.message import QUEUE_LOCK_MS, MessageQueue
 from trmq.runtime.signals import Signal
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode
+from trmq.wire.hand_over import NotTheMaster
 
 logger = logging.getLogger("trmq.client")
 
@@ -86,14 +87,22 @@ class QueueLocks:
                 locked.add(MessageQueue(found["topic"], found["brokerName"], int(found["queueId"])))
         return locked
 
-    async def give_back(self, queues: Iterable[MessageQueue]) -> None:
-        """Unlock those of `queues` that may be locked. If the request fails, the broker frees them after 60 s."""
+    async def give_back(self, queues: Iterable[MessageQueue], *, patient: bool = False) -> None:
+        """Unlock those of `queues` that may be locked. If that fails, the broker frees them after 60 s.
+
+        `patient`: repeat it during a failover, because an elected master inherits the locks. The queues must not be taken meanwhile."""
         wanted = [queue for queue in queues if queue in self._asked]
-        try:
-            for address, some in self._by_master(wanted).items():
-                await self._instance.ask(address, RequestCode.UNLOCK_BATCH_MQ, {}, self._body(some))
-        except TrmqError as error:
-            logger.log(log_level(error), "queues stay locked for up to a minute: %s", error)
+        until = trio.current_time() + QUEUE_LOCK_MS / 1000
+        while True:
+            try:
+                for address, some in self._by_master(wanted).items():
+                    await self._instance.ask(address, RequestCode.UNLOCK_BATCH_MQ, {}, self._body(some))
+            except TrmqError as error:
+                if patient and isinstance(error, (*NO_ANSWER, NotTheMaster)) and trio.current_time() < until:
+                    await trio.sleep(AGAIN)
+                    continue
+                logger.log(log_level(error), "queues stay locked for up to a minute: %s", error)
+            break
         for queue in wanted:
             self._asked.pop(queue, None)
 

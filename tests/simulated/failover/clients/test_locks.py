@@ -9,6 +9,8 @@ from simulated.broker.stopping import last_words
 from simulated.failover.group import MODES, OK, Group, group, until
 from trmq.broker.table_log import lock_journal
 from trmq.broker.table_log.changes import log_topic
+from trmq.client.consume.queue_locks import QueueLocks
+from trmq.message import MessageQueue
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
 from trmq.wire.codes import RequestCode
@@ -147,3 +149,17 @@ async def test_a_winner_that_cannot_read_the_locks_leaves_them_to_another(autoju
         await until(lambda: bool(said), 5)
         assert path in said[f"broker-{bad}"]
         assert await lock(made, await made.master(but=bad), "second", 0, 1) == [1]
+
+
+async def test_a_release_during_a_failover_reaches_the_next_master(autojump_clock):
+    async with group("vote") as made, made.lab.connect() as mq:
+        old, queue = await whole(made), MessageQueue("T", "a", 0)
+        await mq.admin.create_topic("T")
+        async with mq.consumer("T", group="keeps-the-route-fresh"):
+            locks = QueueLocks(mq.admin._instance, "g")
+            assert await locks.take([queue]) == {queue}
+            assert "at its master" in await lock(made, made.others(old)[0], "first", 0, code=RequestCode.UNLOCK_BATCH_MQ)
+            made.crash(old)
+            with trio.fail_after(10):
+                await locks.give_back([queue], patient=True)
+            assert await lock(made, await made.master(but=old), "second", 0) == [0]

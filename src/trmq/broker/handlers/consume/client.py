@@ -32,7 +32,7 @@ from trmq.wire.bodies.client import (
 )
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.hand_over import OWN_LANGUAGE
+from trmq.wire.hand_over import OWN_LANGUAGE, NeedsMaster
 from trmq.wire.headers.pull import CONFLICTS, GetConsumerListByGroup, HeartbeatResponse, UnregisterClient
 from trmq.wire.names import retry_topic
 
@@ -204,6 +204,8 @@ def lock_queues(broker: BrokerState, conn: Connection, command: Command) -> Hand
 def unlock_queues(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Release queue locks. If another member was refused one of them, notify the group, so that the member need not poll."""
     request = yield from decode_in_steps(command.body, UnlockBatchRequestBody)
+    if broker.is_slave and broker.config.elects:  # the next master has inherited the locks
+        raise NeedsMaster("this broker is a slave: release the locks at its master", ResponseCode.SERVICE_NOT_AVAILABLE)
     group, client_id, released = request.consumer_group, request.client_id, list[MessageQueue]()
     for first in range(0, len(request.mq_set), QUEUES_A_STEP):
         if first:
