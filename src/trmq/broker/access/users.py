@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from .seal import Seal
 
 PATH = "trmq/users.json"
+COPIED_BELOW = "copiedBelow"
+"""In the answer to TRMQ_GET_USERS: the table has each change below this log offset."""
 USERS_MAX, USER_BYTES_MAX, TABLE_BYTES_MAX = 10_000, 64 << 10, 8 << 20
 """A user is one change in the log, and the table is one answer."""
 TOO_LARGE = f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"

@@ -98,6 +98,7 @@ class ElectedRoles:
         """Call this when the log is ready for the next round. A new master applies all changes, because it will commit its whole log."""
         broker, changes = self._broker, self.changes
         await changes.fit_to_log()
+        changes.end_copies_with_log()
         if not broker.is_slave:
             await changes.apply(broker.store.max_phy, DeletionCopy(broker).forget)
             if broker.offsets.log_end is not None:

@@ -16,6 +16,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.access import users
 from trmq.broker.base.turns import finished
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.cluster_lookup import broker_config
@@ -217,6 +218,7 @@ class ElectedSlave(SlaveRole):
         broker.offsets.uncompared = None  # the log may have been truncated since the last round
         self._failover = failover
         super().__init__(broker, reader)
+        self._await_users(broker.store.max_phy)  # the last copy may be newer than this log
 
     def _new_joining(self) -> Joining:
         return ElectedJoining(self._broker, self.follower, self._failover)
@@ -237,6 +239,7 @@ class ElectedSlave(SlaveRole):
 
     async def _find(self) -> MasterAddress:
         master = await super()._find()
+        self._reader.end_copies_with_log()
         if _follows_forced_switch(self._failover):
             self._broker.replica.generation_joined()
             await doubt_connected_consumers(self._broker)
@@ -316,6 +319,11 @@ class ElectedSlave(SlaveRole):
             if not self._joining.apache:  # the log brings their changes, and newer ones
                 self._progress.forget_early()
             self._reader.arrival.set()  # a start dispatches records before they are known to be committed
+
+    def _users_copied(self, answer: Command) -> None:
+        # A master of an earlier release names its log's end only when the link begins.
+        self._reader.copied_below[users.PATH] = int(answer.ext.get(users.COPIED_BELOW, self._joining.master_end))
+        super()._users_copied(answer)
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         super()._connect_client(nursery)

@@ -4,6 +4,9 @@
 the rule, because `position` does not move between the request and the use of its answer (`turn`). A truncation lowers `position`. The
 tables may then keep a change that got no answer, until the next copy.
 
+A slave that catches up would replay old records over a newer copy. That must bring no deleted user, old password or revoked right back.
+So a record of users that is older than the link waits for the copy of that table, and is skipped if the copy covers it.
+
 The file has a position for the tables on the disk, and a start goes on from there. A store that ran without a group, or under Apache's
 broker, may have newer tables than its log. It goes on at the log's end. Upholds P-EL-12.
 
@@ -20,6 +23,7 @@ from functools import partial
 import msgspec
 import trio
 
+from trmq.broker.access import users
 from trmq.broker.base.queue_unit import QueueUnit, unit_at
 from trmq.broker.base.reading_rule import member_record, must_read
 from trmq.broker.base.turns import finished
@@ -57,6 +61,10 @@ class ChangeReader:
         self.arrival = Signal()
         self.applied_end = 0
         """The end of the last record that was applied."""
+        self.copied_below: dict[str, int] = {}
+        """The path of a table -> the log offset below which its last whole copy has each change."""
+        self.users_wait_below = 0
+        """`apply` stops at a change of a user below this log offset."""
         self._saved = None if broker.last_stop.startswith("apache") else _load(broker.host.disk)
         self.position = broker.store.max_phy if self._saved is None else self._saved
         self._saving = 0
@@ -68,11 +76,15 @@ class ChangeReader:
         self.position = end
         self._moved.set()
 
+    def end_copies_with_log(self) -> None:
+        """Call this before another master may continue the log. No copy covers its records."""
+        self.copied_below = {path: min(below, self._broker.store.max_phy) for path, below in self.copied_below.items()}
+
     async def fit_to_log(self) -> None:
         """Call this between two rounds. A position beyond the log would skip the next records. Raises `DiskFailed`."""
         end = self._broker.store.max_phy
         self.position, self.applied_end = min(self.position, end), min(self.applied_end, end)
-        self._saving = min(self._saving, end)
+        self._saving, self.users_wait_below = min(self._saving, end), 0
         async with self._writing:
             while self._saved is None or self._saved > end:
                 try:
@@ -109,8 +121,11 @@ class ChangeReader:
         offset = await must_read(store.disk, partial(queue.find, self.position))
         while (unit := await must_read(store.disk, next_unit)) is not None and unit.phy < end:
             changes = _changes(self._decoder, await must_read(store.disk, partial(member_record, store, unit)), unit.phy)
+            news = [change for change in changes if self._is_news(change, unit.phy)]
+            if unit.phy < self.users_wait_below and any(isinstance(change, users.UserEntry) for change in news):
+                return
             try:
-                await self._apply_all([change for change in changes if self._is_news(change, unit.phy)], forget)
+                await self._apply_all(news, forget)
             except DiskFull:  # a deletion needs room or a descriptor, and no event reports these
                 await trio.sleep(SPACE_RETRY_S)
                 continue
@@ -130,7 +145,7 @@ class ChangeReader:
 
     def _is_news(self, change: Change, phy: int) -> bool:
         """Whether to apply this change of the record at `phy`."""
-        return True
+        return isinstance(change, Deletion) or phy >= self.copied_below.get(self._broker.tables.by_kind[type(change)].path, 0)
 
     async def _delete(self, deleted: dict[str, int], forget: Forget) -> None:
         await forget(deleted)

@@ -28,7 +28,6 @@ class ManualReader(ChangeReader):
     def __init__(self, broker: BrokerState) -> None:
         super().__init__(broker)
         self.copied_below = dict(broker.group_file.known.copied_below)
-        """The path of a table -> the log offset below which its last whole copy has each change."""
 
     async def fit_tables(self) -> None:
         """Call this when the log is ready for the next round."""
@@ -48,9 +47,9 @@ class ManualReader(ChangeReader):
             await broker.group_file.save()
 
     def end_copies_with_log(self) -> None:
-        """Call this before another master may continue the log, and then save the group's file. No copy covers its records."""
+        """Save the group's file afterwards."""
+        super().end_copies_with_log()
         file, end = self._broker.group_file, self._broker.store.max_phy
-        self.copied_below = {path: min(below, end) for path, below in self.copied_below.items()}
         file.note_copies({path: min(below, end) for path, below in file.known.copied_below.items()})
 
     async def save_copies(self) -> None:

@@ -15,6 +15,7 @@ from functools import partial
 
 import trio
 
+from trmq.broker.access import users
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
 from trmq.broker.operations.parting import doubt_as_slave
@@ -177,6 +178,8 @@ class SlaveRole:
 
     async def _find(self) -> MasterAddress:
         master = await self._joining.find()
+        can_copy = bool(self._joining.master) and not self._joining.apache
+        self._await_users(self._joining.master_end if can_copy else 0)
         self._progress.check_saved()
         async with self.topics.applying:
             await end_with_log(self._broker)  # the deletions may have come from another master
@@ -213,6 +216,11 @@ class SlaveRole:
                     await self._apply_below(end)
                 elif end > reader.position:
                     reader.move_to(end)
+
+    def _await_users(self, below: int) -> None:
+        if users.PATH in self._tables:
+            self._reader.users_wait_below = below
+            self._reader.arrival.set()
 
     def _applicable_end(self) -> int:
         return self._broker.store.confirm
@@ -334,9 +342,17 @@ class SlaveRole:
         elif not table.is_own:
             await finished(table.replace((await self._source.ask(self._tables[path])).body))
         elif not self._joining.apache:
-            await finished(table.replace((await self._source.ask(self._tables[path], {"path": path})).body))
+            link = self._source.link
+            answer = await self._source.ask(self._tables[path], {"path": path})
+            await finished(table.replace(answer.body))
             if not self._broker.metadata.is_saved(path):
                 await self._broker.metadata.confirmed()
+            if path == users.PATH and link == self._source.link and self.slave.master is not None:
+                self._users_copied(answer)
+
+    def _users_copied(self, answer: Command) -> None:
+        """The master of the present link has given this answer."""
+        self._await_users(0)
 
     async def clean_unused(self) -> None:
         """Remove the queues of topics that the master does not have. Raises `TrmqError` if it cannot be asked."""

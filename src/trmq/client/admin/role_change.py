@@ -38,4 +38,6 @@ async def until_role(instance: Instance, address: str, role: str, broker_id: int
             except RemoteRefused as error:
                 if error.code not in (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.SYSTEM_ERROR):  # between two roles
                     raise
-    raise RequestTimeout(f"the broker at {address} does not serve as {role} after {CHANGE_S:g} s: look at its log")
+    raise RequestTimeout(
+        f"the broker at {address} does not serve as {role} after {CHANGE_S:g} s: look at its log, and at its free disk space"
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,6 +18,7 @@ from simulated.failover.group import MODES, group
 from trmq.broker.access import users
 from trmq.broker.access.policy import Entry
 from trmq.broker.access.seal import Seal
+from trmq.broker.roles.slave_role import SlaveRole
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 from trmq.runtime.durable_file import read_file
@@ -133,7 +135,7 @@ async def test_a_second_master_is_still_noticed(autojump_clock: MockClock) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_new_master_has_the_users_from_its_log(mode: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(users.UserTable, "replace", lambda table, theirs: iter(()))  # no whole copies
+    monkeypatch.setattr(users.UserTable, "replace", Mock(side_effect=OSError("no whole copies")))
     async with group(mode, **SECURED, signature_nonce_required=True) as made:
         old = await made.master()
         await member(made.lab, "shop", "Topic:T Pub", broker=old)
@@ -143,3 +145,31 @@ async def test_a_new_master_has_the_users_from_its_log(mode: str, autojump_clock
         new = await made.master(but=old)
         assert set(made[new].guard.report().values()) == {"0"}, "slaves and the controller were not refused"
         assert [(await (await signing(made.lab, user(name), new)).send("T")).code for name in ("shop", "gone")] == [0, DENIED]
+
+
+@pytest.mark.parametrize("late", ["_copy_due", "_apply_changes"], ids=["log first", "copy first"])
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_slave_that_catches_up_brings_no_deleted_user_back(autojump_clock, monkeypatch, mode, late):
+    put, step, known = users.UserTable.put, getattr(SlaveRole, late), set()
+
+    def note(table, name, value):
+        put(table, name, value)
+        known.update(table.table)
+
+    async def later(role):
+        await trio.sleep(3)
+        return await step(role)
+
+    async with group(mode, **SECURED) as made:
+        master = await made.master()
+        await made.settled()
+        made.crash(slave := made.others(master)[0])
+        await trio.sleep(20)
+        await member(made.lab, "gone", "Topic:T Pub", broker=master)
+        await member(made.lab, "shop", "Topic:T Pub", broker=master)
+        assert (await (await signing(made.lab, ROOT, master)).ask(RequestCode.AUTH_DELETE_USER, {"username": "gone"})).code == 0
+        monkeypatch.setattr(users.UserTable, "put", note)
+        monkeypatch.setattr(SlaveRole, late, later)
+        await made.start(slave)
+        await trio.sleep(20)
+        assert known == set(made[slave].users.table) == {"shop"}

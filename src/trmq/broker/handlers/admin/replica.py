@@ -115,5 +115,6 @@ def own_table(broker: BrokerState, conn: Connection, command: Command) -> Handle
     path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
     if (table := broker.tables.by_path.get(path)) is None or not table.is_own:
         raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)
+    fields = {users.COPIED_BELOW: str(0 if broker.is_slave else broker.store.max_phy)}
     text = yield from joined_in_steps(table.encode())
-    return encode_response(command, ResponseCode.SUCCESS, body=text)
+    return encode_response(command, ResponseCode.SUCCESS, fields, body=text)
