@@ -53,6 +53,8 @@ class WaitingList(Body):
     total: int = 0
     uncounted: int = 0
     records: list[bytes] = field(default_factory=list)
+    none_has_waited: bool = False
+    """No message with the key waits, or has waited. A broker of 0.2.0 never says so."""
 
 
 class WaitingCounts(Body):

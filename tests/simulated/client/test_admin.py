@@ -11,9 +11,10 @@ import trio
 import trio.testing
 
 import trmq
+from simulated.broker.secured import ROOT, SECURED, member, user
 from trmq.cli.base.common import moment_ms
 from trmq.cli.tools import topic as topic_verbs
-from trmq.errors import RemoteProtocolError
+from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.wire.codes import RequestCode, ResponseCode
 
 from .lab import ClusterRig, pair, running, take
@@ -95,6 +96,38 @@ async def test_nobody_says_that_a_message_did_not_arrive_while_its_broker_is_awa
             await trio.sleep(moment)
             assert "broker group b" in await why_not(partial(mq.admin.message_by_unique_key, "T", message.unique_key))
             assert "broker group b" in await why_not(partial(mq.admin.messages_by_key, "T", "o-1"))
+
+
+async def test_a_normal_user_learns_whether_a_message_has_arrived_and_gets_no_false_answer(autojump_clock: Clock) -> None:
+    async with running() as lab:
+        lab.crash()
+        await lab.start_broker("a", **SECURED)
+        await member(lab, "shop", "Topic:T Get")
+        await member(lab, "reader", "Topic:T Sub")
+        async with lab.connect("admin", credentials=ROOT) as root, root.producer() as producer:
+            for topic in "T", "U":
+                await root.admin.create_topic(topic, queues=1)
+            level = await producer.send("T", "later", delay_level=5)
+            timer, recalled, foreign = [await producer.send(topic, "later", delay=60) for topic in "TTU"]
+            await producer.recall(recalled)
+        async with lab.connect(credentials=user("shop")) as mq:
+            find = partial(mq.admin.message_by_unique_key, "T")
+            assert await find("0" * 32) == []
+            assert [len(await find(sent.message_id)) for sent in (level, timer, foreign)] == [1, 1, 0]
+            with pytest.raises(RemoteRefused):
+                await find(recalled.message_id)
+        async with lab.connect(credentials=user("reader")) as mq:
+            with pytest.raises(RemoteRefused, match="Get on Topic:T"):
+                await mq.admin.message_by_unique_key("T", timer.message_id)
+
+
+async def test_a_master_that_misses_the_search_of_the_topic_leaves_the_arrival_open(autojump_clock: Clock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        handlers = lab.brokers["b"].handlers
+        query = handlers[RequestCode.QUERY_MESSAGE]
+        handlers[RequestCode.QUERY_MESSAGE] = lambda broker, conn, asked: None if asked.ext["topic"] == "T" else query(broker, conn, asked)
+        assert "broker group b" in await why_not(partial(mq.admin.message_by_unique_key, "T", "0" * 32))
 
 
 async def test_the_key_of_a_send_finds_what_is_delayed_and_what_went_as_a_batch(autojump_clock: Clock) -> None:

@@ -817,7 +817,7 @@ class Admin:
     async def message_by_unique_key(self, topic: str, unique_key: str, *, delayed: bool = True, waiting: bool = False) -> list[Received]:
         """The stored copies of a message, oldest first. A retry can store several copies; [] means that no try arrived.
 
-        `delayed`: also find a message that is not due yet. With access control, that needs a Super user.
+        `delayed`: also find a message that is not due yet. With access control, that needs Get on the topic.
         `waiting`: as for `messages_by_key`.
         The key of a batch finds its first message; a batch is stored whole or not at all.
         Raises `ConnectionLost` if no copy was found while a master of the topic is down.

@@ -28,7 +28,7 @@ class KeyQuery:
     """`unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive.
 
     `waiting`: trmq's brokers add the pending timers and the open transactions. `delayed`: if nothing is found, search the system topics in
-    which messages wait or have waited. That needs a Super user.
+    which messages wait or have waited. Only a Super user may, so for another user the brokers search their timers of this topic.
     """
 
     key: str
@@ -44,17 +44,25 @@ class KeyQuery:
     async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
         """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
         system_topics = (SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC) if self.waiting else (SCHEDULE_TOPIC, TIMER_TOPIC)
+        results: list[GroupAnswers] = []
         for topic in (route.topic, *system_topics) if self.delayed else (self.topic or route.topic,):
             result = await groups.collect(route.brokers, RequestCode.QUERY_MESSAGE, self.fields(topic), timeout=QUERY_TIMEOUT)
+            results.append(result)
+            # With `waiting`, an empty result would also rule out an open transaction, which this user cannot see.
+            if self.delayed and not self.waiting and topic != route.topic and (denial := _denial(result)):
+                results.append(timers := await self._ask_waiting(groups, route, result))
+                found = await self._among_timers(groups, route, timers, denial)
+                break
             found = self._matches(result)
             if topic == HALF_TOPIC:  # it also has the committed messages of all other topics
                 found = [message for message in found if message.properties.get(REAL_TOPIC) == route.topic]
             if self.waiting and topic == route.topic and not (self.unique and found):
-                found += await self._waiting(groups, route, result)
+                found += self._waiting(await self._ask_waiting(groups, route, result))
             if found:
                 break
-        missing = [*result.silent, *await groups.gone(route)]
-        if not found and (unsure := [*missing, *result.by_slave]):
+        missing = [*sorted({name for one in results for name in one.silent}), *await groups.gone(route)]
+        by_slave = sorted({name for one in results for name in one.by_slave}.difference(missing))
+        if not found and (unsure := [*missing, *by_slave]):
             raise ConnectionLost(f"no message with key {self.key} was found, but it may exist: {without_master(unsure)}")
         if missing:
             logger.warning("%s: messages with key %s may be missing from the result", without_master(missing), self.key)
@@ -70,11 +78,24 @@ class KeyQuery:
             query = attrs.evolve(query, end_ms=max(oldest_ms.values()) - 1)
         return False
 
-    async def _waiting(self, groups: BrokerGroups, route: TopicRoute, before: GroupAnswers) -> list[Received]:
-        """A broker that refuses adds nothing: it is Apache's, or the user may only consume the topic."""
+    async def _among_timers(self, groups: BrokerGroups, route: TopicRoute, timers: GroupAnswers, denial: RemoteRefused) -> list[Received]:
+        """Raises a denial if nothing is found, although a broker cannot rule out that the message has arrived."""
+        found = self._waiting(timers)
+        is_refused = any(isinstance(error, RemoteRefused) for error in timers.failures.values())
+        is_certain = not is_refused and all(decode_body(answer.body, WaitingList).none_has_waited for answer in timers.answers.values())
+        if found or is_certain:
+            return found
+        if found := await attrs.evolve(self, delayed=False).run(groups, route):  # it became due after the first search
+            return found
+        raise _denial(timers) or denial
+
+    async def _ask_waiting(self, groups: BrokerGroups, route: TopicRoute, before: GroupAnswers) -> GroupAnswers:
         fields = {"topic": route.topic, "key": self.key, "beginMs": str(self.begin_ms), "endMs": str(self.end_ms)}
         brokers = {name: members for name, members in route.brokers.items() if name not in before.silent}
-        result = await groups.collect(brokers, RequestCode.TRMQ_GET_WAITING, fields, timeout=QUERY_TIMEOUT)
+        return await groups.collect(brokers, RequestCode.TRMQ_GET_WAITING, fields, timeout=QUERY_TIMEOUT)
+
+    def _waiting(self, result: GroupAnswers) -> list[Received]:
+        """A broker that refuses adds nothing: it is Apache's, or the user may only consume the topic."""
         records = {name: b"".join(decode_body(answer.body, WaitingList).records) for name, answer in result.answers.items()}
         return self._with_key(records)
 
@@ -100,3 +121,8 @@ class KeyQuery:
         if self.unique:
             return [message for message in read if message.message_id == self.key and TIMER_DEL_UNIQKEY not in message.properties]
         return [message for message in read if self.key in message.properties.get(KEYS, "").split(" ")]
+
+
+def _denial(result: GroupAnswers) -> RemoteRefused | None:
+    refusals = (error for error in result.failures.values() if isinstance(error, RemoteRefused))
+    return next((error for error in refusals if error.code == ResponseCode.NO_PERMISSION), None)

@@ -105,9 +105,10 @@ def _find(broker: BrokerState, command: Command, header: GetWaiting, key: str) -
         is_own = message.properties.get(REAL_TOPIC) == header.topic and not broker.deleted.covers(header.topic, message.phy_offset)
         return is_own and TIMER_DEL_UNIQKEY not in message.properties
 
-    body, room, pace = WaitingList(), FOUND_BYTES_MAX, Pace()
+    body, room, pace = WaitingList(none_has_waited=broker.store.index is not None), FOUND_BYTES_MAX, Pace()
     for topic in (SCHEDULE_TOPIC, TIMER_TOPIC) if broker.guard.limits(command) else (SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC):
         for message in (yield from with_key(broker, topic, key, waits, (header.begin_ms, header.end_ms))):
+            body.none_has_waited = False
             if pace.due():
                 yield
             if room <= 0 or len(body.records) >= min(header.limit, QUERY_MAX):
