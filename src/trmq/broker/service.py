@@ -135,7 +135,9 @@ class Broker(BrokerState):
                 await prepare_store(self)
                 if not self.is_slave and (refusal := self.replica.refusal_to_lead):
                     raise StoreMismatch(refusal)
-                await load_tables(self)
+                if not await load_tables(self):
+                    service.durability.stays_unclean = self.last_stop != "clean"  # the next start must still learn of a crash
+                    return
                 progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
                 async with trio.open_nursery() as nursery:
                     await nursery.start(self.clock_keeper.follow)

@@ -40,8 +40,8 @@ COMPACTION_LOGS = "compaction/compactionLog"
 """Apache's broker keeps its copies of compaction topics in this folder."""
 
 
-async def load_tables(broker: BrokerState) -> None:
-    """Load the tables that trmq or Apache left in config/."""
+async def load_tables(broker: BrokerState) -> bool:
+    """Load the tables that trmq or Apache left in config/. Returns False if a stop has ended that, before anything was written."""
     had_topics, how = load_json_text(broker.host.disk, topics.PATH) is not None, broker.last_stop
     from_apache = how.startswith("apache") or not broker.identity.role  # the role is saved after the tables of the first start
     if from_apache:
@@ -50,8 +50,9 @@ async def load_tables(broker: BrokerState) -> None:
     if had_topics and (from_apache or not broker.identity.notes_removals):
         for name in await inferred_removals(broker, broker.topics.table, broker.topics.version.timestamp):
             broker.deleted.note(name, broker.store.max_phy)
-    if had_topics and not from_apache and not broker.identity.offsets_follow_log:
-        await _note_old_deletions(broker)
+    has_format_1 = had_topics and not from_apache and not broker.identity.offsets_follow_log
+    if has_format_1 and not await _note_old_deletions(broker):
+        return False
     await _fit_topics(broker, adopt=not had_topics or how not in ("clean", "new"))
     succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
     await lower_offsets(broker, trusted="all" if how == "trmq" and broker.identity.offsets_follow_log and not succeeds_apache else "none")
@@ -61,6 +62,7 @@ async def load_tables(broker: BrokerState) -> None:
     broker.guard.warn_of_idle_policies()
     if not broker.is_slave:
         _warn_of_unserved(broker)
+    return True
 
 
 async def refit_tables(broker: BrokerState) -> None:
@@ -85,10 +87,13 @@ def _read_files(broker: BrokerState) -> None:
     broker.deleted.table = read_deleted_topics(disk)
 
 
-async def _note_old_deletions(broker: BrokerState) -> None:
-    for topic in await finished(unnoted_deletions(broker.store, broker.topics)):
+async def _note_old_deletions(broker: BrokerState) -> bool:
+    """Returns False if a stop has ended the reading of the log."""
+    deleted = await finished(unnoted_deletions(broker.store, broker.topics, broker.rounds.stopping.is_set))
+    for topic in deleted or ():
         logger.info("topic %s was deleted: its messages stay out of the queues", topic)
         broker.deleted.note(topic, broker.store.max_phy)
+    return deleted is not None
 
 
 async def _fit_topics(broker: BrokerState, *, adopt: bool) -> None:

@@ -7,6 +7,7 @@ as deleted if the table lacks it and has changed after the topic's last message.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from trmq.log import Store
 from trmq.log.commitlog.scan import Scan
@@ -19,8 +20,8 @@ from .topics import TopicTable
 logger = logging.getLogger("trmq.broker")
 
 
-def unnoted_deletions(store: Store, topics: TopicTable) -> Steps[list[str]]:
-    """Reads the whole log."""
+def unnoted_deletions(store: Store, topics: TopicTable, is_stopping: Callable[[], bool]) -> Steps[list[str] | None]:
+    """Reads the whole log. Returns None if the broker stops before its end."""
     if not topics.version.counter:  # a slave that has never copied its master's table
         return []
     logger.info("this store has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20)
@@ -31,4 +32,6 @@ def unnoted_deletions(store: Store, topics: TopicTable) -> Steps[list[str]]:
             last_ms[record.topic] = max(record.store_ms, last_ms.get(record.topic, 0))
         if pace.due():
             yield
+            if is_stopping():
+                return None
     return sorted(topic for topic, ms in last_ms.items() if ms < topics.version.timestamp and not is_system_topic(topic))

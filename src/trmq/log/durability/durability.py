@@ -64,6 +64,8 @@ class Durability:
         self.looks_torn_below = 0
         """The end of the last record whose properties recovery could take for a lost sector. It is safe only below the durable mark."""
         self.on_flushed: Callable[[int], None] = lambda _end: None
+        self.stays_unclean = False
+        """`close` leaves the store as a kill would."""
         self.on_write_back_step: Callable[[], None] = lambda: None
         self._disk = store.disk
         self._scheduling = scheduling
@@ -207,7 +209,7 @@ class Durability:
                 self.failure = DiskFailed
             store.rollback()
             store.closed = True
-            if self.failure is None:
+            if self.failure is None and not self.stays_unclean:
                 await flush()
                 await self._mark_stopped(tidy)
         finally:

@@ -12,13 +12,14 @@ from trio.testing import MockClock
 from simulated.broker.harness import CONFIG, bodies, running
 from simulated.broker.pair import pair
 from simulated.broker.produce.batching import create
-from support.defects import known_defect
-from trmq.broker.roles import loading
+from support.patching import costly_items
 from trmq.broker.service import Broker
+from trmq.broker.tables import old_deletions
 from trmq.broker.tables.topics import CHANGES_PATH, PATH, queues
 from trmq.config import BrokerConfig
 from trmq.log.base.config_file import persist
 from trmq.log.check.check import check_store
+from trmq.log.commitlog.scan import Scan
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 
@@ -128,18 +129,29 @@ async def test_a_change_that_a_hung_disk_lacks_is_no_success_also_when_it_is_rep
         assert codes == [ResponseCode.SYSTEM_ERROR] * 2
 
 
-@known_defect("a stop waits until a log of format 1 is read")
-async def test_a_stop_ends_the_reading_of_a_log_of_format_1(autojump_clock, monkeypatch):
-    def stop_within_a_long_log(*_):
+@pytest.mark.parametrize("last_stop", ["clean", "trmq"], ids=["stopped", "killed"])
+async def test_a_stop_ends_the_reading_of_a_log_of_format_1_and_the_next_start_repeats_it(autojump_clock, monkeypatch, last_stop):
+    def stopping_scan(*arguments, **options):
         broker.stop()
-        while unread:
-            yield unread.pop()
-        return []
+        for record in Scan(*arguments, **options):
+            read.append(record.topic)
+            yield record
 
     async with running(world := World(7)) as lab:
-        await (await lab.client()).send("T")
+        client = await lab.client()
+        for _ in range(20):
+            await client.send("gone")
+        await trio.sleep(5)
+        lab.broker.topics.delete("gone")
+        if last_stop == "trmq":
+            await trio.sleep(15)
+            world.host("broker").crash("kill")
     await persist(world.host("broker").disk, "trmq/role.json", b'{"role":"ASYNC_MASTER"}')
-    monkeypatch.setattr(loading, "unnoted_deletions", stop_within_a_long_log)
-    broker, unread = Broker(world.host("broker"), BrokerConfig(**CONFIG)), [None] * 100
-    await broker.run()
-    assert unread
+    with monkeypatch.context() as patch:
+        costly_items(patch, per_step=4)
+        patch.setattr(old_deletions, "Scan", stopping_scan)
+        broker, read = Broker(world.host("broker"), BrokerConfig(**CONFIG)), []
+        await broker.run()
+    assert 0 < len(read) < 20
+    async with running(world) as lab:
+        assert (lab.broker.store_service.report.how, list(lab.broker.deleted.table)) == (last_stop, ["gone"])
