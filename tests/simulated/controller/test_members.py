@@ -9,6 +9,7 @@ import trio
 
 from simulated.controller.rig import PORT, controllers, start_controller
 from simulated.failover.group import OK, Group, group, until
+from support.defects import known_defect
 from trmq.config import ControllerConfig
 from trmq.controller.service import Controller
 from trmq.errors import ConfigError, RemoteRefused, StoreMismatch
@@ -288,3 +289,41 @@ async def test_a_node_that_has_not_heard_from_all_does_not_raise_the_majority(au
         rig.crash(victim)
         await trio.sleep(5)
         assert await rig.leader() == leader
+
+
+@known_defect("a node does not drop a configured list that was never committed")
+async def test_a_node_whose_file_has_the_list_of_an_undone_change_follows_the_leader(autojump_clock):
+    async with controllers(1, 3) as rig:
+        old = await rig.leader()
+        kept, removed = (name for name in rig.names if name != old)
+        await trio.sleep(1)
+        for other in (kept, removed):
+            rig.world.net.cut(old, other)
+        with pytest.raises(node.NotLeader):
+            await rig.controllers[old].node.change_members(listed(sorted(name[1:] for name in (old, kept))))
+        rig.crash(old)
+        leader = await rig.leader()
+        rig.world.net.heal()
+        await start_controller(rig.world, rig.nursery, old, tuple(sorted((old, kept))), rig.controllers)
+        await trio.sleep(10)
+        answering = set(rig.controllers[leader].node.raft.election.answering(trio.current_time()))
+    assert old in answering
+
+
+@known_defect("an older file's address wins over that of a later change")
+async def test_a_node_with_an_older_file_finds_an_id_that_was_added_again_elsewhere(autojump_clock):
+    async with controllers(1, 3) as rig:
+        leader = await rig.leader()
+        kept, moved = (name for name in rig.names if name != leader)
+        change = rig.controllers[leader].node.change_members
+        await trio.sleep(1)
+        await change(listed(sorted(name[1:] for name in (leader, kept))))
+        rig.crash(moved)
+        peers = listed("012").replace(f"-{moved}:", "-elsewhere:")
+        await start_controller(rig.world, rig.nursery, "elsewhere", controller_peers=peers, controller_self_id=moved)
+        await change(peers)
+        rig.crash(kept)
+        await rig.start(kept)
+        await trio.sleep(5)
+        used = rig.controllers[kept].node.peers.group.peers
+    assert used == peers

@@ -283,6 +283,26 @@ async def test_a_new_proxy_leaves_a_slave_that_one_name_server_still_lists_as_th
         assert (await lab.reached())["brokerId"] == "0"
 
 
+@known_defect("a new proxy learns of a wrong master only from a refusal that it can read")
+async def test_a_new_proxy_leaves_a_former_master_although_tls_passes_through(autojump_clock, monkeypatch, tmp_path):
+    async def ask_with_one_behind(watch, server):
+        return {"a": {0: lab.address("a1")}} if server[0] == SECOND_NAMES else await ask(watch, server)
+
+    ask, ca, codes = Watch._ask, Authority(tmp_path / "ca"), []
+    monkeypatch.setattr(Watch, "_ask", ask_with_one_behind)
+    async with cluster() as lab:
+        keys = ca.mutual(lab.ip("proxy")) | {"tls_mode": "permissive", "tls_enable": False}
+        await lab.start_names("second", SECOND_NAMES)
+        await lab.start_master(**keys)
+        await lab.start_slave(**keys)
+        await lab.start_proxy(**BOTH, **keys)
+        for opaque in range(3):
+            (answer,) = await answers(await raw(lab, send(opaque), host=client_host(lab.world.host("client"), ca.client())), 1)
+            codes.append(answer.code)
+            await trio.sleep(2)
+    assert ResponseCode.SUCCESS in codes
+
+
 @pytest.mark.slow
 @known_defect("a master that stops waits for producers behind a proxy")
 async def test_a_stop_does_not_wait_for_a_producer_whose_sends_the_proxy_has_moved(autojump_clock):

@@ -69,6 +69,19 @@ async def test_many_keys_take_several_snapshots(autojump_clock, monkeypatch):
         assert await read(client) == "2c 3a 4d 5e 6b"
 
 
+@known_defect("each further snapshot copies the one before")
+async def test_many_keys_are_copied_once(autojump_clock, monkeypatch):
+    monkeypatch.setattr(writer, "KEYS_MAX", 2)
+    monkeypatch.setattr(writer, "UNITS_A_STEP", 1)
+    copied, append = [], writer.SnapshotWriter._append_chunk
+    monkeypatch.setattr(writer.SnapshotWriter, "_append_chunk", lambda self, chunk: copied.extend(chunk) or append(self, chunk))
+    async with running(**SMALL) as lab:
+        await create(client := await lab.client())
+        await send(client, "abcdef")
+        await expire(client, lab.broker)
+    assert len(copied) == 6
+
+
 async def test_a_search_by_time_finds_kept_messages(autojump_clock):
     async with running(**SMALL) as lab:
         client, times = await lab.client(), []
