@@ -102,6 +102,7 @@ class BrokerPorts:
             step = port_step(number, broker_id)
             if step not in steps.values() and (port := self._ports.get(step) or await self._open(name, broker_id, step)):
                 port.destination.lead_to("" if directory.is_of_another_group(name, address) else address, group.patience(broker_id, now))
+                port.destination.set_stand_in(broker_id == MASTER_ID and bool(group.stand_in(now)))
                 steps[broker_id], ports[step] = step, port
         self._steps[name] = steps
         at_master_port = group.addresses(now)[MASTER_ID]

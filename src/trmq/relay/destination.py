@@ -41,6 +41,8 @@ class Destination:
     expects_master: bool = False
     is_shadow: bool = False
     """This is a slave's port, and the master's port leads to the same broker."""
+    is_stand_in: bool = False
+    """This is the master's port, and it leads to a slave."""
     doubted_until: float = -math.inf
     was_lost: bool = False
     """The master has ended a connection, or a dial has failed."""
@@ -70,6 +72,11 @@ class Destination:
         if is_shadow != self.is_shadow:
             self.is_shadow = is_shadow
             self._move_kept_links()  # only a closed connection makes the broker forget its heartbeats
+
+    def set_stand_in(self, is_stand_in: bool) -> None:
+        if is_stand_in and not self.is_stand_in:  # a demoted master keeps its address, and `StandIns` has not checked its links
+            self.end_copying()
+        self.is_stand_in = is_stand_in
 
     def _move_kept_links(self) -> None:
         for scope in self._kept:

@@ -17,7 +17,6 @@ from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.remoting import Budget
 from trmq.remoting.server import Admission
-from trmq.route.views import MASTER_ID
 from trmq.runtime.signals import Signal, paced
 from trmq.tls import read_proxy_header, without_tls
 from trmq.tls.accepting import HANDSHAKE_RECORD
@@ -170,8 +169,7 @@ class Links:
             self._host.ends(link.stream)  # fails if the client has reset the connection during the wait
             address = destination.address
             with destination.while_copying():
-                is_stand_in = destination.broker_id == MASTER_ID and not destination.expects_master
-                if is_stand_in and not await self._stand_ins.takes_pops(address):
+                if destination.is_stand_in and not await self._stand_ins.takes_pops(address):
                     destination.warn("pops", f"its TLS could hide pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
                     return
                 await broker.send_all(first)

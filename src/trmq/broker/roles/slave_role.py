@@ -242,6 +242,8 @@ class SlaveRole:
         else:
             self._progress.link_ended()
             self._source.link_ended()
+            if self._broker.store.max_phy >= self._joining.master_end:  # no copy may come now, and the log has the present users
+                self._await_users(0)
         self._changes.set()
 
     def _deleted(self, names: Iterable[str]) -> None:
@@ -323,6 +325,8 @@ class SlaveRole:
                     await self._copy_in_turn(path)
             except (TrmqError, OSError) as error:
                 failed.add(path)
+                if path == users.PATH and self._reader.users_wait_below:  # the records behind a user's wait for it too
+                    self._hung_up.set()
                 logger.info("%s was not copied from %s: %s", path, self._joining.master, error)
         copied.set()
         return len(due)

@@ -43,6 +43,8 @@ from .results import QueueStats
 PAGE = 32
 LOCK_AGAIN_S = 1.0
 NOT_INDEXED = "an earlier resend is unknown: the broker has no key index (messageIndexEnable), and refuses to read a topic that may have it"
+UNREADABLE = ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER
+"""The second is for a queue beyond `readQueueNums`, so the queues with high ids are read last."""
 NOT_RESENT = frozenset(
     {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.TRAN_MSG, names.POP_CK, names.WAIT, names.DEAD_LETTER_REASON}
     | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES, names.MOVED_FROM, names.DEAD_LETTER_ORIGINAL}
@@ -330,11 +332,11 @@ class DeadLetters:
             except RouteNotFound:
                 continue
             try:
-                for stats in await self._admin._queue_stats(topic, brokers):
+                for stats in sorted(await self._admin._queue_stats(topic, brokers), key=lambda stats: stats.queue.queue_id):
                     if await self._copies.has_copy(stats, _original(letter).id, letter.store_ms):
                         return _EarlierCopy(topic)
             except RemoteRefused as error:
-                if error.code != ResponseCode.NO_PERMISSION:
+                if error.code not in UNREADABLE:
                     raise
                 doubt = NOT_INDEXED
         return _EarlierCopy(doubt=doubt)

@@ -51,7 +51,8 @@ class QueueLocks:
         self._instance = instance
         self.home = instance.home
         self._group = group
-        self._asked: dict[MessageQueue, None] = {}
+        self._asked: dict[MessageQueue, object] = {}
+        """Each queue has a token of the last request for its lock."""
         self.renewal_wanted = Signal()
         self._due = FOR_EVER
         self.frozen = False
@@ -79,7 +80,7 @@ class QueueLocks:
     async def take(self, queues: Iterable[MessageQueue]) -> set[MessageQueue]:
         """Lock or renew, and return the queues that are ours. Raises like `Instance.ask`, or `ConnectionLost` without a master."""
         wanted = list(queues)
-        self._asked |= dict.fromkeys(wanted)
+        self._asked |= dict.fromkeys(wanted, object())
         locked: set[MessageQueue] = set()
         for address, some in self._by_master(wanted).items():
             answer = await self._instance.ask(address, RequestCode.LOCK_BATCH_MQ, {}, self._body(some))
@@ -90,12 +91,16 @@ class QueueLocks:
     async def give_back(self, queues: Iterable[MessageQueue], *, patient: bool = False) -> None:
         """Unlock those of `queues` that may be locked. If that fails, the broker frees them after 60 s.
 
-        `patient`: repeat it during a failover, because an elected master inherits the locks. The queues must not be taken meanwhile."""
-        wanted = [queue for queue in queues if queue in self._asked]
+        `patient`: repeat it during a failover, because an elected master inherits the locks."""
+        tokens = {queue: self._asked[queue] for queue in queues if queue in self._asked}
+
+        def not_taken_again() -> list[MessageQueue]:
+            return [queue for queue, token in tokens.items() if self._asked.get(queue) is token]
+
         until = trio.current_time() + QUEUE_LOCK_MS / 1000
         while True:
             try:
-                for address, some in self._by_master(wanted).items():
+                for address, some in self._by_master(not_taken_again()).items():
                     await self._instance.ask(address, RequestCode.UNLOCK_BATCH_MQ, {}, self._body(some))
             except TrmqError as error:
                 if patient and isinstance(error, (*NO_ANSWER, NotTheMaster)) and trio.current_time() < until:
@@ -103,8 +108,8 @@ class QueueLocks:
                     continue
                 logger.log(log_level(error), "queues stay locked for up to a minute: %s", error)
             break
-        for queue in wanted:
-            self._asked.pop(queue, None)
+        for queue in not_taken_again():
+            del self._asked[queue]
 
     def _by_master(self, queues: Iterable[MessageQueue]) -> dict[str, list[MessageQueue]]:
         """Group the queues by master address. The result has one entry, unless a topic's route is out of date."""

@@ -173,3 +173,21 @@ async def test_a_slave_that_catches_up_brings_no_deleted_user_back(autojump_cloc
         await made.start(slave)
         await trio.sleep(20)
         assert known == set(made[slave].users.table) == {"shop"}
+
+
+@pytest.mark.parametrize("master_dies", [False, True])
+async def test_a_failed_copy_holds_no_deletion_back(autojump_clock, monkeypatch, master_dies):
+    async with group("vote", **SECURED) as made:
+        master = await made.master()
+        await member(made.lab, "gone", "Topic:T Pub", broker=master)
+        await made.settled()
+        made.crash(slave := made.others(master)[0])
+        assert (await (await signing(made.lab, ROOT, master)).ask(RequestCode.AUTH_DELETE_USER, {"username": "gone"})).code == 0
+        with monkeypatch.context() as patch:
+            patch.setattr(users.UserTable, "replace", Mock(side_effect=OSError("no whole copies")))
+            await made.start(slave)
+            await made.settled()
+        for name in made.others(slave) if master_dies else ():
+            made.crash(name)
+        await trio.sleep(5)
+        assert not made[slave].users.table

@@ -10,6 +10,7 @@ from simulated.failover.group import MODES, OK, Group, group, until
 from trmq.broker.table_log import lock_journal
 from trmq.broker.table_log.changes import log_topic
 from trmq.client.consume.queue_locks import QueueLocks
+from trmq.client.core.instance import Instance
 from trmq.message import MessageQueue
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
@@ -163,3 +164,18 @@ async def test_a_release_during_a_failover_reaches_the_next_master(autojump_cloc
             with trio.fail_after(10):
                 await locks.give_back([queue], patient=True)
             assert await lock(made, await made.master(but=old), "second", 0) == [0]
+
+
+async def test_a_repeated_release_spares_a_queue_that_was_taken_again(autojump_clock, monkeypatch):
+    async with group("vote") as made, made.lab.connect() as mq:
+        master, queue = await whole(made), MessageQueue("T", "a", 0)
+        await mq.admin.create_topic("T")
+        await mq.admin._instance.route("T")
+        await (locks := QueueLocks(mq.admin._instance, "g")).take([queue])
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as patch:
+                patch.setattr(Instance, "master", lambda *_: None)
+                nursery.start_soon(lambda: locks.give_back([queue], patient=True))
+                await trio.sleep(0.1)
+            assert await locks.take([queue]) == {queue}
+        assert (await lock(made, master, "second", 0), locks.asked) == ([], [queue])
