@@ -104,18 +104,24 @@ async def _try_to_finish(broker: BrokerState, mapping: QueueMapping, number: int
 
 async def _spread_epoch(broker: BrokerState, topic: str) -> bool:
     """`mqadmin` refuses a topic whose groups differ in their epochs. Returns whether all groups in the route have this one."""
-    route, done = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic), True
+    route = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
     if (own := broker.topics.mappings.get(topic)) is None or route is None:
         return own is None
-    for name in sorted(route.masters.keys() - {own.bname}):
-        try:
-            there = await _config_at(broker, route.masters[name], topic)
+    name, others = "", dict[str, TopicConfigAndQueueMapping]()
+    try:
+        for name in sorted(route.masters.keys() - {own.bname}):
+            others[name] = await _config_at(broker, route.masters[name], topic)
+        mappings = [own, *(there.mapping_detail for there in others.values() if there.mapping_detail is not None)]
+        each_queue_has_one_leader = sorted(number for one in mappings for number in one.led()) == list(range(own.total_queues))
+        if not each_queue_has_one_leader:  # a promoted slave has missed a move, and only its lower epoch lets it notice (`moved_queues`)
+            return False
+        for name, there in others.items():
             if (theirs := there.mapping_detail) is not None and theirs.epoch < own.epoch:
                 await _tell(broker, route.masters[name], there, replace(theirs, epoch=own.epoch, hosted_queues={}), force=False)
-        except (TrmqError, OSError) as error:
-            logger.warning("mqadmin cannot change the static topic %s until %s has its new epoch: %s", topic, name, error)
-            done = False
-    return done
+    except (TrmqError, OSError) as error:
+        logger.warning("mqadmin cannot change the static topic %s until %s has its new epoch: %s", topic, name, error)
+        return False
+    return True
 
 
 async def _close_part(broker: BrokerState, mapping: QueueMapping, number: int, parts: list[Part]) -> int:

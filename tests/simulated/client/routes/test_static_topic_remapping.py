@@ -11,6 +11,7 @@ from simulated.client.lab import pair, running, take
 from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from simulated.failover.group import Group
 from support.defects import known_defect
+from trmq.broker.operations.remapping import _spread_epoch
 from trmq.broker.tables.mappings import next_logic_offset
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -187,6 +188,18 @@ async def test_a_queue_whose_only_part_has_no_logical_offsets_is_no_move(autojum
         restarted = await lab.start_broker("b")
         await trio.sleep(60)
         assert restarted.topics.mappings["S"].hosted_queues[0] == [Part("b", 1, 2, -1)]
+
+
+async def test_a_new_epoch_hides_no_move_from_a_master_that_has_missed_it(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab:
+        operator, topics = await created(lab), lab.brokers["a"].topics
+        before = topics.mappings["S"]
+        await tell_only_the_new_leader(operator)
+        await trio.sleep(40)
+        topics.update(topics.table["S"], before)  # as at a promoted slave that was away
+        await _spread_epoch(lab.brokers["b"], "S")
+        await trio.sleep(40)
+        assert [0 in lab.brokers[name].topics.mappings["S"].led() for name in "ab"] == [False, True]
 
 
 @known_defect("a restart forgets the groups that lack a mapping's epoch")
