@@ -212,6 +212,8 @@ class SlaveRole:
             await reader.arrival.wait()
             async with reader.turn:
                 end = self._applicable_end()
+                if self.slave.master is None and end >= self._joining.master_end:  # no copy may come, and the log has the present users
+                    reader.users_wait_below = 0
                 if not (self._joining.apache and self.slave.master is not None):
                     await self._apply_below(end)
                 elif end > reader.position:
@@ -242,8 +244,7 @@ class SlaveRole:
         else:
             self._progress.link_ended()
             self._source.link_ended()
-            if self._broker.store.max_phy >= self._joining.master_end:  # no copy may come now, and the log has the present users
-                self._await_users(0)
+            self._reader.arrival.set()
         self._changes.set()
 
     def _deleted(self, names: Iterable[str]) -> None:
