@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -49,7 +50,8 @@ def test_the_binder_filters_by_tag_and_retries_only_if_it_is_told_to(tmp_path: P
             for body in "easy", "hard":
                 assert bridge.send(body, tag="red")
             assert sorted(one["body"] for one in retrying.hear(3)) == ["easy", "hard", "hard"]
-            assert wait_until(lambda: stored(mq, "%DLQ%plain"), "the dead letter") == {b"hard"}
+            as_json = b'"%s"' % b64encode(b"hard")  # the binder's default content type
+            assert wait_until(lambda: stored(mq, "%DLQ%plain"), "the dead letter") == {as_json}
             assert sorted(one["body"] for one in plain.hear(2)) == ["easy", "hard"]
 
 

@@ -83,8 +83,10 @@ def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_
                 site.repeat("Upgrade without a gap", 1)
                 shop.sells()
             site.wait_for_version(VERSION)
-            site.stop(site.master(), how=signal.SIGTERM)
-            if mode == "manual":
+            site.stop(master := site.master(), how=signal.SIGTERM)
+            if mode == "controller":  # alone, the other broker of the pair answers SLAVE_NOT_AVAILABLE
+                site.start(master)
+            elif mode == "manual":
                 with trmq.sync.connect(site.namesrv) as mq:
                     mq.admin.change_role(site.address("n1"), "ASYNC_MASTER")
             shop.sells()
