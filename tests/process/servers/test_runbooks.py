@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import tarfile
+from collections import Counter
 from contextlib import closing
 from pathlib import Path
 
@@ -95,7 +96,7 @@ def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_
         assert not acked - shop.stored()
         with trmq.sync.connect(site.namesrv) as mq:
             assert {len(mq.admin.topic_stats(topic)) for topic in shop.topics} == {3}
-        print(f"{len(acked)} acknowledged, {len(shop.timers)} of them timers; {len(shop.topics)} topics; {len(shop.failed)} sends failed")
+        print(f"{len(acked)} acknowledged, {len(shop.timers)} of them timers; {len(shop.topics)} topics; failed: {Counter(shop.failed)}")
 
 
 def restore(site, backup):
