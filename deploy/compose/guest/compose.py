@@ -13,7 +13,7 @@ STORE, BACKUP = "/var/lib/trmq/.trmq/store", "/var/backups/trmq/monday"
 BACKED_UP = ("first", "proxied", "after the kill")
 OVERRIDE = Path("/root/emulation.yaml")
 HEALTH_CHECK = {"interval": "30s", "timeout": "60s", "start_interval": "30s", "start_period": "10m"}
-"""Each check starts runc and Python. At the image's pace, they would take the emulated cores from the servers."""
+"""Each check starts runc and Python. At the image's pace, they would take the emulated core from the servers."""
 
 
 def load() -> None:

@@ -17,7 +17,7 @@ IMAGE_IN_FILE = "localhost/trmq:latest"
 PATIENCE_S = 900
 PAUSE_S = 5
 ELECTION_TIMEOUT_MS = 10_000
-"""An emulated master can be silent for longer than the default."""
+"""All servers share one slow core, so a master can be silent for longer than the default."""
 
 begun: list[str] = []
 
