@@ -117,6 +117,7 @@ SHELL_MODULES = {
     "relay/name_port.py",
     "relay/numbering.py",
     "relay/service.py",
+    "relay/stand_ins.py",
     "relay/watch.py",
     "raft/group.py",
     "raft/journal.py",
