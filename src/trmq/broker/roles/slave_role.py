@@ -244,7 +244,7 @@ class SlaveRole:
         else:
             self._progress.link_ended()
             self._source.link_ended()
-            self._reader.arrival.set()
+            self._reader.arrival.set()  # records may wait for a copy of the users, which cannot come now
         self._changes.set()
 
     def _deleted(self, names: Iterable[str]) -> None:
@@ -326,8 +326,8 @@ class SlaveRole:
                     await self._copy_in_turn(path)
             except (TrmqError, OSError) as error:
                 failed.add(path)
-                if path == users.PATH and self._reader.users_wait_below:  # the records behind a user's wait for it too
-                    self._hung_up.set()
+                if path == users.PATH and self._reader.users_wait_below:  # all later records wait for this copy too
+                    self._hung_up.set()  # `_reconnect` repeats the copies long before the next period
                 logger.info("%s was not copied from %s: %s", path, self._joining.master, error)
         copied.set()
         return len(due)

@@ -26,7 +26,7 @@ def request_to_master(
     """A slave passes a change on with this, in the name of its caller."""
     caller = broker.guard.caller(command)
     name = "" if caller is None else caller.user.name
-    # Only another broker may name a caller. The master may have deleted a Super user that this slave still knows.
+    # Only the two configured users may name a caller. The master may have deleted a Super user that this slave still knows.
     first = command.ext.get(ON_BEHALF_OF, name)[:200] if name in broker.users.configured else name
     passed_on = {**fields, ON_BEHALF_OF: first, CALLERS_IP: conn.peer[0]}
 
