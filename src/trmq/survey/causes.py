@@ -278,7 +278,7 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
     by_owner: dict[str, list[Place]] = {}
     left_alone: list[Place] = []
     for place in sorted(standing, key=lambda place: not _is_held(place)):
-        if _is_held(place) or place.queue.owner in holders:
+        if _is_held(place) or place.queue.owner in holders or place.queue.owner_only_commits:
             by_owner.setdefault(place.queue.owner, []).append(place)
         else:
             left_alone.append(place)
@@ -295,7 +295,7 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
         else:
             remedy = (
                 "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker. "
-                "If the broker has restarted, also look for a member that hangs with a full cache."
+                "After a skip or a reset, also look for a member that hangs with a full cache."
             )
         yield Finding(Cause.QUEUE_WITHOUT_OWNER, True, text, remedy, {"lag": lag} | _values(left_alone), left_alone)
 
@@ -310,6 +310,12 @@ def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
     look = f"trmq message get --topic {first.topic.topic} --queue {first.broker}/{queue.queue_id} --offset {queue.offset}"
     remedy = f"Its handler hangs, fails or does not commit. Look at that member's log and threads, and at the message: `{look}`."
     values = {"client": owner, "still_ms": still_ms, "offset": queue.offset, "attempts": queue.attempts} | _values(places)
+    if queue.owner_only_commits:
+        values["only_commits"] = True
+        remedy = (
+            "It commits this queue, but fetches nothing from this broker: its cache is full because its handler hangs, "
+            "it has paused the queue, or its pulls are refused. Look at that member's log and threads."
+        )
     return Finding(Cause.MEMBER_STUCK, True, text, remedy, values, places)
 
 

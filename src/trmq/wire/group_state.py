@@ -63,6 +63,8 @@ class QueueState(Body, omit_defaults=True, gc=False):
     """That is a push consumer of gRPC, whose lease lasts until it answers."""
     attempts: int = 0
     """The deliveries of the oldest popped message, if it blocks an orderly queue."""
+    owner_only_commits: bool = False
+    """This broker has answered no pull of the queue, so `in_flight` lacks what the owner fetched before a restart or a failover."""
 
     @property
     def lag(self) -> int:

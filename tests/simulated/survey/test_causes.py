@@ -10,7 +10,6 @@ from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client import static_rig
 from simulated.client.lab import ClusterRig, running, take
 from simulated.grpc_proxy import rig as grpc
-from support.defects import known_defect
 from trmq.client.client import STRATEGIES
 from trmq.errors import ConfigError, TrmqError
 from trmq.metrics.broker.lag import IN_FLIGHT, LAG, READY, STUCK, Lag
@@ -306,7 +305,6 @@ async def test_a_group_on_a_static_topic_can_be_stuck(autojump_clock):
         assert await scraped(lab.brokers["a"], STUCK) == {("g", "no_member"): 1}
 
 
-@known_defect("only a pull tells a broker who owns a queue")
 async def test_a_member_that_hangs_with_a_full_cache_is_named_after_a_restart_of_the_broker(autojump_clock):
     async def report():
         hanging = await Pair(lab).client(name="hanging")
@@ -324,6 +322,32 @@ async def test_a_member_that_hangs_with_a_full_cache_is_named_after_a_restart_of
         await trio.sleep(LONG_ENOUGH_S)
         stuck = await scraped(broker, STUCK)
     assert stuck == {("g", "member_stuck"): 1}
+
+
+async def test_trmqs_own_member_with_a_full_cache_is_named_after_a_restart_too(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 100)
+        async with mq.consumer("T", group="g", from_where="first", prefetch_messages=8) as consumer:
+            await (await anext(consumer)).ack()
+            await trio.sleep(20)
+            lab.crash()
+            broker = await lab.start_broker()
+            await trio.sleep(2 * LONG_ENOUGH_S)
+            assert broker.offsets.query_pull("g", "T", 0) is None
+            (finding,) = (await group_view(mq, "g"))["findings"]
+            assert (finding["cause"], finding["values"]["client"]) == ("member_stuck", mq.client_id)
+            assert finding["values"]["only_commits"]
+
+
+async def test_a_commit_of_a_tool_gives_a_queue_no_owner(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 3)
+        await (await Pair(lab).client(name="idle")).heartbeat("g", {"T": "*"})
+        await (await Pair(lab).client(name="tool")).commit("g", "T", 0, 0)
+        await trio.sleep(LONG_ENOUGH_S)
+        assert await causes(mq) == {"queue_without_owner": True}
 
 
 async def test_a_refusal_explains_only_its_own_queues(autojump_clock):

@@ -1,4 +1,7 @@
-"""`Pullers`: which connection has pulled each queue last, for each group. Consumers share the queues among themselves, and tell nobody."""
+"""`Pullers`: which connection has pulled each queue last, for each group. Consumers share the queues among themselves, and tell nobody.
+
+Until the first pull, a member's commit stands for one.
+"""
 
 from __future__ import annotations
 

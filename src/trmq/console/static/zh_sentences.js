@@ -25,7 +25,9 @@ export const FINDINGS = {
   ],
   member_stuck: (v) => [
     `${v.client || "一个消费者"} 持有 ${queues(v).trimEnd()}，已有 ${duration(v.still_ms)}没有进展：卡在位点 ${v.offset}${v.attempts > 1 ? `（第 ${v.attempts} 次投递）` : ""}。`,
-    "它的处理程序挂起、失败或没有提交位点。请查看该消费者的日志和线程，以及这条消息。",
+    v.only_commits
+      ? "它提交该队列的位点，却不从该 Broker 拉取消息：可能是处理程序挂起导致缓存已满、它暂停了该队列，或者它的拉取被拒绝。请查看该消费者的日志和线程。"
+      : "它的处理程序挂起、失败或没有提交位点。请查看该消费者的日志和线程，以及这条消息。",
   ],
   queue_without_owner: (v) => [
     `没有消费者拉取 ${queues(v).trimEnd()}，有 ${number(v.lag)} 条消息在等待。`,

@@ -203,6 +203,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
         over = not broker.deleted.knows(command.ext, header.topic, header.consumer_group)  # the commit is older than a deletion
         if over or (known is not None and known >= header.commit_offset):
             return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
+    _note_owner(broker, conn, header)
     chosen = not broker.is_slave and not handed_back and commits_a_choice(broker, conn, command, header)
     offset = header.commit_offset if chosen else offset_to_store(broker, conn, header, handed_back)
     before = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
@@ -220,6 +221,15 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
             return Job(partial(_when_kept, broker, command, place, offset))
         broker.metadata.mark(offsets.PATH)
     return None if command.is_oneway else _confirmed(broker, command, header, remark)
+
+
+def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset) -> None:
+    """A member's commit names the owner of a queue that nobody has pulled here.
+
+    After a restart of the broker, a member that hangs with a full cache pulls nothing, but still commits its queues."""
+    place, online = (header.consumer_group, header.topic, header.queue_id), broker.clients.consumers.get(header.consumer_group)
+    if online is not None and not online.broadcasting and conn in online.members and broker.clients.pullers.get(*place) is None:
+        broker.clients.pullers.note(*place, conn)
 
 
 async def _when_kept(broker: BrokerState, command: Command, place: tuple[str, int], offset: int) -> bytes:

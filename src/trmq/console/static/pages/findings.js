@@ -31,7 +31,8 @@ export const placeHref = ({ topic, broker, queue, offset }) => href("messages", 
 
 export function finding(group, one) {
   const [text, remedy] = sentences(group, one);
-  const atMessage = one.cause === "member_stuck";
+  // A member that only commits may never have fetched the oldest message, so a skip could lose a good one.
+  const atMessage = one.cause === "member_stuck" && !one.values.only_commits;
   const open = one.message && h("a.button.small", { href: placeHref(one.message) }, atMessage ? t("Open the message that it is stuck at") : t("Open the oldest message"));
   return h(
     `section.finding.${tone(one)}`,
