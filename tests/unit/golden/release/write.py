@@ -16,6 +16,7 @@ import sys
 import tarfile
 import tempfile
 from contextlib import contextmanager, suppress
+from itertools import cycle
 from pathlib import Path
 
 import trio
@@ -47,12 +48,14 @@ USERS = {
     "authorizationEnabled": "true",
     "innerClientAuthenticationCredentials": json.dumps(dict(zip(("accessKey", "secretKey"), ROOT_USER, strict=True))),
 }
+PORTS = cycle(random.SystemRandom().sample(range(10_002, 10_800, 4), 200))
+"""Below the servers' default ports, and those of the other tests. They take turns, because a server gets several before it binds one."""
 
 
 def free_port():
-    """Below the servers' default ports, and those of the other tests. A broker also takes the port two below its own."""
+    """A broker also takes the port two below its own."""
     while True:
-        port = random.SystemRandom().randrange(10_000, 10_800)
+        port = next(PORTS)
         with suppress(OSError), socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port - 2)):
             return port
 
