@@ -62,7 +62,8 @@ DOCUMENTED = [
 
 
 def test_each_documented_name_can_be_imported() -> None:
-    """In another process, because importing trio_asyncio changes asyncio."""
-    lines = ["from {} import {}".format(*path.rsplit(".", 1)) for path in DOCUMENTED]
+    """In another process, because importing trio_asyncio changes asyncio. That library cannot be imported from Python 3.14 on."""
+    paths = [path for path in DOCUMENTED if sys.version_info < (3, 14) or "trio_asyncio" not in path]
+    lines = ["from {} import {}".format(*path.rsplit(".", 1)) for path in paths]
     done = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import zlib
 from typing import Any
 
@@ -19,6 +20,7 @@ from trmq.common.record import decode_records, encode_record
 from trmq.errors import ConfigError, CorruptRecord, MessageIllegal
 from trmq.message import MessageQueue, decode_properties, encode_host, encode_properties
 
+ZSTD = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
 QUEUE = MessageQueue("T", "b", 3)
 V4, V6 = encode_host(("10.0.0.9", 10911)), encode_host(("fd00::9", 10911))
 
@@ -116,7 +118,7 @@ def test_every_compression_can_be_read(kind: str) -> None:
     if kind == "lz4":
         packed, flag = pytest.importorskip("lz4.frame").compress(plain), 0x101
     elif kind == "zstd":
-        packed, flag = pytest.importorskip("backports.zstd").compress(plain), 0x201
+        packed, flag = pytest.importorskip(ZSTD).compress(plain), 0x201
     else:
         packed, flag = zlib.compress(plain), 0x301 if kind == "zlib" else 0x1
     (m,) = decode_received(record(packed, sys_flag=flag), QUEUE, Received)
@@ -191,7 +193,7 @@ def test_bad_name_servers(text: str) -> None:
         parse_name_servers(text)
 
 
-@pytest.mark.parametrize(("module", "flag"), [("zlib", 0x301), ("lz4.frame", 0x101), ("backports.zstd", 0x201)])
+@pytest.mark.parametrize(("module", "flag"), [("zlib", 0x301), ("lz4.frame", 0x101), (ZSTD, 0x201)])
 def test_a_body_is_unpacked_whole_and_up_to_a_limit(module: str, flag: int, monkeypatch: pytest.MonkeyPatch) -> None:
     pack, most = pytest.importorskip(module).compress, 300_000
     monkeypatch.setattr("trmq.client.values.packing.UNPACKED_BYTES_MAX", most)
@@ -203,7 +205,7 @@ def test_a_body_is_unpacked_whole_and_up_to_a_limit(module: str, flag: int, monk
 
 
 def test_a_zstd_body_may_have_some_frames() -> None:
-    frame = pytest.importorskip("backports.zstd").compress(b"ab")
+    frame = pytest.importorskip(ZSTD).compress(b"ab")
     assert decompress(frame * 3, 0x201) == b"ababab"
     with pytest.raises(MessageIllegal, match="frames"):
         decompress(frame * 1000, 0x201)
