@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import json
-import shutil
 import ssl
-import subprocess
-import tarfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPSConnection
@@ -19,7 +15,7 @@ from process.deploy.rig import CHART, PATIENCE_S, output
 from process.rig.ports import free_ports
 from process.rig.processes import ServerProcess
 from support.programs import need
-from support.source_tree import ROOT
+from support.releases import unpack
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -151,12 +147,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]
 
 @pytest.fixture
 def old_chart(tmp_path: Path) -> Path:
-    done = shutil.which("git") and subprocess.run(["git", "archive", f"{RELEASE}:deploy/helm/trmq"], cwd=ROOT, capture_output=True)
-    if not done or done.returncode:
-        pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {RELEASE} in git's history")
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(tmp_path, filter="data")
-    return tmp_path
+    return unpack(RELEASE, tmp_path, "deploy/helm/trmq") / "deploy/helm/trmq"
 
 
 OLD_SERVER = {

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
-import shutil
 import signal
-import subprocess
-import tarfile
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
@@ -17,28 +13,21 @@ import pytest
 
 import trmq
 from process.runbook import BusyShop, Shop, Site
-from support.source_tree import ROOT
+from support.releases import COMMITS, LAST_RELEASE, unpack
 from trmq import kernel
 from trmq.common.installation import VERSION
 
-RELEASE, LAST_RELEASE = "d9cb8449", "d965ec71"
-LAST_VERSION = "0.2.0"
+FIRST_OF_FORMAT_2 = "d9cb8449"
 
 
-@pytest.fixture
-def old_source(request, tmp_path):
-    release = getattr(request, "param", RELEASE)
+def source_of(release, tmp_path):
     if release == LAST_RELEASE and (checkout := os.environ.get("TRMQTEST_LAST_RELEASE")):
         return Path(checkout, "src").resolve(strict=True)  # unlike git's archive, a checkout can have its kernel
-    done = shutil.which("git") and subprocess.run(["git", "archive", release, "src"], cwd=ROOT, capture_output=True)
-    if not done or done.returncode:
-        pytest.skip(f"SKIPPED LOUDLY: the upgrade needs the commit {release} in git's history")
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(tmp_path / "old", filter="data")
-    return tmp_path / "old/src"
+    return unpack(release, tmp_path / "old", "src") / "src"
 
 
-def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
+def test_three_voters_are_upgraded_under_load(tmp_path):
+    old_source = source_of(FIRST_OF_FORMAT_2, tmp_path)
     with closing(Site(tmp_path, "vote")) as site:
         site.start(*site.words, source=old_source)
         master = site.master()
@@ -59,7 +48,7 @@ def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
         print(f"{len(acked)} acknowledged, {len(shop.consumed) - len(set(shop.consumed))} consumed twice, failed: {shop.failed}")
 
 
-@pytest.mark.parametrize("old_source", [LAST_RELEASE], indirect=True)
+@pytest.mark.parametrize("old_version", COMMITS)
 @pytest.mark.parametrize(
     ("first", "mode", "route"),
     [
@@ -68,11 +57,12 @@ def test_three_voters_are_upgraded_under_load(tmp_path, old_source):
         *(pytest.param("slaves", mode, "proxy", marks=pytest.mark.long) for mode in ("manual", "vote", "controller")),
     ],
 )
-def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_source, mode, first, route):
+def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_version, mode, first, route):
+    old_source = source_of(COMMITS[old_version], tmp_path)
     with closing(Site(tmp_path, mode, proxy=route == "proxy")) as site:
         site.start(*site.words, source=old_source)
         master = site.master()
-        site.wait_for_version(LAST_VERSION)
+        site.wait_for_version(old_version)
         print("before the upgrade:", site.boot_lines[master])
         order = sorted(site.words, key=lambda name: name == master, reverse=first == "master")
         order.sort(key=lambda name: name == "proxy")  # the changelog asks for the brokers first

@@ -1,8 +1,13 @@
-"""The stores that a release has written open whole. `release/write.py` says what they hold; all that was pending is due now."""
+"""The stores that a release has written open whole. `release/write.py` says what they hold.
+
+The archives were written long ago, so all that was pending is due. The last release writes its stores now, from git's history.
+"""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
@@ -10,7 +15,9 @@ import pytest
 import trio
 
 import trmq
+from process.server import CLEAN_ENV
 from process.server import trmq as command
+from support.releases import LAST_RELEASE, unpack
 from trmq.broker.state import BrokerState
 from trmq.broker.table_log.changes import ChangeDecoder
 from trmq.common.record import decode_records
@@ -32,10 +39,25 @@ EXPECTED = {
 }
 
 
-@pytest.fixture(params=ARCHIVES, ids=lambda path: path.name)
-def stores(request, tmp_path):
-    with tarfile.open(request.param) as archive:
-        archive.extractall(tmp_path, filter="data")
+@pytest.fixture(scope="module")
+def last_release(tmp_path_factory):
+    """The variables with which a process runs the last release."""
+    return {"PYTHONPATH": str(unpack(LAST_RELEASE, tmp_path_factory.mktemp("release"), "src") / "src")}
+
+
+@pytest.fixture(scope="module", params=[*ARCHIVES, None], ids=lambda path: path.name if path else "last-release")
+def archive(request, tmp_path_factory):
+    if request.param:
+        return request.param
+    written = tmp_path_factory.mktemp("written") / "stores.tar.xz"
+    subprocess.run([sys.executable, write.__file__, written], env=CLEAN_ENV | request.getfixturevalue("last_release"), check=True)
+    return written
+
+
+@pytest.fixture
+def stores(archive, tmp_path):
+    with tarfile.open(archive) as opened:
+        opened.extractall(tmp_path, filter="data")
     return tmp_path
 
 
@@ -53,15 +75,16 @@ async def gets(opening, wanted):
     assert sorted(found) == wanted
 
 
-@pytest.mark.parametrize("tables", ["files", "log", "backup"])
-async def test_every_feature_goes_on(stores, tables):
+@pytest.mark.parametrize("tables", ["files", "log", "backup", "last-releases-backup"])
+async def test_every_feature_goes_on(stores, tables, last_release):
     if tables == "log":  # the broker must then read each kind of change
         shutil.rmtree(stores / "voter/config")
         (stores / "voter/trmq/tables-position").write_bytes(b"0\n")
         for name in "users.json", "users.json.bak", "deleted-topics.json", "deleted-topics.json.bak":
             (stores / "voter/trmq" / name).unlink(missing_ok=True)
-    if tables == "backup":
-        assert command("store", "backup", stores / "voter", stores / "backup").code == 0
+    if tables.endswith("backup"):
+        release = last_release if tables == "last-releases-backup" else {}
+        assert command("store", "backup", stores / "voter", stores / "backup", env=release).code == 0
         shutil.rmtree(stores / "voter")
         assert command("store", "restore", stores / "backup", stores / "voter").code == 0
     with write.broker(stores / "voter", write.voter()) as namesrv, trio.fail_after(120):

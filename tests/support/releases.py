@@ -1,0 +1,27 @@
+"""Earlier releases, from git's history."""
+
+from __future__ import annotations
+
+import io
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from support.source_tree import ROOT
+
+COMMITS = {"0.2.0": "d965ec71", "0.3.0": "b0b39ae6"}
+"""Version -> its commit, the oldest first. Several commits call themselves 0.1.0, so tests name those directly."""
+LAST_RELEASE = list(COMMITS.values())[-1]
+
+
+def unpack(commit: str, folder: Path, *paths: str) -> Path:
+    """Write these paths of that commit below `folder`, and return `folder`."""
+    done = shutil.which("git") and subprocess.run(["git", "archive", commit, *paths], cwd=ROOT, capture_output=True)
+    if not done or done.returncode:
+        pytest.skip(f"git's history lacks the release {commit}: use a clone, and in a shallow one run `git fetch --unshallow`")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(folder, filter="data")
+    return folder
