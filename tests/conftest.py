@@ -1,4 +1,4 @@
-"""Tiers, profiles, worker processes, and a seed for every test. See README.md in this folder."""
+"""Parts, profiles, worker processes, and a seed for every test. See README.md in this folder."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from hypothesis.internal.conjecture import providers  # private: see `pytest_con
 from hypothesis.internal.constants_ast import Constants
 from xdist.remote import Producer
 
-from support import bytecode, tiers, workers
+from support import bytecode, parts, workers
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # the tests start hundreds of processes, and each would compile all its imports
 sys.dont_write_bytecode = False
@@ -36,7 +36,7 @@ EXAMPLES = {"dev": 100, "ci": 100, "long": 3000}
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--profile", default="dev", choices=list(EXAMPLES), help="how long to search; long also takes fresh seeds")
-    parser.addoption("--tier", choices=["first", "heavy", "all"], help="default: first, or all of the paths that you name")
+    parser.addoption("--part", "--tier", action="append", choices=list(parts.CHOICES), help="default: first, or all that you name")
     parser.addoption("--fresh-seeds", action="store_true", help="give each test a new random seed instead of its fixed one")
     parser.addoption("--seed", type=int, default=None, help="replay: the seed that a failed test printed")
 
@@ -66,7 +66,7 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    return workers.worker_count(fast_subset=tiers.wanted(config) == "first" or "not slow" in config.getoption("markexpr"))
+    return workers.worker_count(fast_subset=parts.wanted(config) == {"first"} or "not slow" in config.getoption("markexpr"))
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> workers.Scheduler | None:
@@ -79,20 +79,20 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if collection_path.match("test_*.py") and tiers.wanted(config) == "first":
-        return tiers.has_only_heavy_tests(collection_path, config.rootpath) or None
+    if collection_path.match("test_*.py") and not parts.is_wanted(collection_path, config):
+        return True
     return None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.nodeid.startswith(tiers.SLOW_FOLDERS):
+    if item.nodeid.startswith(parts.SLOW_FOLDERS):
         item.add_marker("slow")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if (tier := tiers.wanted(config)) != "all":
-        config.hook.pytest_deselected(items=[item for item in items if tiers.tier_of(item) != tier])
-        items[:] = [item for item in items if tiers.tier_of(item) == tier]
+    wanted = parts.wanted(config)
+    config.hook.pytest_deselected(items=[item for item in items if parts.part_of(item) not in wanted])
+    items[:] = [item for item in items if parts.part_of(item) in wanted]
     if config.getoption("--profile") != "long":
         for item in items:
             if item.get_closest_marker("long"):

@@ -11,7 +11,7 @@ import tomllib
 import pytest
 
 from process.server import CLEAN_ENV
-from support.crate import CRATE, missing
+from support.crate import CRATE
 from trmq import kernel
 from trmq.config import load_broker, load_controller, load_namesrv
 
@@ -20,7 +20,7 @@ def test_the_tests_run_with_the_kernel_unless_it_is_switched_off() -> None:
     if os.environ.get("TRMQ_PURE_PYTHON", "") not in ("", "0"):
         assert not kernel.compiled
     elif not kernel.compiled:
-        missing(f"all tests ran only on {kernel.describe()}")
+        pytest.skip(f"all tests ran only on {kernel.describe()}")
 
 
 @pytest.mark.slow

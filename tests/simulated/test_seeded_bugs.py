@@ -57,7 +57,7 @@ def must_fail(bug: Bug, test: str, request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.parametrize(("bug", "test"), cases(list(OF_THE_DISK.values())))
 def test_a_seeded_bug_of_the_disk_is_noticed(bug: Bug, test: str, request: pytest.FixtureRequest) -> None:
-    """These are in the first tier."""
+    """These are in the first part."""
     must_fail(bug, test, request)
 
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from _pytest.assertion import rewrite  # private: pytest has no call that compiles a test file without importing it
 
-from support import tiers
+from support import parts
 
 
 def compile_share(config: pytest.Config) -> None:
-    """Only in a worker, and only for a whole tier: a few named files need few modules."""
+    """Only in a worker, and only for a whole part: a few named files need few modules."""
     worker = getattr(config, "workerinput", None)
     if worker is None or config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return
@@ -22,9 +22,7 @@ def compile_share(config: pytest.Config) -> None:
     for folder in "src", "specs", "lab":
         for module in sorted((root / folder).rglob("*.py"))[share]:
             compileall.compile_file(module, quiet=2)
-    tests = sorted((root / "tests").rglob("test_*.py"))
-    if tiers.wanted(config) == "first":
-        tests = [file for file in tests if not tiers.has_only_heavy_tests(file, root)]
+    tests = [file for file in sorted((root / "tests").rglob("test_*.py")) if parts.is_wanted(file, config)]
     for file in tests[share]:
         with suppress(SyntaxError, Warning):  # the collection reports it
             compile_test(file, config)

@@ -25,7 +25,7 @@ def test_clean(command: list[str]) -> None:
 
 
 def test_the_source_passes_mypy() -> None:
-    """Without a cache it takes minutes, so it is not in the first tier."""
+    """Without a cache it takes minutes, so it is not in the first part."""
     done = subprocess.run([sys.executable, "-m", "mypy"], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -18,7 +18,7 @@ import pytest
 
 from interop import jvm, network
 from process.server import SMALL_STORE_ENV
-from support.crate import CRATE, missing, need_cargo
+from support.crate import CRATE, need_cargo
 from support.source_tree import ROOT
 from trmq.common.installation import VERSION
 
@@ -93,7 +93,7 @@ def install(source: str, folder: Path) -> Path:
 
 def follow_the_readme(tmp_path: Path, scripts: Path, variables: dict[str, str], **other_commands: str) -> None:
     if not network.available():
-        missing(network.MISSING)
+        pytest.skip(network.MISSING)
     java = shlex.join(jvm.driver("Defaults", tmp_path))
     script = SCRIPT.format(**(commands_of_the_readme() | other_commands), java=java, count=COUNT)
     environment = SMALL_STORE_ENV | variables | {"PATH": os.pathsep.join([str(scripts), network.ENV["PATH"]])}

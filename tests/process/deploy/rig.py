@@ -19,10 +19,11 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
+import pytest
+
 from interop import network
 from process.rig.processes import ServerProcess
 from process.server import SMALL_STORE_ENV, trmq
-from support.crate import missing
 from support.programs import need
 from support.source_tree import ROOT
 from support.waiting import COMMAND_PAUSE_S, wait_until
@@ -72,7 +73,7 @@ def deploy(nodes: list[Node], namesrv: str, folder: Path, *entrances: str) -> di
     hosts can reach.
     """
     if not network.available():
-        missing(network.MISSING)
+        pytest.skip(network.MISSING)
     command = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc", sys.executable, "-m", "process.deploy.rig"]
     plan, environment = json.dumps([asdict(node) for node in nodes]), os.environ | {"PYTHONPATH": str(ROOT / "tests")}
     command += [plan, namesrv, *(entrances or [namesrv])]

@@ -1,31 +1,21 @@
-"""Each test is in exactly one tier, and what the command line names runs whatever its tier."""
+"""Which part has a test. `test_ci.py` checks that the scripts run all parts."""
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-
 import pytest
 
-from support import tiers, workers
+from support import parts, workers
 from support.source_tree import ROOT
+from tree.collection import collected
 
 SOME = ("tests/simulated/client/test_simulated.py", "tests/simulated/client/consume/test_consumer_runs.py", "tests/tree/test_static.py")
 """They have quick, slow and long tests, repeats through the faces, and a part of `FIRST`."""
 
 
-def collected(*words: str) -> list[str]:
-    """Each call has another hash seed."""
-    command = [sys.executable, "-m", "pytest", "-n0", "--collect-only", *words]
-    done = subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": "random"}, capture_output=True, text=True, check=True)
-    return sorted(line for line in done.stdout.splitlines() if "::" in line)
-
-
 @pytest.mark.slow
-def test_the_tiers_partition_the_tests() -> None:
+def test_pytest_runs_the_first_part_or_all_that_the_command_line_names() -> None:
     unnamed = ("-o", f"testpaths={' '.join(SOME)}")
-    first, heavy, every = collected(*unnamed), collected(*unnamed, "--tier", "heavy"), collected(*unnamed, "--tier", "all")
+    first, heavy, every = collected(*unnamed), collected(*unnamed, "--tier", "heavy"), collected(*unnamed, "--part", "all")
     assert sorted(first + heavy) == every == collected(*SOME)
     assert "tests/tree/test_static.py::test_clean[ruff]" in first
     assert "tests/tree/test_static.py::test_the_examples_pass_pyright" in heavy
@@ -33,10 +23,14 @@ def test_the_tiers_partition_the_tests() -> None:
 
 
 def test_the_tables_name_only_what_exists() -> None:
-    for name in (*tiers.FIRST, *workers.WAITING, *workers.LONG):
+    for name in (*parts.FIRST, *parts.PART_AT, *workers.WAITING, *workers.LONG):
         path, _, test = name.partition("::")
         assert (ROOT / "tests" / path).exists(), name
         assert not test or f"def {test}(" in (ROOT / "tests" / path).read_text(), name
+
+
+def test_no_entry_is_in_two_parts() -> None:
+    assert sorted(place for places in parts.SLOW_PARTS.values() for place in places) == sorted(parts.PART_AT)
 
 
 @pytest.mark.parametrize(
@@ -46,8 +40,8 @@ def test_the_tables_name_only_what_exists() -> None:
         ("chaos/features/test_clauses.py", True),
         ("property/test_two_properties.py", False),
         ("tree/test_static.py", False),
-        ("tree/test_tiers.py", False),
+        ("tree/test_parts.py", False),
     ],
 )
-def test_the_first_tier_leaves_out_only_files_in_which_it_has_no_test(name: str, left_out: bool) -> None:
-    assert tiers.has_only_heavy_tests(ROOT / "tests" / name, ROOT) == left_out
+def test_the_first_part_leaves_out_only_files_in_which_it_has_no_test(name: str, left_out: bool) -> None:
+    assert ("first" not in parts.possible_parts(ROOT / "tests" / name, ROOT)) == left_out

@@ -1,0 +1,12 @@
+name: Tools
+description: Gives a runner what CONTRIBUTING.md asks of a machine for .ci/run and .ci/full. The runner already has rustup.
+runs:
+  using: composite
+  steps:
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.11"
+    - uses: mamba-org/setup-micromamba@v2
+    - name: Let the tests make network namespaces without root
+      run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      shell: bash
