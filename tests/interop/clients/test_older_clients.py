@@ -48,7 +48,9 @@ def seen(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
             shape = {"readQueueNums": "4", "writeQueueNums": "4", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
             assert call(cluster.port, 17, {"topic": topic, "defaultTopic": "TBW102", **shape})[0] == 0
         arguments = [cluster.name_server, f"127.0.0.1:{cluster.port}", json.dumps(COUNTS)]
-        done = subprocess.run([*program, *arguments], capture_output=True, text=True, timeout=150, env=dict(os.environ, HOME=str(home)))
+        environment = dict(os.environ, HOME=str(home))
+        # Linux shares the CPU among sessions. In that of pytest's workers, a starting JVM can miss the timeout of its first request.
+        done = subprocess.run([*program, *arguments], capture_output=True, text=True, timeout=150, env=environment, start_new_session=True)
     finally:
         cluster.stop()
     assert done.returncode == 0, done.stderr[-2000:]
