@@ -1,5 +1,6 @@
 """Why a group does not keep up, and its lag: real clients and brokers in simulated time."""
 
+import gc
 from contextlib import AsyncExitStack, nullcontext
 
 import pytest
@@ -338,6 +339,23 @@ async def test_trmqs_own_member_with_a_full_cache_is_named_after_a_restart_too(a
             (finding,) = (await group_view(mq, "g"))["findings"]
             assert (finding["cause"], finding["values"]["client"]) == ("member_stuck", mq.client_id)
             assert finding["values"]["only_commits"]
+
+
+async def test_a_member_that_only_commits_is_not_blamed_for_what_a_former_member_fetched(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await fill(mq, 3)
+        former, successor = await Pair(lab).client(name="former"), await Pair(lab).client(name="successor")
+        await former.heartbeat("g", {"T": "*"})
+        await former.commit("g", "T", 0, 0)
+        await former.pull()
+        former.conn.close_soon("the member stops")
+        await trio.sleep(1)
+        gc.collect()  # the broker forgets a puller when its connection is freed
+        await successor.heartbeat("g", {"T": "*"})
+        await successor.commit("g", "T", 0, 0)
+        await trio.sleep(LONG_ENOUGH_S)
+        assert await causes(mq) == {"queue_without_owner": True}
 
 
 async def test_a_commit_of_a_tool_gives_a_queue_no_owner(autojump_clock):

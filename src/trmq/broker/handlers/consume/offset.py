@@ -228,7 +228,10 @@ def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOff
 
     After a restart of the broker, a member that hangs with a full cache pulls nothing, but still commits its queues."""
     place, online = (header.consumer_group, header.topic, header.queue_id), broker.clients.consumers.get(header.consumer_group)
-    if online is not None and not online.broadcasting and conn in online.members and broker.clients.pullers.get(*place) is None:
+    if online is None or online.broadcasting or conn not in online.members:
+        return
+    # What a former member has fetched still counts as in flight. Its successor would be blamed for a message that it never got.
+    if broker.clients.pullers.get(*place) is None and broker.offsets.query_pull(*place) is None:
         broker.clients.pullers.note(*place, conn)
 
 
