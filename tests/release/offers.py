@@ -7,6 +7,7 @@ import enum
 import inspect
 import io
 import os
+import pkgutil
 import re
 from contextlib import redirect_stdout, suppress
 from pathlib import Path
@@ -55,7 +56,27 @@ def classes():
             yield from (f"constructor {name} takes {each.name} at {at}" for at, each in enumerate(fields) if each.kind != each.KEYWORD_ONLY)
 
 
+def calls():
+    """What griffe does not compare: whether a call is awaited, and the value of a default that has a name."""
+    pages = "\n".join(page.read_text("utf-8") for page in Path(trmq.__file__).parents[2].glob("docs/api/*.md"))
+    documented = re.findall(r"(?m)^::: (trmq\.(?!aio|sync|trio_asyncio)\S+)", pages)  # the faces take their calls from the Trio client
+    public = {path.rpartition(".")[2]: pkgutil.resolve_name(path) for path in documented}
+    methods = {
+        f"{name}.{method}": function
+        for name, kind in public.items()
+        if isinstance(kind, type)
+        for method, function in inspect.getmembers(kind, inspect.isfunction)
+        if not method.startswith("_")
+    }
+    for name, function in (public | methods).items():
+        if inspect.isfunction(function):
+            yield f"call {name} is {'awaited' if inspect.iscoroutinefunction(inspect.unwrap(function)) else 'not awaited'}"
+            for each in inspect.signature(function).parameters.values():
+                if isinstance(each.default, int | float | str | bytes):
+                    yield f"default {name}({each.name}={each.default!r})"
+
+
 if __name__ == "__main__":
     os.environ["COLUMNS"] = "2000"  # no row of a help is wrapped
     fixtures = [f"fixture {name}" for name in vars(pytest_plugin) if name.startswith("trmq_")]
-    print(*commands(), *keys(), *metrics(), *classes(), *fixtures, sep="\n")
+    print(*commands(), *keys(), *metrics(), *classes(), *calls(), *fixtures, sep="\n")

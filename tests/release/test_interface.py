@@ -13,6 +13,8 @@ ACCEPTED: dict[str, str] = {}
 PLANTED = [
     ("src/trmq/__init__.py", "    from .tls import Tls\n", "", "trmq.Tls is gone"),
     ("src/trmq/entry.py", "default_topic_queues: int = 4", "default_topic_queues: int = 8", "connect(default_topic_queues)"),
+    ("src/trmq/client/send/sender.py", "SEND_TIMEOUT = 3.0", "SEND_TIMEOUT = 1.0", "default Client.producer(timeout=3.0)"),
+    ("src/trmq/client/client.py", "    def topic(", "    async def topic(", "call Client.topic is not awaited"),
     ("src/trmq/sync.pyi", "def send_oneway(", "def send_one_way(", "trmq.sync.Producer.send_oneway"),
     ("src/trmq/client/admin/access.py", "def revoke(", "def withdraw(", "Access.revoke"),
     ("src/trmq/cli/servers/server_options.py", '"--bind ADDRESS"', '"--listen ADDRESS"', "flag trmq serve --bind"),

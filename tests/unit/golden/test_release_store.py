@@ -1,6 +1,7 @@
 """The stores that a release has written open whole. `release/write.py` says what they hold.
 
-The archives were written long ago, so all that was pending is due. The last release writes its stores now, from git's history.
+The archives were written long ago, so all that was pending is due. The last release writes its stores now, from git's history:
+once with servers that stop cleanly, and once with servers that are killed.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ from unit.golden.release import write
 
 pytestmark = pytest.mark.slow
 ARCHIVES = sorted((Path(__file__).parent / "release").glob("format-*.tar.xz"))
+FRESH = {"last-release-stopped": [], "last-release-killed": ["--kill"]}
+"""The stores that the last release writes -> the options of `write.py`."""
 EXPECTED = {
     ("work", "billing"): ["1", "2"],
     ("later", "patient"): ["pending"],
@@ -42,15 +45,20 @@ EXPECTED = {
 @pytest.fixture(scope="module")
 def last_release(tmp_path_factory):
     """The variables with which a process runs the last release."""
-    return {"PYTHONPATH": str(unpack(LAST_RELEASE, tmp_path_factory.mktemp("release"), "src") / "src")}
+    source = unpack(LAST_RELEASE, tmp_path_factory.mktemp("release"), "src") / "src"
+    variables = {"PYTHONPATH": str(source)}
+    imported = subprocess.check_output([sys.executable, "-c", "import trmq; print(trmq.__file__)"], env=CLEAN_ENV | variables, text=True)
+    assert Path(imported.strip()).is_relative_to(source)
+    return variables
 
 
-@pytest.fixture(scope="module", params=[*ARCHIVES, None], ids=lambda path: path.name if path else "last-release")
+@pytest.fixture(scope="module", params=[*ARCHIVES, *FRESH], ids=lambda each: Path(each).name)
 def archive(request, tmp_path_factory):
-    if request.param:
+    if request.param in ARCHIVES:
         return request.param
     written = tmp_path_factory.mktemp("written") / "stores.tar.xz"
-    subprocess.run([sys.executable, write.__file__, written], env=CLEAN_ENV | request.getfixturevalue("last_release"), check=True)
+    command_line = [sys.executable, write.__file__, written, *FRESH[request.param]]
+    subprocess.run(command_line, env=CLEAN_ENV | request.getfixturevalue("last_release"), check=True)
     return written
 
 
@@ -76,14 +84,14 @@ async def gets(opening, wanted):
 
 
 @pytest.mark.parametrize("tables", ["files", "log", "backup", "last-releases-backup"])
-async def test_every_feature_goes_on(stores, tables, last_release):
+async def test_every_feature_goes_on(stores, tables, request):
     if tables == "log":  # the broker must then read each kind of change
         shutil.rmtree(stores / "voter/config")
         (stores / "voter/trmq/tables-position").write_bytes(b"0\n")
         for name in "users.json", "users.json.bak", "deleted-topics.json", "deleted-topics.json.bak":
             (stores / "voter/trmq" / name).unlink(missing_ok=True)
     if tables.endswith("backup"):
-        release = last_release if tables == "last-releases-backup" else {}
+        release = request.getfixturevalue("last_release") if tables == "last-releases-backup" else {}
         assert command("store", "backup", stores / "voter", stores / "backup", env=release).code == 0
         shutil.rmtree(stores / "voter")
         assert command("store", "restore", stores / "backup", stores / "voter").code == 0

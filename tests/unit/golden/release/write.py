@@ -3,6 +3,7 @@ Never write an existing one again.
 
     <the release's python> tests/unit/golden/release/write.py tests/unit/golden/release/format-2.tar.xz
 
+With `--kill` after the path, the servers end by SIGKILL.
 The release needs the extras [cli,acl]. `test_release_store.py` reads what this program stores.
 """
 
@@ -10,6 +11,7 @@ import json
 import os
 import random
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -69,7 +71,7 @@ def elected(controller_address):
 
 
 @contextmanager
-def server(words, settings, ready):
+def server(words, settings, ready, end):
     """Yields the match of `ready` in the server's output."""
     command = [sys.executable, "-m", "trmq", *map(str, words), *(f"--set={key}={value}" for key, value in settings.items())]
     environment = {name: value for name, value in os.environ.items() if not re.match("TRMQ_(?!PURE_PYTHON$)|NAMESRV_ADDR", name)}
@@ -77,25 +79,25 @@ def server(words, settings, ready):
         try:
             yield next(found for line in process.stdout if (found := re.search(ready, line)))
         finally:
-            process.terminate()
-    assert process.returncode == 0
+            process.send_signal(end)
+    assert process.returncode == (0 if end == signal.SIGTERM else -end)
 
 
 @contextmanager
-def broker(store, settings):
+def broker(store, settings, end=signal.SIGTERM):
     """Yields the address of its name server."""
     names, ports = {"bindAddress": "127.0.0.1", "listenPort": 0}, {"haListenPort": free_port()}
     with (
-        server(["namesrv", "--store", f"{store}-names"], names, r"boot success.* address ([\d.:]+)") as found,
-        server(["serve", "--store", store, "--listen-port", free_port(), "--namesrv", found[1]], settings | ports, "boot success"),
+        server(["namesrv", "--store", f"{store}-names"], names, r"boot success.* address ([\d.:]+)", end) as found,
+        server(["serve", "--store", store, "--listen-port", free_port(), "--namesrv", found[1]], settings | ports, "boot success", end),
     ):
         yield found[1]
 
 
 @contextmanager
-def controller(store):
+def controller(store, end=signal.SIGTERM):
     address = f"127.0.0.1:{free_port()}"
-    with server(["controller"], {"controllerDLegerPeers": f"n0-{address}", "controllerStorePath": store}, "boot success"):
+    with server(["controller"], {"controllerDLegerPeers": f"n0-{address}", "controllerStorePath": store}, "boot success", end):
         yield address
 
 
@@ -188,13 +190,13 @@ def anonymous(member):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as name, tarfile.open(sys.argv[1], "x:xz") as archive:
-        folder = Path(name)
-        with broker(folder / "voter", voter()) as namesrv:
+        folder, end = Path(name), signal.SIGKILL if "--kill" in sys.argv else signal.SIGTERM
+        with broker(folder / "voter", voter(), end) as namesrv:
             trio.run(write, namesrv)
-        with controller(folder / "controller") as address, broker(folder / "elected", elected(address)) as namesrv:
+        with controller(folder / "controller", end) as address, broker(folder / "elected", elected(address), end) as namesrv:
             trio.run(elect, namesrv)
         at_once = {"fileReservedTime": 0, "deleteWhen": ";".join(f"{hour:02}" for hour in range(24)), "cleanResourceInterval": 200}
-        with broker(folder / "compacted", SETTINGS | at_once) as namesrv:
+        with broker(folder / "compacted", SETTINGS | at_once, end) as namesrv:
             trio.run(compact, namesrv, folder / "compacted/commitlog" / ("0" * 20))
         for store in "voter", "controller", "elected", "compacted":
             archive.add(folder / store, store, filter=anonymous)
