@@ -11,8 +11,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A wheel can need the glibc of the Linux that built it, so these are not the newest.
-        system: [ubuntu-22.04, ubuntu-22.04-arm, macos-15, windows-2025]
+        # A wheel can need the glibc of the Linux that built it, so keep the oldest Ubuntu that GitHub has not deprecated.
+        system: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, windows-2025]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     steps:

@@ -11,10 +11,6 @@ ALLOWED = (
     "only root may mount",
     "root may write",
     "no IPv6 loopback",  # as in many containers; the test is in the part "processes"
-    # What a release or a build of Python lacks.
-    "this Python lacks os.RWF_NOWAIT",
-    "Python 3.12 starts no thread",
-    "cannot be imported on Python 3.14",
 )
 """Pieces of the reasons that no installation can remove."""
 

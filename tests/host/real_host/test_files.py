@@ -64,7 +64,6 @@ def test_what_was_read_stays_and_what_is_not_in_memory_is_said(disk: RealDisk) -
     file.close()
 
 
-@pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this Python lacks os.RWF_NOWAIT: reads of old messages hold up a broker")
 def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     """This includes the log's last segment, which holds days of messages if traffic is low."""
     file = disk.open("segment", 1 << 30)
@@ -74,8 +73,9 @@ def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk,
     def preadv(fd: int, buffers: list[bytearray], offset: int, flags: int = 0) -> int:
         if cold and flags:
             raise BlockingIOError
-        return real(fd, buffers, offset, flags)
+        return real(fd, buffers, offset)
 
+    monkeypatch.setattr(real_file, "RWF_NOWAIT", 8)  # some builds of Python lack it, and would not call `preadv`
     monkeypatch.setattr(os, "preadv", preadv)
     disk.memory_only = True
     with pytest.raises(NotInMemory) as missing:
