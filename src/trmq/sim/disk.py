@@ -29,7 +29,7 @@ from trmq.errors import DiskFailed, DiskFull, StoreLocked
 from trmq.host import File, NotInMemory, WouldBlock, Write
 from trmq.sim.device import Call, Dead, SimDevice, text_of
 from trmq.sim.file import SimFile
-from trmq.sim.platter import Change, Kept, Node, Platter, apply_names, folder_of, lose_power, parents_of
+from trmq.sim.platter import Change, Kept, Node, Platter, folder_of, lose_power, parents_of
 
 __all__ = ["Call", "Crash", "Dead", "SimDisk", "SimFile"]
 
@@ -208,15 +208,12 @@ class SimDisk(SimDevice):
 
     async def sync_directory(self, folder: str) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
-        changes = [change for change in self._platter.changes if folder in change.folders]
+        changes = self._platter.changes_in(folder)
         error = self._call("sync_directory", folder, defer_error=True)
         await self._wait("sync_directory", folder)
         if error:
             raise DiskFailed(f"cannot make the names in {folder or '.'} durable: {text_of(error)}")
-        for change in changes:
-            apply_names(self._platter.durable_names, change)
-        done = {id(change) for change in changes}
-        self._platter.changes = [change for change in self._platter.changes if id(change) not in done]
+        self._platter.settle_names(changes)
 
     def lock(self, path: str) -> None:
         self._alive()

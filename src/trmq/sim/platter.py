@@ -106,6 +106,19 @@ class Platter:
         self.folders.update(parents_of(new))
         self.changes.append(Change(frozenset({folder_of(old), folder_of(new)}), moved))
 
+    def changes_in(self, folder: str) -> list[Change]:
+        return [change for change in self.changes if folder in change.folders]
+
+    def settle_names(self, synced: list[Change]) -> None:
+        """Make these changes durable, at the end of a folder's sync.
+
+        A sync that began later may have ended first. Its changes are not applied again, because that would undo the newer ones."""
+        covered = {id(change) for change in synced}
+        for change in self.changes:
+            if id(change) in covered:
+                apply_names(self.durable_names, change)
+        self.changes = [change for change in self.changes if id(change) not in covered]
+
     def nodes(self) -> list[Node]:
         """Every file under any view, in a stable order."""
         seen: dict[int, Node] = {}

@@ -19,7 +19,7 @@ from trmq.log import StoreConfig
 from trmq.log.opening import open_store
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk, SimFile
-from trmq.sim.platter import KEPT, Change, Node, apply_names
+from trmq.sim.platter import KEPT, Change, Node
 from trmq_specs.history import Event, History, LogDurable, PutAccepted, PutAnswered, StoreSnapshot, StoreStopped
 
 
@@ -80,12 +80,9 @@ class Replay:
             case "rename":
                 disk.rename(call.path, call.data.decode())
             case "sync_directory":
-                self._names[call.key] = [change for change in platter.changes if call.path in change.folders]
+                self._names[call.key] = platter.changes_in(call.path)
             case "sync_directory done":
-                done = self._names.pop(call.key)
-                for change in done:
-                    apply_names(platter.durable_names, change)
-                platter.changes = [change for change in platter.changes if not any(change is each for each in done)]
+                platter.settle_names(self._names.pop(call.key))
             case "lock":
                 if call.path not in platter.names:
                     disk._create(call.path, 0)

@@ -114,6 +114,19 @@ async def test_a_folder_that_is_synced_holds_its_own_names_only() -> None:
     assert disk.crash("power", kept="none").paths() == ["a/1"]
 
 
+async def test_a_slow_sync_of_a_folder_does_not_undo_a_later_one(autojump_clock: trio.testing.MockClock) -> None:
+    disk = SimDisk(1)
+    await disk.open("f.new").sync()
+    disk.latency = 2.0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(disk.sync_directory, "")
+        await trio.sleep(1)
+        disk.latency = 0.0
+        disk.rename("f.new", "f")
+        await disk.sync_directory("")
+    assert disk.crash("power", kept="none").paths() == ["f"]
+
+
 async def test_sync_covers_what_was_written_before_the_call_only(autojump_clock: trio.testing.MockClock) -> None:
     disk = SimDisk(3)
     file = await synced(disk, "f")
