@@ -295,7 +295,7 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
         else:
             remedy = (
                 "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker. "
-                "After a skip or a reset, also look for a member that hangs with a full cache."
+                "After a skip, a reset or a reconnection, also look for a member that hangs with a full cache."
             )
         yield Finding(Cause.QUEUE_WITHOUT_OWNER, True, text, remedy, {"lag": lag} | _values(left_alone), left_alone)
 

@@ -75,6 +75,7 @@ def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk,
             raise BlockingIOError
         return real(fd, buffers, offset)
 
+    assert getattr(os, "RWF_NOWAIT", 0) == real_file.RWF_NOWAIT
     monkeypatch.setattr(real_file, "RWF_NOWAIT", 8)  # some builds of Python lack it, and would not call `preadv`
     monkeypatch.setattr(os, "preadv", preadv)
     disk.memory_only = True
