@@ -20,8 +20,10 @@ from trmq.real_host.poller import current_poller
 
 
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="only Linux lets the host choose whom it wakes")
-async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time(tmp_path: Path) -> None:
+async def test_many_peers_that_say_something_at_one_moment_go_on_a_few_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A producer that sends meanwhile gets a turn after each round."""
+    # Both ends are in this process. Under the usual limit of 1,024 open files, they need the half that a listener keeps for files.
+    monkeypatch.setattr("trmq.real_host.listener.files_max", lambda: 0)
     host = RealHost(tmp_path)
     listener = (await host.listen(("127.0.0.1", 0)))[0]
     peers = [socket.create_connection(host.bound(listener)) for _ in range(300)]
