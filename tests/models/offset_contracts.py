@@ -1,113 +1,131 @@
 """Contracts of the rule for consumer offsets (`trmq.broker.operations.offset_rule`), as CrossHair reads them.
 
-Each function plays the rule's caller: it answers each `Lookup` from `disk`. The offsets and times have no bound.
+Each function plays the rule's caller with one recorded change, whose first message has the offset `at`. With several changes the caller
+takes the lowest such offset, which only makes a rewind longer. The offsets and times have no bound.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from trmq.broker.operations import offset_rule as rule
 
 
-class Disk(NamedTuple):
-    """What the reads of `IndexFacts` would give."""
-
-    trail_predates_takeover: bool
-    offset_at_divergence: int
-    offset_predates_change: bool
-    offset_at_change: int
+def _judged(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
+    return rule.judge_offset(facts, at if rule.may_precede(facts, change) else None)
 
 
-def _judged(facts: rule.Facts, disk: Disk) -> tuple[rule.Verdict, list[str]]:
-    """The verdict, and the reads that led to it."""
-    read: dict[str, int] = {}
-    while isinstance(verdict := rule.judge_offset(facts, rule.IndexFacts(**read)), rule.Lookup):  # type: ignore[arg-type]
-        name = verdict.name.lower()
-        assert name not in read, "the rule asks for no fact twice, so the loop ends"
-        assert facts.queue_exists
-        read[name] = getattr(disk, name)
-    return verdict, list(read)
-
-
-def _next_offset(facts: rule.Facts, disk: Disk) -> int:
-    verdict, _ = _judged(facts, disk)
+def _next_offset(facts: rule.Facts, change: rule.Change, at: int) -> int:
+    """Where the consumer goes on, at the latest after its heartbeat."""
+    verdict = _judged(facts._replace(heartbeat_may_help=False), change, at)
     return facts.offset if verdict is rule.ACCEPT else verdict.offset
 
 
 def possible(facts: rule.Facts) -> bool:
     """The invariants of `Facts`. The operator `&` costs CrossHair no branch."""
     in_range = (facts.same >= 0) & (facts.committed >= 0)
-    if facts.differs is not None:
-        return in_range & facts.queue_exists & (facts.same <= facts.differs)
-    return in_range & (facts.queue_exists | ((facts.same == 0) & (facts.committed == 0)))
+    return in_range if facts.differs is None else in_range & (facts.same <= facts.differs)
 
 
-def mismatch_skips_nothing(facts: rule.Facts, disk: Disk) -> int:
+def no_change_no_doubt(facts: rule.Facts) -> rule.Verdict:
+    """Without a recorded change, and without a trail that proves one, no pull waits or is moved, and no commit is lowered.
+
+    pre: possible(facts) and facts.differs is None
+    post: __return__ is rule.ACCEPT
+    """
+    return rule.judge_offset(facts, None)
+
+
+def new_store_needs_evidence(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
+    """A new store doubts only an older subscription, or a push consumer that has read beyond the queue's end.
+
+    pre: possible(facts) and facts.differs is None and change.is_new_store
+    pre: (facts.subscribed_ms == 0 or facts.subscribed_ms >= change.ms) and (not facts.is_push or facts.offset <= facts.end)
+    post: __return__ is rule.ACCEPT
+    """
+    return _judged(facts, change, at)
+
+
+def checked_once(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
+    """A client that has read since the change is not doubted again: on any connection, and at any broker.
+
+    pre: possible(facts) and facts.differs is None and change.client_has_read
+    post: __return__ is rule.ACCEPT
+    """
+    return _judged(facts, change, at)
+
+
+def insisting_wins(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
+    """An application gets the offset that it has chosen, or for which it asks again.
+
+    pre: possible(facts) and (facts.chosen or (facts.repeated and not facts.is_push))
+    post: __return__ is rule.ACCEPT
+    """
+    return _judged(facts, change, at)
+
+
+def mismatch_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> int:
     """A consumer whose trail has another message goes on at or before that message, unless its group has handled this log's.
-    Only a master makes an exception for a chosen offset.
 
-    pre: facts.differs is not None and possible(facts) and (facts.is_slave or not facts.chosen)
+    pre: facts.differs is not None and possible(facts) and not facts.chosen and not facts.repeated
     post: __return__ <= max(facts.differs, facts.committed)
-    post: facts.log_diverged or __return__ <= max(facts.same, facts.committed)
     """
-    return _next_offset(facts, disk)
+    return _next_offset(facts, change, at)
 
 
-def old_member_skips_nothing(facts: rule.Facts, disk: Disk) -> int:
-    """A member that subscribed before the change, has read past it elsewhere, and sends no trail, goes back to the change.
+def old_consumer_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> int:
+    """A consumer without a trail goes back to the change, if nothing shows that it has read here since. Another member's reading shows
+    that for no push or broadcasting consumer, and for none that is older than the change.
 
-    pre: facts.differs is None and facts.same == 0 and possible(facts) and not facts.chosen
-    pre: facts.in_doubt and facts.is_member and not facts.broadcasting and (facts.change_ms == 0 or facts.subscribed_ms < facts.change_ms)
-    pre: not facts.served and not facts.given_out and not disk.offset_predates_change and disk.offset_at_change >= 0
-    post: __return__ <= max(disk.offset_at_change, facts.committed)
-    post: facts.queue_exists or __return__ <= 0
+    pre: facts.differs is None and facts.same == 0 and possible(facts) and at >= 0
+    pre: not (facts.chosen | facts.repeated | facts.served | facts.given_out)
+    pre: not (change.has_expired | change.trail_is_newer | change.client_has_read)
+    pre: not change.group_has_read or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change.ms
+    pre: not change.is_new_store or 0 < facts.subscribed_ms < change.ms
+    post: __return__ <= max(at, facts.committed)
     """
-    return _next_offset(facts, disk)
+    return _next_offset(facts, change, at)
 
 
-def filtered_reader_skips_nothing(facts: rule.Facts, disk: Disk) -> int:
-    """A reader whose whole trail is older than the takeover goes back to the divergence, although the trail matches.
+def filtered_reader_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> int:
+    """A reader whose whole trail is older than a loss goes back to it, although the trail matches and its connection was served.
 
-    pre: facts.differs is None and facts.same > 0 and possible(facts) and not facts.chosen
-    pre: facts.own_place and facts.took_over and disk.trail_predates_takeover
-    post: __return__ <= max(facts.same, disk.offset_at_divergence)
+    pre: facts.differs is None and facts.same > 0 and facts.own_place and facts.committed == 0
+    pre: not (facts.chosen | facts.repeated | facts.given_out)
+    pre: not (change.has_expired | change.trail_is_newer | change.client_has_read | change.is_new_store)
+    post: __return__ <= max(facts.same, at)
     """
-    return _next_offset(facts, disk)
+    return _next_offset(facts, change, at)
 
 
-def rewind_is_bounded(facts: rule.Facts, disk: Disk) -> tuple[bool, bool, bool]:
-    """No consumer goes back into what its trail proves, and no member behind its group's commit. Only that commit can raise an offset.
+def rewind_is_bounded(facts: rule.Facts, at: int | None) -> tuple[bool, bool, bool]:
+    """No consumer goes back into what its trail proves, or behind its group's commit. Only that commit can raise an offset.
 
-    pre: possible(facts)
+    pre: possible(facts) and not facts.heartbeat_may_help
     post: all(__return__)
     """
-    offset = _next_offset(facts, disk)
+    verdict = rule.judge_offset(facts, at)
+    offset = facts.offset if verdict is rule.ACCEPT else verdict.offset
     return (
         (offset >= facts.offset) | (offset >= facts.same),
-        (offset >= facts.offset) | (offset >= facts.committed) | facts.broadcasting | facts.own_place,
+        (offset >= facts.offset) | (offset >= facts.committed),
         (offset <= facts.offset) | (offset == facts.committed),
     )
 
 
-def only_a_master_rewinds(facts: rule.Facts, disk: Disk) -> rule.Verdict:
-    """A slave moves no consumer, a master asks nobody, and a master leaves a chosen offset alone.
+def only_a_master_rewinds(facts: rule.Facts, at: int | None) -> rule.Verdict:
+    """A slave moves no consumer, a master asks nobody, and no commit waits.
 
     pre: possible(facts)
-    post: __return__ is rule.ACCEPT or (isinstance(__return__, rule.AskMaster) if facts.is_slave else _rewinds(facts, __return__))
+    post: __return__ is rule.ACCEPT or isinstance(__return__, rule.AskMaster) == facts.is_slave
+    post: __return__ is not rule.AWAIT_HEARTBEAT or not facts.is_commit
     """
-    return _judged(facts, disk)[0]
+    return rule.judge_offset(facts, at)
 
 
-def _rewinds(facts: rule.Facts, verdict: rule.Verdict) -> bool:
-    return isinstance(verdict, rule.Rewind) and not facts.chosen
-
-
-def common_pull_reads_nothing(facts: rule.Facts, disk: Disk) -> tuple[rule.Verdict, list[str]]:
-    """These offsets are accepted without a read. `check_offset` relies on the first two cases, and does not ask the rule for them.
+def shortcuts_are_right(facts: rule.Facts, at: int | None) -> rule.Verdict:
+    """`offset_check` accepts these offsets without asking the rule.
 
     pre: possible(facts)
-    pre: facts.offset <= facts.same or (facts.differs is None and facts.same == 0 and (facts.served or not facts.in_doubt))
-    post: __return__ == (rule.ACCEPT, [])
+    pre: facts.offset <= facts.same or (facts.differs is None and facts.same == 0 and facts.served and not facts.is_commit & facts.is_slave)
+    post: __return__ is rule.ACCEPT
     """
-    return _judged(facts, disk)
+    return rule.judge_offset(facts, at)

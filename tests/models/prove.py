@@ -20,7 +20,6 @@ from typing import NamedTuple
 
 SHIPPED, HERE = "trmq.replica.quorum", "models.contracts"
 RETRY, SENDBACK = "trmq.client.values.retry", "trmq.broker.handlers.produce.sendback"
-GUARD = "trmq.broker.tables.offset_guard"
 RULE, OFFSETS = "trmq.broker.operations.offset_rule", "models.offset_contracts"
 
 
@@ -71,13 +70,17 @@ PROOFS = (
     Proof("given_back", HERE, RETRY, "return FIRST_RETRY_LEVEL +", "return 4 +"),
     Proof("may_vote", HERE, "trmq.raft.election", "return request.for_term > self.term", "return request.for_term >= self.term"),
     Proof("committed_by_majority", HERE, "trmq.replica.commit", "end > self.start and", "end >= self.start and"),
-    Proof("resume_at", GUARD, GUARD, "else min(changed_at, finished)", "else max(changed_at, finished)"),
-    Proof("mismatch_skips_nothing", OFFSETS, RULE, "<= index.offset_at_divergence <= differs:", "<= index.offset_at_divergence:"),
-    Proof("old_member_skips_nothing", OFFSETS, RULE, "0 < facts.change_ms <=", "0 <= facts.change_ms <="),
-    Proof("filtered_reader_skips_nothing", OFFSETS, RULE, "facts.own_place or (facts.broadcasting", "(facts.broadcasting"),
-    Proof("rewind_is_bounded", OFFSETS, RULE, "max(facts.committed, index.offset_at_change)", "index.offset_at_change"),
+    Proof("resume_at", RULE, RULE, "else min(changed_at, finished)", "else max(changed_at, finished)"),
+    Proof("no_change_no_doubt", OFFSETS, RULE, "facts.offset\n    return min(", "facts.committed\n    return min("),
+    Proof("new_store_needs_evidence", OFFSETS, RULE, "store = 0 < facts.subscribed_ms", "store = 0 <= facts.subscribed_ms"),
+    Proof("checked_once", OFFSETS, RULE, "change.client_has_read or (", "change.client_has_read and ("),
+    Proof("insisting_wins", OFFSETS, RULE, "facts.chosen or (facts.repeated and not facts.is_push)", "facts.chosen"),
+    Proof("mismatch_skips_nothing", OFFSETS, RULE, "<= changed_at <= facts.differs", "<= changed_at"),
+    Proof("old_consumer_skips_nothing", OFFSETS, RULE, "facts.is_push or facts.broadcasting or", "facts.is_push or"),
+    Proof("filtered_reader_skips_nothing", OFFSETS, RULE, " and not is_reader_with_trail", ""),
+    Proof("rewind_is_bounded", OFFSETS, RULE, "facts.same, facts.committed, changed_at)", "facts.same, changed_at)"),
     Proof("only_a_master_rewinds", OFFSETS, RULE, "return AskMaster(safe)", "return Rewind(safe)"),
-    Proof("common_pull_reads_nothing", OFFSETS, RULE, "if facts.served or not facts.in_doubt", "if not facts.in_doubt"),
+    Proof("shortcuts_are_right", OFFSETS, RULE, "facts.is_commit and facts.is_slave", "facts.is_slave"),
     Proof("epoch_at", HERE, "trmq.replica.epochs", "entries[-1].start <= offset else", "entries[-1].start <= offset + 1 else"),
 )
 BY_NAME = {proof.function: proof for proof in PROOFS}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import trio
 
-from trmq.broker.operations.offset_check import change_of, in_doubt
 from trmq.broker.service import Broker
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -33,9 +32,9 @@ def _queue_end(broker: Broker) -> int:
 def _vouched_end(broker: Broker) -> int:
     """The end of the queue, or the offset from which a consumer may have read another master's messages."""
     queue = broker.store.queue(TOPIC, 0)
-    if queue is None or not in_doubt(broker, TOPIC):
+    if queue is None or not (losses := broker.divergences.losses):
         return _queue_end(broker)
-    return queue.find(change_of(broker, TOPIC).phy)
+    return queue.find(min(loss.at for loss in losses))
 
 
 class Operator:

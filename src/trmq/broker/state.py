@@ -91,7 +91,7 @@ from .stats import BrokerStats
 from .table_log.change_recorder import ChangeRecorder
 from .table_log.change_writer import ChangeWriter
 from .table_log.delay_table import DelayTable
-from .tables import deletion, groups, mappings, topics
+from .tables import deletion, divergences, groups, mappings, topics
 from .tables.deletion import DeletedTopics
 from .tables.forced_tails import ForcedTails
 from .tables.group_file import GroupFile
@@ -194,6 +194,7 @@ class BrokerState:
         self.offsets.keeps_resets, self.offsets.lowered = config.elects, {} if config.elects else None
         self.tables.add(DelayTable(lambda: self.delay))
         self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
+        self.divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
         self.guard = Guard(self.host, config, self.users)
         self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)

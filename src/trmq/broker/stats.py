@@ -164,6 +164,8 @@ class BrokerStats:
         self.put_failed = self.dead_letters = 0
         self.found = 0
         self.missed = 0
+        self.offset_corrections = 0
+        """The pulls and commits whose offset may have been of a lost log or a deleted topic, and was not accepted."""
         self.transferred = 0
         self.catch_up: Callable[[], None] | None = None
         """Set while the kernel has answered pulls that `found`, `transferred` and the series lack. It adds them."""

@@ -78,6 +78,11 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
         return self.flag & FLAG_ONEWAY != 0
 
     @property
+    def awaits_answer(self) -> bool:
+        """Whether the sender is known to wait for the answer. Go's client never sets the one-way flag."""
+        return not self.is_oneway and self.language != "GO"
+
+    @property
     def ext(self) -> dict[str, str]:
         """The header's extFields, {} when absent. Raises `RemoteProtocolError` if they are not an object."""
         if self.fields is None:

@@ -6,12 +6,11 @@ from typing import Any
 
 from support.patching import wrap
 from support.seeded import Patch, bug
-from trmq.broker.handlers.consume import pull as pull_handler
 from trmq.broker.operations import offset_check
 from trmq.broker.roles import slave_role
 from trmq.broker.roles.master_role import MasterRole
+from trmq.broker.tables.divergences import Divergences
 from trmq.broker.tables.identity import Identity
-from trmq.broker.tables.offset_guard import OffsetGuard
 from trmq.broker.tables.topics import TopicTable
 from trmq.broker.write.pending_acks import PendingAcks, PendingBatch
 from trmq.replica import master_session
@@ -33,8 +32,7 @@ def alone_skips_the_flush(patch: Patch) -> None:
 @bug("P-ALO-1", "P-ALO-3", stories=("read_on_then_switched", "read_on_at_one_that_stood_in"))
 def other_histories_are_served(patch: Patch) -> None:
     """The broker does not check which log a consumer's offset comes from."""
-    patch.setattr(OffsetGuard, "gave_out", lambda *args: True)
-    patch.setattr(pull_handler, "changed_beyond_the_end", lambda broker, header, end: None)
+    patch.setattr(offset_check, "may_precede", lambda facts, change: False)
 
 
 @bug("P-ALO-1", "P-ALO-3", stories=("read_on_then_emptied",))
@@ -46,8 +44,8 @@ def nobody_compares_what_was_read(patch: Patch) -> None:
 @bug("P-ALO-1", "P-ALO-3", stories=("read_on_then_anything",))
 def slaves_vouch_for_everybody(patch: Patch) -> None:
     """A slave forwards the commits of official consumers to the master, whichever log they had read."""
-    patch.setattr(offset_check, "_may_hand_back", lambda *args: True)
-    patch.setattr(slave_role, "doubt_as_slave", lambda broker: None)
+    patch.setattr(slave_role, "follow_divergences", lambda broker, told: None)
+    patch.setattr(Divergences, "replace", lambda self, text: iter(()))
 
 
 @bug("P-ALO-3", stories=("read_on_then_emptied",))

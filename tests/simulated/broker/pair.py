@@ -6,7 +6,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from simulated.broker.harness import Client
+import trio
+
+from simulated.broker.harness import Client, numbers
 from simulated.client.lab import ClusterRig, running
 from trmq.broker.service import Broker
 from trmq.remoting import RemotingClient
@@ -68,3 +70,23 @@ def as_apaches(master: Broker) -> None:
         RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
         RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
     }
+
+
+@asynccontextmanager
+async def promoted(common: int, lost: int, stored: int, **config: Any) -> AsyncIterator[tuple[Pair, Client]]:
+    """Promote a slave that shares `common` messages with its master, which had `lost` more. Then store `stored` new ones."""
+    async with pair() as two:
+        client = await two.client()
+        for number in range(common):
+            assert (await put(client, b"both%d" % number)).code == OK
+        two.lab.world.host("broker-a1").crash("kill")
+        await trio.sleep(1)
+        for number in range(lost):
+            await put(client, b"lost%d" % number)
+        assert numbers(await client.pull(offset=common + lost))[1] == common + lost
+        two.lab.crash("a")
+        await two.slave(1, **({"broker_role": "SYNC_MASTER", "broker_id": 0} | config))
+        client = await two.client("a1")
+        for number in range(stored):
+            await put(client, b"new%d" % number)
+        yield two, client

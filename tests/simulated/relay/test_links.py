@@ -133,7 +133,6 @@ async def test_only_a_push_consumer_that_filters_by_itself_is_served_before_its_
         await lab.start_proxy()
         client = await lab.client()
         await client.send(body=b"one", properties={"TAGS": "x"})
-        lab.brokers["a"].offsets.guard.may_have_diverged = False  # as at an elected master
         request = pull(language=language, sys_flag=0, subscription=None, sub_version=1, expression_type=kind)
         (answer,) = await answers(await raw(lab, request), 1)
         assert (answer.code, bodies(answer)) == ((0, [b"one"]) if served else (ResponseCode.SUBSCRIPTION_NOT_EXIST, []))

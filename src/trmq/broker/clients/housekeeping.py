@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 import trio
 
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.remoting import Connection, close_by_turns
 from trmq.runtime.signals import Signal

@@ -186,9 +186,13 @@ def weight(data: ConsumerData) -> int:
 
 
 def since_ms(data: ConsumerData) -> int:
-    """When a consumer first subscribed. A subscription's version is a timestamp; the Go client gives it in nanoseconds."""
-    first = min((one.sub_version for one in data.subscription_data_set), default=0)
-    return first // 1_000_000 if first > NANOSECONDS else first
+    """When a consumer first subscribed, or 0 if it does not say."""
+    return version_ms(min((one.sub_version for one in data.subscription_data_set), default=0))
+
+
+def version_ms(version: int) -> int:
+    """A subscription's version is a timestamp. The Go client gives it in nanoseconds."""
+    return version // 1_000_000 if version > NANOSECONDS else version
 
 
 class Clients(Generic[C]):

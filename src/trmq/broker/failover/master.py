@@ -13,7 +13,6 @@ from trmq.broker.clients.locks import QueueLocks
 from trmq.broker.cluster.assignment import Failover, RoleAssignment
 from trmq.broker.cluster.replica_state import Permission
 from trmq.broker.operations import late_log
-from trmq.broker.operations.parting import renew_doubt_of_forced_switch
 from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.loading import prepare_master_tables
 from trmq.broker.roles.master_role import MasterRole
@@ -98,11 +97,9 @@ class ElectedMaster(MasterRole):
 
     async def prepare(self) -> None:
         """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
-        lack records that consumers have read, the offset at which the logs part must be durable first."""
-        await renew_doubt_of_forced_switch(self._broker)
-        await prepare_master_tables(self._broker)
-        if self._broker.offsets.guard.knows_of_loss:
-            await self._broker.note_role()
+        lack records that consumers have read, the offset at which the logs diverge must be durable first."""
+        if await prepare_master_tables(self._broker):
+            await self._broker.note_role(changed=True)
 
     async def start(self, nursery: trio.Nursery) -> None:
         self._disk.start(nursery, self._rule)

@@ -24,7 +24,6 @@ from trmq.broker.cluster.join_protocol import ASK_S, RESYNC, expired, truncation
 from trmq.broker.cluster.replica_state import Condition
 from trmq.broker.feature import FEW_RECORDS, HEAD_START_S
 from trmq.broker.operations import late_log
-from trmq.broker.operations.parting import doubt_connected_consumers
 from trmq.broker.roles.apache_master import ApacheMaster
 from trmq.broker.roles.change_reader import ChangeReader
 from trmq.broker.roles.joining import Joining
@@ -88,7 +87,7 @@ class ElectedJoining(Joining):
         assignment = self._failover.assignment
         if not assignment.master or assignment.rule is not None:
             raise CannotFollow(f"the group has no master: {self._failover.problem or 'an election is under way'}")
-        self.master, self.parted_at, self._common = assignment.master, None, None
+        self.master, self.told, self._common = assignment.master, None, None
         if self.rules.flushes_first:
             await self._broker.store_service.flush()
         try:
@@ -242,7 +241,6 @@ class ElectedSlave(SlaveRole):
         self._reader.end_copies_with_log()
         if _follows_forced_switch(self._failover):
             self._broker.replica.generation_joined()
-            await doubt_connected_consumers(self._broker)
             await self._drop_owed_commits()
         return master
 

@@ -1,21 +1,13 @@
-"""Is a consumer's offset valid in this queue? The rule, as a pure function: `judge_offset`.
+"""Is a consumer's offset valid in this queue? The rule, as pure functions: `may_precede` and `judge_offset`.
 
-A queue offset is valid only in the log that assigned it. After a failover, a power cut, a lost disk or the deletion of a topic, other
-messages get the same offsets. Say a consumer has read up to 30 at the old master, and the new master has copied only 20 messages. If the
-new master accepts offset 30, the consumer skips its new messages 20 to 29. So it *rewinds* the consumer to 20, where the logs *diverge*.
+A queue offset is valid only in the log that assigned it. Say a consumer has read up to 30 at the old master, and the new master has copied
+only 20 messages. If it accepts offset 30, the consumer skips its new messages 20 to 29. So it *rewinds* the consumer to 20.
 
-There are two kinds of evidence:
+There is one reason to doubt an offset: a recorded *change* that the offset may precede. A change is a divergence of the log, or the
+deletion of the topic. Without one, each offset is accepted.
 
-* trmq's consumers send a *trail*: the log offsets and store times of some messages that they have read. The broker compares it with its
-  log. A message that matches proves that all earlier messages match.
-* Apache's consumers send none. The broker then goes by the *change*: the log offset from which the topic's history may differ from an
-  earlier one. That is the point of divergence, or the place of the topic's deletion. It accepts an offset beyond the change only if the
-  consumer must have it from this log.
-
-A needless rewind repeats messages, and a missed one skips them. So in doubt the rule rewinds.
-
-Some facts cost a read of the queue's index on disk, and most cases need none of them. The rule reads nothing itself: it returns a `Lookup`
-for the one that it lacks, and the caller (`offset_check`) reads it and asks again.
+trmq's consumers also send a *trail*: the log offsets and store times of some messages that they have read. A message that matches this log
+proves that all earlier messages match. One that differs proves a divergence, even if none is recorded.
 
 CrossHair proves the contracts in tests/models/offset_contracts.py. Upholds P-ALO-1, P-OFF-4.
 """
@@ -28,29 +20,31 @@ from typing import Final, NamedTuple
 
 
 class Facts(NamedTuple):
-    """What the broker knows about one pull or commit, without a `Lookup`. All offsets are queue offsets."""
+    """What the broker knows about one pull or commit. All offsets are queue offsets."""
 
     offset: int
     """The offset to judge. The consumer claims to have read all messages below it."""
+    is_commit: bool
     is_slave: bool
     chosen: bool
-    """The application chose the offset itself, with a seek. It claims nothing about the messages below."""
+    """The request says that an application or a tool has chosen the offset. It claims nothing about the messages below."""
+    repeated: bool
+    """A pull without a trail asks for the very offset from which this connection was rewound."""
 
     # --- the consumer
     own_place: bool
-    """It is a reader, such as `mq.reader`, that keeps its own position, and does not use its group's committed offset."""
+    """It is a reader, such as `mq.reader`, that keeps its own position. Several may share a connection and a group."""
+    is_push: bool
+    """Its library, and not its application, keeps track of the offsets."""
     broadcasting: bool
-    """Each member of its group reads all messages, and keeps its own offsets."""
-    is_member: bool
-    """A heartbeat on this connection has made it a member of its group."""
     subscribed_ms: int
-    """When it subscribed, by its heartbeat. 0 unless `is_member`."""
-    may_precede_heartbeat: bool
-    """Consumers send this kind of request also before their first heartbeat: commits, Lite pulls, and pulls without a subscription."""
+    """When it subscribed, by its own word; or 0. A rebalance may renew that time, so it can only show that a consumer is old."""
+    heartbeat_may_help: bool
+    """It has not named itself on this connection, but soon will, and that may change the verdict."""
     served: bool
-    """This broker has answered a pull of this queue on this connection."""
+    """This broker has answered a pull of this queue on this connection, since the last change."""
     given_out: bool
-    """It has the offset from this broker: from a pull, also on an earlier connection, or as the queue's end or the offset for a time."""
+    """This broker has told this connection the offset: as the queue's end, for a time, or as a group's progress."""
 
     # --- its trail
     same: int
@@ -59,51 +53,30 @@ class Facts(NamedTuple):
     """The first offset at which the trail has another message than this queue. None if there is none; else at least `same`."""
 
     # --- the queue
-    queue_exists: bool
-    min_offset: int
+    end: int
     committed: int
     """The group's committed offset here, which is valid in this log. 0 if there is none, and with `own_place`."""
 
-    # --- its history
-    in_doubt: bool
-    """The topic has a change: the log may have diverged, or the topic was deleted once."""
-    change_ms: int
-    """A consumer that subscribed at this time or later knows only the present history. 0 if there is no such time."""
-    log_diverged: bool
-    """A promotion or a power cut may have taken messages that consumers have read. A slave learns that from its master. False on a master
-    that only suspects a loss, because it has restarted or began empty."""
-    took_over: bool
-    """This broker became the master with such a log, and knows where its own records begin."""
-    deleted_here: bool
-    """This process has seen the deletion of the topic."""
+
+class Change(NamedTuple):
+    """A recorded divergence or deletion, and what the broker knows about it and the consumer."""
+
+    ms: int
+    is_new_store: bool
+    """The log began then, and may have replaced another one."""
+    has_expired: bool
+    """It is older than the time for which the broker keeps messages."""
+    trail_is_newer: bool
+    """A matching message of the trail was stored after it."""
+    client_has_read: bool
+    """A master has served this queue to this client id since."""
+    group_has_read: bool
+    """A master has served this queue since to a member that `shares_offsets`."""
 
 
-class IndexFacts(NamedTuple):
-    """The facts that cost a read of the queue's index. None means not read yet."""
-
-    trail_predates_takeover: bool | None = None
-    """All messages below `same` were stored before this master took over."""
-    offset_at_divergence: int | None = None
-    """The first offset whose message was stored after the logs diverged."""
-    offset_predates_change: bool | None = None
-    """The queue has all messages below `offset`, and they were stored before the change."""
-    offset_at_change: int | None = None
-    """The first offset whose message was stored after the change."""
-
-
-class Lookup(Enum):
-    """No verdict yet: the rule needs the field of `IndexFacts` with this name."""
-
-    TRAIL_PREDATES_TAKEOVER = auto()
-    OFFSET_AT_DIVERGENCE = auto()
-    OFFSET_PREDATES_CHANGE = auto()
-    OFFSET_AT_CHANGE = auto()
-
-
-class Accept(Enum):
-    """The offset is valid here. There is one value, so the test for it is `verdict is ACCEPT`."""
-
+class Plain(Enum):
     ACCEPT = auto()
+    AWAIT_HEARTBEAT = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,98 +93,80 @@ class AskMaster:
     offset: int
 
 
-Verdict = Accept | Rewind | AskMaster
-ACCEPT: Final = Accept.ACCEPT
-NOTHING_READ = IndexFacts()
+Verdict = Plain | Rewind | AskMaster
+ACCEPT: Final = Plain.ACCEPT
+AWAIT_HEARTBEAT: Final = Plain.AWAIT_HEARTBEAT
 
 
-def judge_offset(facts: Facts, index: IndexFacts) -> Verdict | Lookup:
-    """The verdict on `facts.offset`, or the fact that `index` lacks for it."""
-    safe = _safe_offset(facts, index)
-    if isinstance(safe, Lookup):
-        return safe
-    if safe == facts.offset:
+def shares_offsets(facts: Facts, change_ms: int) -> bool:
+    """Whether the consumer may have its offset from an earlier process of its group, as a job with a database does.
+
+    Any other consumer needs a check of its own. After a failover, one member may read a queue while its former owner is on the way."""
+    return not (facts.own_place or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change_ms)
+
+
+def may_precede(facts: Facts, change: Change) -> bool:
+    """Whether the consumer may have its offset from before this change."""
+    if change.trail_is_newer:
+        return False
+    if facts.differs is not None:
+        return True
+    has_read_since = change.client_has_read or (change.group_has_read and shares_offsets(facts, change.ms))
+    if has_read_since or change.has_expired:
+        return False
+    has_read_a_longer_queue = facts.is_push and not facts.is_commit and facts.offset > facts.end
+    shows_an_earlier_store = 0 < facts.subscribed_ms < change.ms or has_read_a_longer_queue
+    return shows_an_earlier_store or not change.is_new_store
+
+
+def judge_offset(facts: Facts, changed_at: int | None) -> Verdict:
+    """`changed_at` is the offset of the first message after the earliest change that `may_precede` names. None if it names none."""
+    # Go's push consumer may pull at its old offset once more, without its application's will.
+    insists = facts.chosen or (facts.repeated and not facts.is_push)
+    if insists or (safe := _safe_offset(facts, changed_at)) == facts.offset:
         return ACCEPT
     if facts.is_slave:
         return AskMaster(safe)
-    return ACCEPT if facts.chosen else Rewind(safe)
+    return AWAIT_HEARTBEAT if facts.heartbeat_may_help and not facts.is_commit else Rewind(safe)
 
 
-def _safe_offset(facts: Facts, index: IndexFacts) -> int | Lookup:
+def _safe_offset(facts: Facts, changed_at: int | None) -> int:
     """The offset from which the consumer skips nothing. That is its own offset if it is valid."""
     if facts.offset <= facts.same:
         return facts.offset
     if facts.differs is not None:
-        return _after_mismatch(facts, facts.differs, index)
-
-    if facts.took_over and facts.same > 0 and _has_no_group_offset(facts):
-        # The old master died, and its last messages were lost. This consumer's filter had skipped them: that moved its offset, but left
-        # no mark in its trail. So the trail matches, and yet the consumer would skip the new messages at those offsets.
-        if index.trail_predates_takeover is None:
-            return Lookup.TRAIL_PREDATES_TAKEOVER
-        if index.trail_predates_takeover:
-            if index.offset_at_divergence is None:
-                return Lookup.OFFSET_AT_DIVERGENCE
-            return min(facts.offset, max(facts.same, index.offset_at_divergence))
-
-    if facts.served or not facts.in_doubt or _is_trusted(facts):
+        # A trail is only a sample, so a rewind to `same` repeats messages. A change in the trail's gap is the exact place.
+        common = changed_at if changed_at is not None and facts.same <= changed_at <= facts.differs else facts.same
+        # The trail shows what was fetched, and a commit may be below that: it must not be raised to `common`. But the group has handled
+        # this log's messages below `committed`, so a late commit from the lost log leaves that offset in place.
+        return max(min(facts.offset, common), facts.committed)
+    if changed_at is None or facts.given_out or _is_vouched_for(facts):
         return facts.offset
-    estimate = _without_proof(facts, index)
-    return estimate if isinstance(estimate, Lookup) else max(facts.same, estimate)
+    return min(facts.offset, max(facts.same, facts.committed, changed_at))
 
 
-def _has_no_group_offset(facts: Facts) -> bool:
-    """Whether the consumer keeps its own offset. A broadcasting member is checked only until this broker has served it."""
-    return facts.own_place or (facts.broadcasting and not facts.served)
+def _is_vouched_for(facts: Facts) -> bool:
+    """Whether an earlier answer on this connection shows that the offset is of this log."""
+    # A slave without a master serves doubtful offsets too. Handed back, their commits would make the group skip messages.
+    is_commit_at_slave = facts.is_commit and facts.is_slave
+    # Another reader may have got that answer. This one's filter may have passed over lost messages, which leaves no mark in its trail.
+    is_reader_with_trail = facts.own_place and facts.same > 0
+    return facts.served and not is_commit_at_slave and not is_reader_with_trail
 
 
-def _after_mismatch(facts: Facts, differs: int, index: IndexFacts) -> int | Lookup:
-    """The trail proves that the consumer has read another history, which diverges somewhere from `same` to `differs`."""
-    common = facts.same
-    if facts.log_diverged:
-        # A trail is only a sample, so a rewind to `same` repeats messages. If the divergence that the broker has noted lies in the
-        # trail's gap, it is the exact place. If not, the consumer comes from yet another history.
-        if index.offset_at_divergence is None:
-            return Lookup.OFFSET_AT_DIVERGENCE
-        if facts.same <= index.offset_at_divergence <= differs:
-            common = index.offset_at_divergence
-    # The trail shows what was fetched, and a commit may be below that: it must not be raised to `common`. But the group has handled this
-    # log's messages below `committed`, so a late commit from the lost log leaves that offset in place.
-    return max(min(facts.offset, common), facts.committed)
+def resume_at(offset: int, first: int, end: int, changed_at: int | None, finished: int | None) -> int:
+    """The offset at which a consumer goes on, if it asks for `offset` in a queue that spans `first` to `end`.
 
+    From `changed_at` on, it may have read other messages than this queue has. It has handled those below `finished`. Apache's clients drop
+    their fetched messages when they are moved, and commit the new offset. So a move must not pass `finished`.
 
-def _is_trusted(facts: Facts) -> bool:
-    """Whether the broker accepts any offset from this client, although the topic has a change."""
-    if facts.broadcasting and not facts.deleted_here:
-        # Each member keeps its own offsets, so the broker has no commit to check them against. After a known loss, a member without a
-        # trail must have its offset from this broker. A mere suspicion would rewind it at each restart of the broker.
-        return facts.same > 0 or not facts.log_diverged
-    if facts.is_member:
-        # A consumer that subscribed after the change has its offsets from this history. A broadcasting member does not: it has loaded
-        # them from its own file, which may be older than the topic's deletion.
-        subscribed_after_change = 0 < facts.change_ms <= facts.subscribed_ms
-        return subscribed_after_change and not facts.broadcasting
-    # No heartbeat: this is a tool or a plain pull consumer, which may read anywhere. But after a failover, a consumer of the old master
-    # may arrive before its heartbeat, and some of its requests may do so after any restart.
-    return not facts.may_precede_heartbeat and not facts.log_diverged
-
-
-def _without_proof(facts: Facts, index: IndexFacts) -> int | Lookup:
-    """The consumer may be older than the change, and no trail covers its offset."""
-    if not facts.queue_exists:
-        # The topic was created again, or the disk was lost, and no message has arrived since. The next one gets offset 0.
-        return 0
-    if facts.offset <= facts.committed or facts.given_out:
-        return facts.offset
-
-    # The usual case after a restart: the consumer is behind the change. One read shows that, and saves the search for OFFSET_AT_CHANGE.
-    if facts.offset > facts.min_offset:
-        if index.offset_predates_change is None:
-            return Lookup.OFFSET_PREDATES_CHANGE
-        if index.offset_predates_change:
-            return facts.offset
-
-    # The consumer has read past the change, and not here: at a master that died, or before the power cut or the deletion.
-    if index.offset_at_change is None:
-        return Lookup.OFFSET_AT_CHANGE
-    return min(facts.offset, max(facts.committed, index.offset_at_change))
+    pre: 0 <= first <= end and 0 <= offset and (changed_at is None or changed_at >= 0) and (finished is None or finished >= 0)
+    post: first <= __return__ <= end
+    post: __return__ == max(first, min(offset, end)) if changed_at is None or offset <= changed_at else __return__ <= max(first, changed_at)
+    post: changed_at is None or offset <= changed_at or finished is None or __return__ <= max(first, finished)
+    post: __return__ >= min(offset, end) or __return__ in (first, changed_at, finished)
+    """
+    if changed_at is not None and offset > changed_at:
+        # Say the consumer has fetched up to 8 and handled 3, and the logs diverge at 5. A move to 5 would drop 3 and 4 unhandled.
+        offset = changed_at if finished is None else min(changed_at, finished)
+    return max(first, min(offset, end))

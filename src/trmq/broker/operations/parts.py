@@ -26,7 +26,7 @@ def is_physical(broker: BrokerState, command: Command) -> bool:
 
 
 def proof(command: Command, trail: str | None, parts: Sequence[Part]) -> dict[str, str]:
-    """The fields with which `parts[0]` checks that a consumer's offset is from its log (`offset_guard`). Without a trail it could only
+    """The fields with which `parts[0]` checks that a consumer's offset is from its log (`offset_check`). Without a trail it could only
     guess, and all consumers share the leader's connection. So it then believes the offset, unless it knows of a loss."""
     if trail is None and OFFSET_CHOSEN not in command.ext and (command.is_oneway or command.code != RequestCode.UPDATE_CONSUMER_OFFSET):
         return {LAST_READ: "", OFFSET_CHOSEN: UNPROVEN}

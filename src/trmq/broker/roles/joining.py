@@ -47,12 +47,10 @@ class Joining:
         """The master's client address, or "" if only its HA port is known."""
         self.apache = False
         self.log_id = broker.identity.log_id
-        self.parted_at: int | None = None
-        """The offset at which the master's log diverges from the previous master's."""
-        self.whole_below: int | None = None
-        """The master's `Identity.whole_below`, if it is above `parted_at`."""
-        identity = broker.identity
-        self._may_lack_records = identity.may_lack_records(broker.host, broker.last_stop) or identity.has_loss_at(broker.store.max_phy)
+        self.told: JoinResponse | None = None
+        """The answer with which the master has admitted this slave. None for a master that does not know JOIN."""
+        has_lost_its_end = any(loss.end == broker.store.max_phy for loss in broker.divergences.losses)
+        self._may_lack_records = has_lost_its_end or broker.identity.may_lack_records(broker.host, broker.last_stop)
         """A truncation ends the round. So this is False only in a former master's first round as a slave."""
         self.master_end = EVERYTHING
         """The end of the master's log when it was found, if that is known."""
@@ -86,7 +84,7 @@ class Joining:
         """Raises `CannotFollow`, `TruncationNeeded`."""
         broker = self._broker
         ha, registered = await self._locate()
-        self.parted_at, self.master_end = None, EVERYTHING
+        self.told, self.master_end = None, EVERYTHING
         if self.rules.flushes_first:
             await broker.store_service.flush()
         try:
@@ -135,7 +133,7 @@ class Joining:
             self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
-        self.parted_at, self.whole_below, self.master_end = told.parted_at, told.whole_below, told.max_offset
+        self.told, self.master_end = told, told.max_offset
         await self._compare_start(told.min_offset, told.lacks_from)
         config = self._broker.config  # epochs say more; and a log that began with the last file lacks records that nobody has deleted
         self.log_id = "" if config.elects or config.sync_from_last_file else told.log_id

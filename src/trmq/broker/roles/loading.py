@@ -21,7 +21,7 @@ import msgspec
 
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
-from trmq.broker.operations.parting import doubt_as_master
+from trmq.broker.operations.divergence import adopt_from_role_file, note_new_master
 from trmq.broker.operations.removed_queues import inferred_removals, unlisted_queues
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.pop.apache_database import expect_pops, take_over_pops
@@ -47,6 +47,7 @@ async def load_tables(broker: BrokerState) -> bool:
     if from_apache:
         await expect_pops(broker.host.disk)
     _read_files(broker)
+    adopt_from_role_file(broker)
     if had_topics and (from_apache or not broker.identity.notes_removals):
         for name in await inferred_removals(broker, broker.topics.table, broker.topics.version.timestamp):
             broker.deleted.note(name, broker.store.max_phy)
@@ -124,14 +125,14 @@ def _warn_of_replaced(broker: BrokerState) -> None:
         )
 
 
-async def prepare_master_tables(broker: BrokerState) -> None:
-    """Set up the offset guard for a master. After a promotion, also raise the state version."""
+async def prepare_master_tables(broker: BrokerState) -> bool:
+    """After a promotion, raise the state version. Returns whether a loss was recorded, which must be saved before the master serves."""
     identity, end = broker.identity, broker.store.max_phy
     broker.offsets.become_master()
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
     if broker.offsets.supplement.is_due():  # a slave's file may hold higher offsets than its table
         broker.metadata.mark(offsets.PATH)
-    doubt_as_master(broker)
+    has_new_loss = note_new_master(broker)
     if broker.failover is not None:
         broker.topics.take_over(broker.failover.serving.epoch)
         broker.metadata.mark(topics.PATH)
@@ -139,6 +140,7 @@ async def prepare_master_tables(broker: BrokerState) -> None:
         broker.topics.take_over()
         broker.metadata.mark(topics.PATH)
         logger.info("this broker takes over as the master of %s: its log ends at %d", broker.config.broker_name, end)
+    return has_new_loss
 
 
 def _warn_of_unserved(broker: BrokerState) -> None:

@@ -18,8 +18,8 @@ class ManualSlave(SlaveRole):
     _reader: ManualReader
     _master_end = 0
     """The end of the master's log, as it has last named it. A table that is requested now has each change below it."""
-    _history: tuple[str, int | None] | None = None
-    """The last master, and its divergence point. While both stay the same, a new link continues the log that the copies cover."""
+    _history: tuple[str, int] | None = None
+    """The last master, and the number of divergences. While both stay the same, a new link continues the log that the copies cover."""
     _end_of_link = 0
     """The end of the local log when the last link ended."""
 
@@ -32,7 +32,7 @@ class ManualSlave(SlaveRole):
         master, file = await super()._find(), self._broker.group_file
         former_end = self._master_end
         self._master_end = 0 if self._joining.master_end == EVERYTHING else self._joining.master_end
-        former, self._history = self._history, (self._joining.master, self._joining.parted_at)
+        former, self._history = self._history, (self._joining.master, self._broker.divergences.added)
         if former != self._history or self._master_end < former_end:
             self._reader.end_copies_with_log()
         file.note_master_end(self._master_end)

@@ -21,7 +21,6 @@ from trmq.broker.state import BrokerState, Handler, RoleHandlers
 from trmq.broker.table_log.change_recorder import ChangeRecorder
 from trmq.broker.table_log.changes import log_topic
 from trmq.broker.tables import offsets
-from trmq.broker.tables.identity import NO_LOSS
 from trmq.config import BrokerConfig
 from trmq.errors import TrmqError
 from trmq.remoting.lookup import ips_of
@@ -117,8 +116,7 @@ class MasterRole:
             logger.warning("%s", self._broker.group_file.lost_by_promotion)
         self._broker.group_file.note_master_end(0)
         self._broker.group_file.note_tables(lacking=False)
-        await prepare_master_tables(self._broker)
-        await self._broker.note_role()
+        await self._broker.note_role(changed=await prepare_master_tables(self._broker))
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Raises `ConfigError` if the HA port cannot be opened."""
@@ -136,7 +134,7 @@ class MasterRole:
             for topic in broker.topics.mappings:
                 watch_remapping(broker, topic)
         if broker.failover is None and config.namesrv_addresses:
-            broker.routes.unchecked = set(broker.topics.mappings) if broker.offsets.guard.knows_of_loss else set()
+            broker.routes.unchecked = set(broker.topics.mappings) if broker.divergences.losses else set()
             broker.routes.sends_wait_until = trio.current_time() + SENDS_WAIT_S
             nursery.start_soon(watch_mappings, broker)
             nursery.start_soon(self._show_life)
@@ -213,8 +211,6 @@ class MasterRole:
             nursery.start_soon(self._log_copied, deadline)
             nursery.start_soon(self._replication.tables_copied, (offsets.PATH, delay.PATH), HAND_OVER_S)
         await self._log_copied(deadline)  # a send that was under way may have been stored and answered meanwhile
-        if broker.rounds.closes_store and broker.identity.whole_below == NO_LOSS:  # a JOIN has shown that after the role was saved
-            await broker.note_role(changed=True)
 
     async def _log_copied(self, deadline: float) -> None:
         """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""
@@ -223,8 +219,7 @@ class MasterRole:
 
     async def run(self) -> None:
         """Ask the name servers for the group's brokers when a slave connects or leaves, and every `LOOK_S`."""
-        config, guard = self._broker.config, self._broker.offsets.guard
-        may_be_wiped = guard.store_created_ms > 0 and self._broker.failover is None
+        config = self._broker.config
         while config.namesrv_addresses:
             self._look.clear()
             if self._replication.newer:
@@ -235,7 +230,6 @@ class MasterRole:
                 self.give_way(newer)
             if found is not None:
                 self._replication.policy.registered = found
-                guard.awaits_slave = may_be_wiped = may_be_wiped and bool(found) and not self._replication.replicas.connected
                 self.master.sessions.allow(await self._unidentified(found))
             with trio.move_on_after(LOOK_S):
                 await self._look.wait()

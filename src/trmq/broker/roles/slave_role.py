@@ -18,12 +18,12 @@ import trio
 from trmq.broker.access import users
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
-from trmq.broker.operations.parting import doubt_as_slave
+from trmq.broker.operations.divergence import follow_divergences
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.server.refusals import as_slave
 from trmq.broker.server.requests import handlers
 from trmq.broker.state import BrokerState, Handler, RoleHandlers
-from trmq.broker.tables import deletion, offsets, topics
+from trmq.broker.tables import deletion, divergences, offsets, topics
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, TrmqError, Unreadable
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.follower import Follower
@@ -99,7 +99,6 @@ class SlaveRole:
         broker.replication.slave = self.slave
         broker.clean_as_slave = self.clean_unused
         broker.system_queues[self._reader.topic] = lambda queue_id, max_offset: self._reader.arrival.set()
-        doubt_as_slave(broker)
 
     def handlers(self) -> RoleHandlers:
         by_code = handlers(as_slave)
@@ -183,10 +182,13 @@ class SlaveRole:
         self._progress.check_saved()
         async with self.topics.applying:
             await end_with_log(self._broker)  # the deletions may have come from another master
+        # The master may die before the consumers of a lost log have returned. This slave then succeeds it, and must still check them.
+        if self._joining.told is not None:
+            follow_divergences(self._broker, self._joining.told)
         if self._joining.rules.was_master:  # before the first ack: after a crash, copied records must not count as its own tail
             self._joining.rules.connected()
             await self._note_role()
-        elif self._joining.parted_at is not None:
+        elif self._broker.divergences.losses:
             await self._note_role()
         return master
 
@@ -254,8 +256,7 @@ class SlaveRole:
 
     async def _note_role(self) -> None:
         async with self._noting:
-            news = self._broker.identity.copy_divergence(self._joining.parted_at, self._broker.now_ms(), self._joining.whole_below)
-            doubt_as_slave(self._broker)
+            news = not self._broker.metadata.is_saved(divergences.PATH)
             if self._broker.identity.log_id != self._joining.log_id:
                 self._broker.identity.log_id, news = self._joining.log_id, True
             await self._broker.note_role(demoted=self._joining.rules.was_master, changed=news)
@@ -348,7 +349,9 @@ class SlaveRole:
             await finished(table.replace((await self._source.ask(self._tables[path])).body))
         elif not self._joining.apache:
             link = self._source.link
-            answer = await self._source.ask(self._tables[path], {"path": path})
+            answer = await self._source.ask(self._tables[path], {"path": path}, tolerated=ResponseCode.QUERY_NOT_FOUND)
+            if answer.code != ResponseCode.SUCCESS:  # the master's release lacks this table
+                return
             await finished(table.replace(answer.body))
             if not self._broker.metadata.is_saved(path):
                 await self._broker.metadata.confirmed()

@@ -62,9 +62,9 @@ class TableSource:
         self._asking.cancel()
         self.link += 1
 
-    async def ask(self, code: int, fields: dict[str, str] | None = None) -> Command:
+    async def ask(self, code: int, fields: dict[str, str] | None = None, *, tolerated: int = ResponseCode.SUCCESS) -> Command:
         answer = await self.request(code, fields, TABLE_S)
-        if answer.code != ResponseCode.SUCCESS:
+        if answer.code not in (ResponseCode.SUCCESS, tolerated):
             raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
         return answer
 

@@ -10,7 +10,6 @@ from itertools import islice
 import trio
 
 from trmq.broker.base.turns import finished
-from trmq.broker.operations.parting import forced_switches
 from trmq.broker.operations.removed_queues import began_below, inferred_removals
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
@@ -30,6 +29,11 @@ from .apache_topics import ApacheTopics
 from .table_source import TableSource
 
 DELETIONS_A_STEP = 1_000
+
+
+def _keeps_forced_switch(broker: BrokerState) -> bool:
+    """Whether the log has a forced switch that retention has not passed. This reads all epochs."""
+    return broker.failover is not None and any(at >= broker.store.min_phy for at in broker.failover.epochs.forced_switches())
 
 
 class DeletionCopy:
@@ -134,7 +138,7 @@ class TopicCopy(DeletionCopy):
         self._apache.copied_in = link
         if broker.failover is None and not self._source.is_apache:
             await self._undo_lost_hiding(found.deleted_topics, HIDING)
-        elif not self._source.is_apache and forced_switches(broker):
+        elif not self._source.is_apache and _keeps_forced_switch(broker):
             await self._undo_lost_hiding(found.deleted_topics, (*HIDING, GROUP))
         return forgotten
 

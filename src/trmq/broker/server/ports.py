@@ -14,9 +14,9 @@ import trio
 
 from trmq import kernel
 from trmq.broker.base.settings import remoting_limits
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.operations.forwarding import FORWARDED, Forwarder, producers
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.broker.write.pending_acks import RunAnswer, SendAnswer, Stored
 from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address

@@ -21,11 +21,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from trmq import kernel
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.clients.holds import Hold
 from trmq.broker.handlers.consume import pull
-from trmq.broker.operations.offset_check import doubts_log, in_doubt
+from trmq.broker.operations.offset_check import as_served, in_doubt
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.common.message_filter import TAG
 from trmq.errors import TrmqError
 from trmq.log.base.index_files import UNIT_SIZE
@@ -70,7 +70,7 @@ class PullRuns:
         if broker.is_slave or broker.rounds.between or (broker.failover is not None and not broker.replica.may_serve_reads):
             return None
         tables = broker.topics.version, broker.groups.version, broker.clients.changes, broker.deleted.changes
-        facts = broker.config, broker.handlers, tables, broker.store.queues_dropped, doubts_log(broker)
+        facts = broker.config, broker.handlers, tables, broker.store.queues_dropped, broker.divergences.added
         if facts != self._facts:
             self._facts = facts
         return self._facts
@@ -194,6 +194,7 @@ def _decision(broker: BrokerState, command: Command, facts: Facts) -> Decision |
         in_doubt=in_doubt(broker, topic),
         queue_number=queue.number,
         deleted_ms=broker.deleted.seen.get(topic, 0),
+        divergences=broker.divergences.added,
     )
     return kernel.native.Decision(
         known=known,
@@ -232,12 +233,14 @@ class KnownPull(Struct, kw_only=True, eq=False):
     in_doubt: bool
     queue_number: int
     deleted_ms: int
+    divergences: int
 
     def needs_handler(self, conn: Connection) -> bool:
         """To check a connection's first offset, or to announce a reset. The kernel asks once for a connection, and not for each pull."""
         pull.note_puller(self.broker, conn, self.header)
         history = conn.states[ConnectionHistory]
-        if (self.in_doubt or self.group in history.trail_groups) and (self.group, self.queue_number) not in history.served:
+        is_checked = history.served.get((self.group, self.queue_number)) == as_served(self.broker, conn, self.group)
+        if (self.in_doubt or self.group in history.trail_groups) and not is_checked:
             return True
         return self.queue_id in self.broker.offsets.resets.get(self.name, ())
 
@@ -246,4 +249,5 @@ class KnownPull(Struct, kw_only=True, eq=False):
     ) -> Hold[Connection]:
         """The hold as the handler would have it by now."""
         command, header = replace(self.command, opaque=opaque), replace(self.header, queue_offset=asked_offset, commit_offset=commit_offset)
-        return Hold(conn, (self.topic, self.queue_id), offset, deadline, pull.HeldPull(self.broker, command, header, self.deleted_ms))
+        held = pull.HeldPull(self.broker, command, header, self.deleted_ms, self.divergences)
+        return Hold(conn, (self.topic, self.queue_id), offset, deadline, held)

@@ -6,10 +6,8 @@ The configuration says what a broker is now. Two decisions need to know what the
 to a file first. A former slave may not: it copied the tail, so its master has lost data, and this may be the last copy. So a *demoted*
 master keeps its old role in the file, until a new master has accepted its log.
 
-**May a master trust the offsets of consumers?** A failover, a power cut or a lost disk can take the end of the log after consumers have
-read it. New messages then get the same queue offsets, and a consumer that goes on at its old offset skips them. The *divergence point* is
-the log offset up to which both histories are equal. The master checks consumers that are beyond it, and rewinds those
-that may have read the lost log. The *doubt period* says how long slaves check too, and how long a restart or a failover keeps the point.
+**May a new master lack messages that consumers have read?** It may after a failover, a power cut or a lost disk. It then records a
+divergence (`divergences`). Earlier releases look for that here, in the fields from `partedAt` to `beganEmpty`.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
      "bootId": …, "partedAt": 8192, "partedMs": …, "wholeBelow": 8192, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
@@ -34,12 +32,6 @@ from .metadata import Metadata
 PATH = "trmq/role.json"
 CLEAN = ("clean", "new", "apache-clean")
 """The results of recovery that mean that the log lost nothing."""
-DOUBT_MS = 600_000
-"""The doubt period. Clients look for a new master every 30 s, but some are offline for longer."""
-EMPTY_DOUBT_MS = 60_000
-"""The doubt period of a new store. Most new stores replace no older one, so a restart should not affect their consumers for long."""
-NO_LOSS = 1 << 62
-"""Beyond all log offsets."""
 
 
 class Identity(Body):
@@ -59,14 +51,13 @@ class Identity(Body):
     boot_id: str = ""
     """The machine's boot id when the role was saved. With another one, the page cache is lost, and the unflushed end of the log."""
     parted_at: int = 0
-    """The divergence point. Within the doubt period, neither a restart nor another failover raises it."""
+    """The log offset of a recent divergence."""
     parted_ms: int = 0
-    """The wall time at which the doubt period began; 0 if there is no divergence point."""
+    """Its wall time; 0 if there is none."""
     whole_below: int = 0
-    """The divergence point without the promotions that are known to have lost nothing, or `NO_LOSS`. It counts for broadcasting members."""
+    """`parted_at` without the promotions that are known to have lost nothing."""
     began_empty: bool = False
-    """The divergence point was noted when the store was created. An earlier log may have been lost with its disk, but consumers that
-    started later have read only this log."""
+    """That divergence is only the store's creation."""
     stood_back: bool = False
     """Demoted: this was a master's store, then another broker was the master, and this store has not followed it yet."""
     catches_up: bool = False
@@ -128,43 +119,6 @@ class Identity(Body):
         may_have_rebooted = not host.boot_id or self.boot_id != host.boot_id
         may_have_lost_power = last_stop not in CLEAN and may_have_rebooted
         return self.succeeds_another_master or is_new_store or may_have_lost_power
-
-    def has_loss_at(self, end: int) -> bool:
-        """Whether a log that ends at `end` may have lost records, and has stored none since."""
-        return bool(self.parted_ms) and not self.began_empty and max(self.parted_at, self.whole_below) == end
-
-    def copy_divergence(self, parted_at: int | None, now_ms: int, whole_below: int | None = None) -> bool:
-        """For a slave: take the master's divergence point, or None if it has none. Returns whether the file must be written.
-
-        The master may die before the consumers of the lost log have reconnected. This slave then succeeds it, and must still check them."""
-        if parted_at is None and not self.parted_ms:
-            return False
-        # The period starts again even at the same offset: the master may have had a second loss, which keeps the point of the first.
-        self.parted_at = parted_at or 0
-        self.whole_below = 0 if parted_at is None else whole_below or parted_at
-        self.parted_ms = 0 if parted_at is None else now_ms
-        self.began_empty = False
-        return True
-
-    def record_divergence(self, now: int, end: int, *, lacks: bool, is_new: bool, stored_ms: int) -> bool:
-        """For a new master whose log ends at `end`: note a divergence point if the log `lacks` messages that consumers may have read.
-        Returns whether a doubt period runs now. `is_new` says that the store is new, and `stored_ms` is the time of its last record."""
-        # The clock was set back. The period starts again, and does not last until the clock has caught up.
-        self.parted_ms = min(self.parted_ms, now)
-        in_doubt_period = now - self.parted_ms < (EMPTY_DOUBT_MS if self.began_empty else DOUBT_MS)
-        # Nothing was lost this time. But a clean restart within the period of an earlier loss must not end that period.
-        if not lacks:
-            return in_doubt_period
-        # If the last record was stored within the period of an earlier loss, the brokers may have been down since, however long ago that
-        # is. Then the consumers of the first lost log have had no chance to return.
-        ended_in_doubt_period = bool(self.parted_ms) and not self.began_empty and stored_ms - self.parted_ms < DOUBT_MS
-        # A second loss soon after the first. With the later point, a consumer of the first lost log would skip the messages in between.
-        keeps_earlier_point = in_doubt_period or ended_in_doubt_period
-        self.parted_at = min(self.parted_at, end) if keeps_earlier_point else end
-        self.whole_below = min(self.whole_below, end) if keeps_earlier_point else end
-        self.parted_ms = now
-        self.began_empty = is_new
-        return True
 
 
 def load_identity(host: Host) -> Identity:

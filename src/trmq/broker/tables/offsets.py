@@ -39,7 +39,6 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps
 
 from .offset_changes import CHANGES_PATH, OffsetChanges
-from .offset_guard import OffsetGuard
 from .offset_keys import LOOKS_A_STEP, Choice, KeysByName, prepared
 from .offset_text import KEYS_MAX, Offsets, decode_offsets, entries_of, joined
 from .slave_commits import SlaveCommits
@@ -150,7 +149,9 @@ class OffsetTable(Table):
         self._pulled: dict[str, dict[int, int]] = {}
         self.catch_up: Callable[[], None] | None = None
         """Set while the kernel has answered pulls that `_pulled` lacks. It adds them."""
-        self.guard = OffsetGuard()
+        self.unconfirmed: dict[tuple[str, int], int] = {}
+        """(`topic@group`, queue id) -> the offset of a seek back that too few brokers have saved yet. A client that repeats the commit
+        must wait too, although the table has the offset. Otherwise it would hear of a success that a promotion can undo."""
         self.resets: dict[str, dict[int, int]] = {}
         """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
         self._resets_told: dict[str, dict[int, int]] = {}
@@ -324,7 +325,7 @@ class OffsetTable(Table):
     def become_slave(self) -> SlaveCommits:
         if self.slave_commits is None:
             self.slave_commits = SlaveCommits(self.owed, self.changed)
-            self.guard = OffsetGuard()
+            self.unconfirmed = {}
             self._resets_told = {}
             self.lose_master()
         return self.slave_commits
@@ -338,7 +339,7 @@ class OffsetTable(Table):
         self.slave_commits = None
         self.supplement.log_end = None
         self.master_offsets = {}
-        self.guard = OffsetGuard()
+        self.unconfirmed = {}
         if self.owed:
             # The table has these commits. Left in the file, they would be handed back when this broker is a slave again, however old.
             self.owed = {}

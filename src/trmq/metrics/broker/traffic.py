@@ -22,6 +22,7 @@ COUNTED = {
     stats.DLQ_PUT_NUMS: Family("counter", "rocketmq_send_to_dlq_messages_total", "Dead letters", OUT),
 }
 DEAD_LETTERS = Family("counter", "trmq_dead_letters_total", "Dead letters of all groups; it begins at 0, so an alert sees the first")
+CORRECTIONS = Family("counter", "trmq_offset_corrections_total", "Pulls and commits whose offset may have been of a lost log or topic")
 COMMITS = Family("counter", "rocketmq_commit_messages_total", "Committed transactions", "topic")
 COMMIT_TIMES = Family("histogram", "rocketmq_finish_message_latency_milliseconds", "Seconds, as in Apache, until a commit", "topic")
 ROLLBACKS = Family("counter", "rocketmq_rollback_messages_total", "Transactions that were rolled back", "topic")
@@ -57,6 +58,7 @@ OBSERVED = {
 def traffic_points(broker: BrokerState) -> Points:
     counts = broker.stats
     yield DEAD_LETTERS, (), counts.dead_letters
+    yield CORRECTIONS, (), counts.offset_corrections
     for topic, by_size in counts.topic_sizes.copy().items():
         sizes = Histogram(stats.SIZE_BOUNDS)
         sizes.counts, sizes.sum = list(by_size), counts.topic_bytes.get(topic, 0)

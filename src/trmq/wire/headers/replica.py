@@ -47,7 +47,9 @@ class JoinResponse(Header):
     lacks_from: Int64 | None = None
     may_copy: bool | None = None
     whole_below: Int64 | None = None
-    """`parted_at` without the promotions that have lost nothing, if that is higher."""
+    """From earlier releases: `parted_at` without the promotions that have lost nothing, if that is higher."""
+    divergences: str | None = None
+    """The master's recorded divergences, as a JSON list. Slaves of earlier releases read only `parted_at`."""
 
 
 class MetadataChanged(Header):

@@ -12,12 +12,12 @@ from simulated.broker.features import compacting
 from simulated.broker.harness import bodies, numbers, running
 from simulated.broker.pair import Pair, pair, put
 from simulated.client import lab as cluster
-from simulated.client.static_rig import QUEUE, QUEUES, created, lose_and_write_again, send
+from simulated.client.static_rig import created, lose_and_write_again, send
 from trmq.broker.operations.offset_check import HEARTBEAT_WAIT_S
 from trmq.broker.pop.journal import Replay
 from trmq.broker.tables.topics import Copied
-from trmq.errors import SendFailed
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import encode_request
 from trmq.wire.headers.pull import UpdateConsumerOffset
 
 pytestmark = pytest.mark.slow
@@ -221,7 +221,7 @@ async def test_the_pop_journal_does_not_undo_a_move_back_that_came_while_it_was_
         assert len(await popping.pop(client)) == 2
 
 
-async def test_a_wiped_master_waits_for_its_registered_slave_before_it_believes_an_offset(autojump_clock):
+async def test_a_consumer_that_a_wiped_master_has_believed_goes_back_when_the_slave_joins(autojump_clock):
     async with pair(broker_role="ASYNC_MASTER") as two:
         await consumed(two, 5, 0)
         two.lab.world.net.cut("broker-a", "broker-a1")
@@ -230,44 +230,11 @@ async def test_a_wiped_master_waits_for_its_registered_slave_before_it_believes_
         client = await two.client()
         for _ in range(8):
             await put(client)
-        assert [(await client.pull(offset=offset)).code for offset in (5, 9)] == [ResponseCode.SYSTEM_BUSY] * 2
+        assert numbers(await client.pull(offset=5))[1] == 8
         two.lab.world.net.heal()
         await trio.sleep(60)
-        answer = await client.pull(offset=5)
+        answer = await client.pull(offset=8)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
-
-
-async def test_a_promoted_slave_takes_nothing_for_a_static_queue_that_moved_while_it_was_away(autojump_clock):
-    async with cluster.pair("b") as lab, lab.connect() as mq, mq.producer() as producer:
-        operator = await created(lab)
-        await send(producer)
-        await trio.sleep(5)
-        for name in "ab":
-            lab.world.net.cut(f"broker-{name}", "broker-a1")
-        await operator.move("b")
-        lab.crash("a")
-        await mq.admin.change_role(lab.address("a1"), "ASYNC_MASTER")
-        await trio.sleep(40)
-        with pytest.raises(SendFailed, match="whether S was remapped"):
-            await producer.send("S", b"m", queue=QUEUES[1])
-        lab.world.net.heal()
-        await trio.sleep(30)
-        lab.crash("b")
-        await trio.sleep(200)
-        await producer.send("S", b"m", queue=QUEUES[1])
-        with pytest.raises(SendFailed):
-            await producer.send("S", b"m", queue=QUEUE)
-        assert lab.brokers["a1"].store.queue("S", 1).max_offset == 2
-
-
-async def test_a_seek_back_needs_no_slave_where_a_send_needs_none(autojump_clock, caplog):
-    async with pair() as two:
-        client = await consumed(two, 9, 9)
-        two.lab.crash("a1")
-        assert await move_back(client) == 0
-        assert "after a promotion of a slave, move it again" in caplog.text
-        two.lab.crash("a")
-        assert (await two.master()).offsets.query("g", "T", 0) == 1
 
 
 @pytest.mark.parametrize("version", [5, 6])
@@ -304,15 +271,13 @@ async def test_a_commit_of_go_before_its_heartbeat_skips_nothing_of_a_new_topic(
         await member.heartbeat()
         if neighbour_was_served:
             await member.pull(sys_flag=6)
+        late.conn.post(encode_request(RequestCode.UPDATE_CONSUMER_OFFSET, 0, UpdateConsumerOffset("g", "T", 0, 1), language="GO"))
         await late.ask(RequestCode.GET_BROKER_RUNTIME_INFO)
-        for conn in lab.broker.housekeeping.histories:
-            conn.language = "GO"
-        await late.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
         assert lab.broker.offsets.query("g", "T", 0) == 0
 
 
 async def beside_a_served_member(lab, is_new_topic):
-    """A second connection from the address of the member "client", which has read a queue of two messages."""
+    """A second connection beside the member "client", which is older than the store, and has read a queue of two messages."""
     member = await lab.client()
     if is_new_topic:
         await create_again(member)
@@ -325,7 +290,7 @@ async def beside_a_served_member(lab, is_new_topic):
 
 @pytest.mark.parametrize("is_new_topic", [True, False])
 @pytest.mark.parametrize(("client_id", "code"), [("client", ResponseCode.SUCCESS), ("another", MOVED), (None, MOVED)])
-async def test_a_pull_from_a_served_address_waits_for_its_heartbeat(autojump_clock, is_new_topic, client_id, code):
+async def test_a_doubtful_pull_waits_for_the_heartbeat_that_may_name_a_checked_client(autojump_clock, is_new_topic, client_id, code):
     async with running() as lab:
         late = await beside_a_served_member(lab, is_new_topic)
         pull = {"offset": 1, "sys_flag": 2, "subscription": None, "sub_version": 5}
@@ -348,30 +313,11 @@ async def test_a_subscription_that_is_renewed_during_the_wait_proves_nothing(aut
         assert (await late.pull(**pull)).code == MOVED
 
 
-@pytest.mark.parametrize(("awaits_slave", "code"), [(False, ResponseCode.SUCCESS), (True, ResponseCode.SUBSCRIPTION_NOT_EXIST)])
-async def test_long_after_a_start_an_address_counts_unless_a_slave_may_show_a_loss(autojump_clock, awaits_slave, code):
-    async with running() as lab:
-        await trio.sleep(601)
-        late = await beside_a_served_member(lab, is_new_topic=False)
-        lab.broker.offsets.guard.awaits_slave = awaits_slave
-        assert (await late.pull(offset=1, sys_flag=2, subscription=None, sub_version=5)).code == code
-
-
-async def test_a_served_address_does_not_vouch_for_a_commit_at_a_store_that_may_be_wiped(autojump_clock):
+async def test_a_commit_before_the_heartbeat_is_lowered_if_a_member_is_older_than_the_store(autojump_clock):
     async with running() as lab:
         late = await beside_a_served_member(lab, is_new_topic=False)
         await late.commit("g", "T", 0, 2)
         assert lab.broker.offsets.query("g", "T", 0) == 0
-
-
-async def test_after_a_known_loss_a_served_address_does_not_vouch_for_a_pull_consumer(autojump_clock):
-    async with running() as lab:
-        served, late = await lab.client(), await lab.client()
-        lab.broker.offsets.guard.started_ms = 0  # as after the JOIN of a slave with a longer log
-        for body in b"a", b"b":
-            await served.send("T", body)
-        await served.pull(sys_flag=6)
-        assert (await late.pull(offset=1, sys_flag=6)).code == MOVED
 
 
 async def test_a_killed_slave_of_apache_lowers_its_offsets_when_it_starts_as_the_master(autojump_clock):

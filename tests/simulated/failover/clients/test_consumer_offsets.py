@@ -46,7 +46,6 @@ async def cut_the_power(made, restarts=False):
 async def read_beyond_a_power_cut(made, restarts=False):
     """The group has committed 2 and read up to 7. The queue returns with 4 messages, and gets 6 new ones."""
     master = await made.master()
-    await trio.sleep(61)  # a new group also doubts offsets from an earlier store
     await send(made, master, b"old", 4)
     await commit(made, master, 2)
     for name in made.names:
@@ -116,12 +115,22 @@ async def test_a_master_that_has_committed_since_its_crash_is_sure_after_a_clean
 
 
 @pytest.mark.slow
-async def test_the_doubt_ends_with_a_later_failover(autojump_clock, mode):
+async def test_neither_a_step_of_the_clocks_nor_a_failover_ends_the_doubt(autojump_clock, mode):
     async with group(mode, **NEVER_FLUSHES) as made:
         master = await read_beyond_a_power_cut(made)
         for name in made.names:
-            made[name].host.clock.skew_ms = 601_000
+            made[name].host.clock.skew_ms = 100 * 3_600_000
         await trio.sleep(11)  # the group's clock follows
+        made.crash(master)
+        assert (await pull(made, await made.master(), 9)).code == MOVED
+
+
+@pytest.mark.slow
+async def test_a_consumer_that_has_read_since_the_loss_is_not_moved_by_the_next_master(autojump_clock, mode):
+    async with group(mode, **NEVER_FLUSHES) as made:
+        master = await read_beyond_a_power_cut(made)
+        assert numbers(await pull(made, master, 2))[1] == 10
+        await trio.sleep(2)
         made.crash(master)
         assert bodies(await pull(made, await made.master(), 9)) == [b"new5"]
 

@@ -15,7 +15,6 @@ from trmq.broker.access.users import User
 from trmq.broker.cluster.committed_marks import SAVE_S
 from trmq.broker.operations.hand_over import COPY_S, transfer
 from trmq.broker.roles.topic_copy import DeletionCopy
-from trmq.broker.tables.identity import DOUBT_MS
 from trmq.metrics.broker.source import BrokerSource
 from trmq.replica.master import STANDBY_BATCH_S
 from trmq.wire.bodies import decode_body
@@ -209,7 +208,7 @@ async def test_a_consumer_of_lost_messages_skips_no_new_one(autojump_clock, late
         if later != "at once":
             await bring_it_back(made)
             for broker in made.lab.brokers.values():
-                broker.host.clock.skew_ms = 2 * DOUBT_MS
+                broker.host.clock.skew_ms = 1_200_000
             await trio.sleep(35)  # the group's clock follows
         if later == "after a failover":
             made.crash(master)
@@ -230,7 +229,7 @@ async def test_a_late_commit_of_lost_messages_passes_neither_through_a_slave_nor
         master = await lose_the_site(made)
         await send(made, master, b"new", 6)
         for broker in made.lab.brokers.values():
-            broker.host.clock.skew_ms = 2 * DOUBT_MS
+            broker.host.clock.skew_ms = 1_200_000
         await trio.sleep(35)  # the group's clock follows
         slave = next(name for name in made.standbys if name != master)
         made.crash(slave)

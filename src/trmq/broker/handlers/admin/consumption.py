@@ -14,11 +14,11 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.handlers.consume.offset import keep_offsets
 from trmq.broker.operations.lag import consumed_topics, known_topics, owed
 from trmq.broker.state import BrokerState
 from trmq.broker.stats import GROUP_GET_NUMS
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.config.fields import LONG_MAX
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
@@ -80,7 +80,7 @@ def _progress(broker: BrokerState, conn: Connection, group: str, topic: str, que
     if (queue := broker.store.find_queue(topic, queue_id)) is not None:
         its = owed(broker, group, topic, queue)
         offset, end, fetched = max(offset, its.oldest), its.end, its.unfetched
-        conn.states[ConnectionHistory].note_given(queue, offset)  # `mqadmin cloneGroupOffset` commits it for another group
+        conn.states[ConnectionHistory].note_given(queue.number, offset)  # `mqadmin cloneGroupOffset` commits it for another group
     last = broker.store.store_time(topic, queue_id, offset - 1) if offset else None
     return OffsetWrapper(broker_offset=end, consumer_offset=offset, pull_offset=max(offset, fetched), last_timestamp=last or 0)
 

@@ -12,7 +12,7 @@ from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.cluster.join_protocol import answer_join, identity_of
 from trmq.broker.operations.cold import waits_for_the_disk
-from trmq.broker.operations.parting import former_master_joined, slave_has_another_log, told_to_slaves
+from trmq.broker.operations.divergence import note_other_log, note_whole_former_master, with_divergences
 from trmq.broker.operations.role_change import request_change
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError
@@ -39,13 +39,11 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
         if header.is_whole:
-            former_master_joined(broker, header.max_offset)
+            note_whole_former_master(broker, header.max_offset)
     elif answer.verdict in ("longer", "diverged"):
-        slave_has_another_log(broker)
-    parted_at = told_to_slaves(broker)
-    if parted_at is not None and broker.identity.whole_below > parted_at:
-        answer = replace(answer, whole_below=broker.identity.whole_below)
-    return encode_response(command, ResponseCode.SUCCESS, replace(answer, parted_at=parted_at, ha_address=broker.registration.ha_address))
+        note_other_log(broker)
+    answer = replace(with_divergences(broker, answer), ha_address=broker.registration.ha_address)
+    return encode_response(command, ResponseCode.SUCCESS, answer)
 
 
 def change_role(broker: BrokerState, conn: Connection, command: Command) -> Answer:

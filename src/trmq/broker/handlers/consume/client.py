@@ -11,6 +11,7 @@ from functools import partial
 import trio
 
 from trmq.broker.access.reply_address import user_mark
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.clients.registry import ClientMembership
 from trmq.broker.clients.sql_filter import sql_filter, switched_off
 from trmq.broker.clients.subscription import add_codes
@@ -112,6 +113,8 @@ def _register_consumer(broker: BrokerState, conn: Connection, command: Command, 
         if not without and (topics := known.disagreement(consumer, data.client_id)):
             _leave_group(broker, conn, group)  # a member that has changed must leave, or the others could never change too
             raise RemoteProtocolError(broker.clients.conflicts.refuse(group, topics, data.client_id), ResponseCode.INVALID_PARAMETER)
+    if known is None or conn not in known.members:  # the next pull of each queue shall be noted under the client's id (`mark_served`)
+        conn.states[ConnectionHistory].renumber()
     _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
     _note_start_times(broker, consumer)
     # Only remoting clients leave their subscriptions out.

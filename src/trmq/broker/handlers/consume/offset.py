@@ -8,13 +8,13 @@ from __future__ import annotations
 import logging
 from functools import partial
 
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.operations.cold import waits_for_the_disk, waits_in_order
-from trmq.broker.operations.offset_check import commits_a_choice, offset_to_store, store_commit
+from trmq.broker.operations.offset_check import checked_commit, commits_a_choice, committed_here, compared
 from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables import offsets
-from trmq.broker.tables.offset_guard import ConnectionHistory
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import loaded
 from trmq.message import RETRY_PREFIX
@@ -205,14 +205,14 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
             return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     _note_owner(broker, conn, header)
     chosen = not broker.is_slave and not handed_back and commits_a_choice(broker, conn, command, header)
-    offset = header.commit_offset if chosen else offset_to_store(broker, conn, header, handed_back)
+    offset = header.commit_offset if chosen else _offset_to_store(broker, conn, header, handed_back)
     before = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
-    place, unconfirmed = (f"{header.topic}@{header.consumer_group}", header.queue_id), broker.offsets.guard.unconfirmed
+    place, unconfirmed = (f"{header.topic}@{header.consumer_group}", header.queue_id), broker.offsets.unconfirmed
     if chosen and not command.is_oneway:
         broker.pops.check_offsets()
     if (chosen or command.ext.get(PROVISIONAL) == "false") and broker.offsets.settle(place[0], (header.queue_id,)):
         broker.metadata.mark(offsets.PATH)
-    if not store_commit(broker, conn, header, offset):
+    if not broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset):
         remark = "Offset has been previously reset"
     elif chosen and (offset < before or unconfirmed.pop(place, None) == offset):
         broker.offsets.note_rewind(place[0])
@@ -221,6 +221,23 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
             return Job(partial(_when_kept, broker, command, place, offset))
         broker.metadata.mark(offsets.PATH)
     return None if command.is_oneway else _confirmed(broker, command, header, remark)
+
+
+def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
+    """The slave that hands a commit back has checked it."""
+    offset, topic = header.commit_offset if handed_back else checked_commit(broker, conn, header), header.topic
+    if not (broker.is_slave or handed_back):
+        return offset
+    # The commit was made at a slave, whose log may be shorter or longer than the master's. It counts only up to this queue's end, which
+    # is 0 if all its messages are from before the topic's deletion, and only up to the last match of a trail that differs.
+    queue = broker.store.find_queue(topic, header.queue_id)
+    end = 0 if queue is None or broker.deleted.covers(topic, queue.index.end_phy - 1) else queue.index.max_offset
+    if queue is not None and header.last_read and (trail := compared(broker, queue, header.last_read)).differs is not None:
+        end = min(end, trail.same)
+    if offset > end and topic in broker.deleted.table:
+        # The offset may be from before the deletion. Lowered only to `end`, it would skip all messages of the new topic.
+        end = 0
+    return offset if offset <= end else max(end, committed_here(broker, header, offset))
 
 
 def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset) -> None:
@@ -242,8 +259,8 @@ async def _when_kept(broker: BrokerState, command: Command, place: tuple[str, in
     if replication.policy.sync and 1 + copies + unasked < broker.config.min_in_sync_replicas:
         remark = "the offset is in effect, but too few slaves have it, so a promotion would undo it: commit it again when they are back"
         raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
-    if broker.offsets.guard.unconfirmed.get(place) == offset:
-        del broker.offsets.guard.unconfirmed[place]
+    if broker.offsets.unconfirmed.get(place) == offset:
+        del broker.offsets.unconfirmed[place]
     return encode_response(command, ResponseCode.SUCCESS)
 
 
@@ -317,7 +334,7 @@ def _told(broker: BrokerState, conn: Connection, command: Command, topic: str, q
     if queue is None:
         return _offset(command, offset or 0)
     offset = queue.index.max_offset if offset is None else offset
-    conn.states[ConnectionHistory].note_given(queue, offset)
+    conn.states[ConnectionHistory].note_given(queue.number, offset)
     return _offset(command, offset)
 
 

@@ -25,33 +25,20 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
+from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.clients.holds import Hold
 from trmq.broker.clients.sql_filter import switched_off
 from trmq.broker.clients.subscription import Subscription, parse
 from trmq.broker.clients.throttles import Throttle
 from trmq.broker.operations.cold import waits_for_the_disk
-from trmq.broker.operations.offset_check import (
-    RETURN_MS,
-    changed_at,
-    changed_beyond_the_end,
-    changed_for_pull,
-    changed_ms,
-    checked_commit,
-    doubts_log,
-    in_doubt,
-    mark_served,
-    store_commit,
-    was_served,
-)
-from trmq.broker.operations.offset_rule import AskMaster
-from trmq.broker.operations.parting import forced_switches
+from trmq.broker.operations.offset_check import check_pull, checked_commit, in_doubt, mark_served, note_correction, was_served
+from trmq.broker.operations.offset_rule import AWAIT_HEARTBEAT, AskMaster, Rewind, resume_at
 from trmq.broker.operations.parts import is_physical
 from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.deletion import without_deleted
 from trmq.broker.tables.mappings import led_parts, place_of, readable_parts
-from trmq.broker.tables.offset_guard import ConnectionHistory, resume_at
 from trmq.common.message_filter import ALL_TAGS, TAG
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
@@ -98,6 +85,8 @@ NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_S
 FETCHED_MAX = 2_100
 """How far Apache's consumers fetch beyond their oldest unhandled message: consumeConcurrentlyMaxSpan and one pull. A move drops these
 messages, and a broadcasting member does not say which it has handled."""
+RETURN_MS = 600_000
+"""A running consumer finds a new master within this time. Until then, a rebalance may renew its time of subscription."""
 ELSEWHERE_MS = 1_000
 """How long a slave holds a pull that only its master can serve. A client that cannot reach the master repeats the pull at once."""
 
@@ -165,16 +154,20 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     trail = header.last_read
     trail_groups = conn.states[ConnectionHistory].trail_groups
     if trail is None:
-        if header.consumer_group in trail_groups and not was_served(broker, conn, header.consumer_group, header.topic, header.queue_id):
+        if header.consumer_group in trail_groups and _is_new_to(broker, conn, header):
             # The consumer leaves its trail out because this connection has served it. But the topic was deleted and created again since,
             # and its offset would skip the new topic's first messages.
             return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
         conn.states[ConnectionHistory].note_trail_group(header.consumer_group)
-    if (trail or in_doubt(broker, header.topic)) and (verdict := changed_for_pull(broker, conn, command, header)) is not None:
-        if not isinstance(verdict, AskMaster):
+    if trail or in_doubt(broker, header.topic):
+        verdict = check_pull(broker, conn, command, header)
+        if verdict is AWAIT_HEARTBEAT:
+            remark = f"only this consumer's heartbeat can show whether offset {offset} is of this log: try again after it"
+            raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_NOT_EXIST)
+        if isinstance(verdict, Rewind):
             return _rewind(broker, conn, command, header, subscription, verdict.offset)
-        if (redirect := _send_to_master(broker, command, header)) is not None:
+        if isinstance(verdict, AskMaster) and (redirect := _send_to_master(broker, command, header)) is not None:
             return redirect
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     try:
@@ -197,10 +190,16 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     return answer(broker, conn, command, header, pull, code)
 
 
+def _is_new_to(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
+    """Whether the queue exists, and this connection has not been served it since the last change."""
+    queue = broker.store.find_queue(header.topic, header.queue_id)
+    return queue is not None and not was_served(broker, conn, header, queue)
+
+
 def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
-    """Whether this member subscribed well after the change, so that it holds no fetched messages of the other history."""
+    """Whether this member subscribed well after the last change, so that it holds no fetched messages of the other history."""
     member = broker.clients.member(header.consumer_group, conn)
-    change_ms = changed_ms(broker, header.topic)
+    change_ms = max(broker.divergences.latest_ms, broker.deleted.seen.get(header.topic, 0))
     return member is not None and change_ms > 0 and min(member.since_ms, broker.now_ms()) > change_ms + RETURN_MS
 
 
@@ -209,15 +208,15 @@ def _rewind(
 ) -> bytes:
     """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
     offset = _resume_at(broker, header, header.queue_offset, diverges_at, None if _started_later(broker, conn, header) else subscription)
-    known, queue = broker.clients.consumers.get(header.consumer_group), broker.store.find_queue(header.topic, header.queue_id)
-    is_broadcasting = known is not None and known.broadcasting
-    if header.last_read and queue is not None and (is_broadcasting or (header.own_place and forced_switches(broker))):
-        # The consumer drops its trail with this move, and has no commit either. Its next pull would be moved back once more.
-        conn.states[ConnectionHistory].note_given(queue, offset)
+    if header.last_read and (queue := broker.store.find_queue(header.topic, header.queue_id)) is not None:
+        # The consumer drops its trail with this move, and may have no commit either. Its next pull would be moved back once more.
+        conn.states[ConnectionHistory].note_given(queue.number, offset)
     if header.sys_flag & PULL_COMMIT_OFFSET:
         # The pull's own commit may be from the lost log too. If the consumer dies now, the next member must begin at the corrected offset.
         broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset)
-    return _moved_answer(broker, command, header, offset, OTHER_HISTORY)
+    frame = _moved_answer(broker, command, header, offset, OTHER_HISTORY)
+    note_correction(broker, conn, header, "pull", header.queue_offset, offset)
+    return frame
 
 
 def _send_to_master(broker: BrokerState, command: Command, header: PullMessage) -> bytes | Job | None:
@@ -250,9 +249,7 @@ def _commit(broker: BrokerState, conn: Connection, command: Command, header: Pul
     before = None if command.fields is None else command.fields.get(STORED)
     if not header.sys_flag & PULL_COMMIT_OFFSET or (before is not None and before != _stored(broker, header)):
         return
-    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
-    committed = checked_commit(broker, conn, group, topic, queue_id, header.commit_offset, header.last_read)
-    store_commit(broker, conn, header, committed)
+    broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, checked_commit(broker, conn, header))
 
 
 def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subscription:
@@ -291,9 +288,8 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
         raise RemoteProtocolError(f"the consumer group[{group}] is forbidden for topic[{topic}]", ResponseCode.NO_PERMISSION)
     if header.sys_flag & PULL_SUBSCRIPTION:
         subscription = parse(topic, header.subscription, header.expression_type, header.sub_version)
-    elif known is None and _filters_by_itself(header, language) and group_config.consume_broadcast_enable and not in_doubt(broker, topic):
-        # Its master has changed, or its proxy has restarted, and Java 4 sends its next heartbeat only after up to 30 s. But only the
-        # heartbeat says whether it broadcasts, and whether its offsets are older than a lost log or a deleted topic.
+    elif known is None and _filters_by_itself(header, language) and group_config.consume_broadcast_enable:
+        # Its master has changed, or its proxy has restarted, and Java 4 sends its next heartbeat only after up to 30 s.
         subscription = parse(topic, ALL_TAGS, TAG)
     else:
         if known is None:
@@ -390,9 +386,9 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         # bring the same pull at once. It waits for the next message instead.
         return pull, EMPTY
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
-        # The offset is beyond the queue's end. If the consumer has read a log that is lost, a move to the end would skip the new messages.
-        changed = changed_beyond_the_end(broker, header, pull.max_offset)
-        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed, subscription))
+        # A slave may have served it records that are not flushed here yet. The move then stops at what the consumer has handled.
+        changed = pull.max_offset if header.commit_offset > 0 else None
+        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed))
     return pull, code_of(pull, offset)
 
 
@@ -460,7 +456,7 @@ def code_of(pull: Pull, offset: int) -> int:
 
 def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
     if header.consumer_group in conn.states[ConnectionHistory].trail_groups or in_doubt(broker, header.topic):
-        mark_served(broker, conn, header.consumer_group, header.topic, header.queue_id)
+        mark_served(broker, conn, header)
     key = f"{header.topic}@{header.consumer_group}"
     broker.offsets.commit_pull(key, header.queue_id, pull.next_offset)
     if pull.count:
@@ -540,7 +536,7 @@ def _line_up(broker: BrokerState, conn: Connection, command: Command, header: Pu
 def _new_hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, wait_ms: int) -> Hold[Connection]:
     deadline = trio.current_time() + wait_ms / 1000
     header = replace(header, last_read=None, proxy_froward_client_id=None)
-    request = HeldPull(broker, lean(command), header, broker.deleted.seen.get(header.topic, 0))
+    request = HeldPull(broker, lean(command), header, broker.deleted.seen.get(header.topic, 0), broker.divergences.added)
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
     return Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight)
 
@@ -553,6 +549,8 @@ class HeldPull(Struct):
     header: PullMessage
     deleted_ms: int
     """When its topic was deleted last."""
+    divergences: int
+    """`Divergences.added` when its offset was checked."""
 
     def look(self, hold: Hold[Connection], *, final: bool = False) -> bool:
         """Messages have arrived, or the topic was deleted: answer if the filter lets a message through."""
@@ -586,18 +584,18 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
     deleted_ms = broker.deleted.seen.get(header.topic, 0)
     if deleted_ms > held.deleted_ms:
         # The topic was deleted while the pull waited. In a new topic of that name, its offset would skip the first messages.
-        diverges_at = changed_at(broker, header)
-        if hold.offset > diverges_at and broker.is_slave:
+        if hold.offset and broker.is_slave:
             return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
-        if hold.offset > diverges_at:
-            return _moved_answer(broker, command, header, _resume_at(broker, header, hold.offset, diverges_at), OTHER_HISTORY)
+        if hold.offset:
+            note_correction(broker, hold.conn, header, "pull", hold.offset, first := _resume_at(broker, header, hold.offset, 0))
+            return _moved_answer(broker, command, header, first, OTHER_HISTORY)
         if header.topic not in broker.topics and not final:
             # The offset would skip nothing, so the pull waits on: the topic may be created again.
             return None
         held.deleted_ms = deleted_ms
-    if broker.is_slave and doubts_log(broker) and not was_served(broker, hold.conn, header.consumer_group, header.topic, header.queue_id):
-        # While the pull waited, this slave may have joined a new master and learned of a loss. Nobody has checked the offset against
-        # that, so the consumer must ask again.
+    if held.divergences != broker.divergences.added:
+        # While the pull waited, this broker has learned of a loss, as a slave does when it joins a new master. Nobody has checked the
+        # offset against that, so the consumer must ask again.
         return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
     if type(header) is PartPull and header.topic in broker.topics.mappings:
         # Raises if this queue of a static topic has moved to another broker group while the pull waited.

@@ -2,18 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import Any
-
-import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
-from simulated.broker.harness import Client, bodies, numbers, running
-from simulated.broker.pair import Pair, pair, put
-from trmq.broker.tables.offset_guard import Compared, ConnectionHistory, OffsetGuard, compare
+from simulated.broker.harness import bodies, numbers, running
+from simulated.broker.pair import pair, promoted, put
 from trmq.common.record import decode_records
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import OFFSET_CHOSEN, QueryConsumerOffset, UpdateConsumerOffset
@@ -24,30 +18,6 @@ WAITS = {"sys_flag": 4 | 2}
 """The pull flags of a running consumer."""
 PULLS = "CONSUME_ACTIVELY"
 """A consumer of this kind may keep its own offsets, so a group without a commit is moved only to where the logs diverge."""
-
-
-@attrs.define
-class Queue:
-    number: int = 1
-
-
-def test_an_offset_is_good_if_this_broker_gave_it_out() -> None:
-    guard, history = OffsetGuard(), ConnectionHistory()
-    assert not guard.gave_out(history, "c", "g", Queue(), 30)
-    history.note_given(Queue(), 30)
-    assert [guard.gave_out(history, "c", "g", Queue(), offset) for offset in (29, 30, 31)] == [False, True, False], "it asked for the end"
-    guard.serve(history, ("c", "10.0.0.9"), "g", Queue())
-    assert guard.gave_out(history, "c", "g", Queue(), 40)
-    assert not guard.gave_out(history, "c", "g", Queue(2), 40), "its topic was deleted and made again"
-    for client, known in ("c", True), ("other", False), ("10.0.0.9", True), ("10.0.0.8", False):
-        assert guard.gave_out(ConnectionHistory(), client, "g", Queue(), 40) == known, "on another connection"
-
-
-def test_who_is_older_than_a_store_that_began_empty_has_read_none_of_it() -> None:
-    """This also holds after a restart, when the store is no longer empty."""
-    guard = OffsetGuard()
-    guard.diverges_at, guard.store_created_ms = 2000, 1000
-    assert [guard.divergence_for(since_ms) for since_ms in (999, 1000)] == [0, 2000]
 
 
 # --- consumers that report their last messages
@@ -77,37 +47,6 @@ def test_what_is_no_trail_says_nothing(text: str) -> None:
 
 def test_a_trail_is_read_as_far_as_one_can_be_long() -> None:
     assert len(read_trail("1:2:3," * 100_000)) == MARKS_MAX
-
-
-def test_two_histories_are_the_same_up_to_a_message_that_both_have() -> None:
-    marks = walked(20)
-    for parting in range(21):
-        same, differs = compare(marks, 0, 20, lambda mark, parting=parting: mark.offset < parting)
-        assert same <= parting
-        assert (differs is None) == (parting == 20)
-        assert differs is None or parting <= differs
-    assert compare(marks, 0, 5, lambda mark: True).differs is None, "what lies behind the end is not known"
-    assert compare(marks, 30, 40, lambda mark: False) == Compared(0, None), "nor what has expired"
-
-
-@asynccontextmanager
-async def promoted(common: int, lost: int, stored: int, **config: Any) -> AsyncIterator[tuple[Pair, Client]]:
-    """Promote a slave that shares `common` messages with its master, which had `lost` more. Then store `stored` new ones."""
-    async with pair() as two:
-        client = await two.client()
-        for number in range(common):
-            assert (await put(client, b"both%d" % number)).code == OK
-        two.lab.world.host("broker-a1").crash("kill")
-        await trio.sleep(1)
-        for number in range(lost):
-            await put(client, b"lost%d" % number)
-        assert numbers(await client.pull(offset=common + lost))[1] == common + lost
-        two.lab.crash("a")
-        await two.slave(1, **({"broker_role": "SYNC_MASTER", "broker_id": 0} | config))
-        client = await two.client("a1")
-        for number in range(stored):
-            await put(client, b"new%d" % number)
-        yield two, client
 
 
 @pytest.mark.slow
@@ -206,7 +145,6 @@ async def test_a_consumer_that_had_read_what_the_master_lost_with_its_power_gets
         await one.lab.brokers["a"].store_service.flush()
         for _ in range(3):
             await put(client)
-        await trio.sleep(60)  # the broker's distrust after an empty start has ended
         one.lab.world.host("broker-a").crash("power", kept="none")
         await one.master()
         client = await one.client()
@@ -217,16 +155,16 @@ async def test_a_consumer_that_had_read_what_the_master_lost_with_its_power_gets
         assert (answer.code, numbers(answer)[1]) == (MOVED, 3)
 
 
-async def test_a_pull_beyond_the_end_is_moved_to_the_end_unless_its_offset_may_be_from_a_lost_store(autojump_clock: MockClock) -> None:
+async def test_a_pull_beyond_the_end_is_moved_to_the_end_unless_it_shows_an_earlier_store(autojump_clock: MockClock) -> None:
     async with pair(slaves=0) as one:
         client = await one.client()
         for number in range(3):
             await put(client, b"%d" % number)
         assert numbers(await client.pull(offset=100))[1] == 3
         assert numbers(await client.pull(offset=100, commit_offset=2))[1] == 2, "it has not handled message 2"
-        assert numbers(await client.pull(offset=100, commit_offset=90))[1] == 0, "it has handled messages of another log"
-        await client.heartbeat(model="BROADCASTING")
-        assert numbers(await client.pull(offset=100, **WAITS))[1] == 0
+        member = await one.client()
+        await member.heartbeat(model="BROADCASTING")
+        assert numbers(await member.pull(offset=100, **WAITS))[1] == 0
 
 
 @pytest.mark.parametrize(("fetched_max", "resumes_at"), [(1, 3), (4, 1)])
@@ -308,7 +246,7 @@ async def test_a_consumer_that_had_read_what_went_with_the_disk_gets_what_takes_
             await put(client, b"old%d" % number)
         one.lab.world.host("broker-a").crash("disk")
         await trio.sleep(1)
-        began_ms = (await one.master()).offsets.guard.started_ms
+        began_ms = (await one.master()).divergences.latest_ms
         client = await one.client()
         await client.heartbeat(version=began_ms - 1)
         for number in range(5):
@@ -355,28 +293,6 @@ async def test_who_asks_without_waiting_has_read_elsewhere_too(autojump_clock: M
         assert bodies(one) == [b"new3"], "a tool that looks at one message"
 
 
-async def test_a_master_that_is_started_again_does_not_trust_offsets_that_it_never_had(autojump_clock: MockClock) -> None:
-    """Another master may have served in between. Consumers of the messages that the log had at the start are still trusted."""
-    async with pair(slaves=0) as one:
-        client = await one.client()
-        for number in range(5):
-            await put(client, b"%d" % number)
-        await trio.sleep(100)
-        one.lab.world.host("broker-a").crash("kill")
-        broker = await one.master()
-        for how in ("a commit comes before the first heartbeat", "a pull"):
-            client = await one.client()
-            for number in range(3):
-                await put(client, b"new%d" % number)
-            broker.groups.find("g")
-            if how != "a pull":
-                await client.commit("g", "T", 0, 8)
-            await client.heartbeat(version=1)
-            answer = await client.pull(offset=8, **WAITS)
-            assert (answer.code, numbers(answer)[1]) == (MOVED, 5), how
-        assert len(bodies(await client.pull(offset=4, **WAITS))) == 7, "as far as it was read before the start"
-
-
 async def test_a_program_may_commit_any_offset(autojump_clock: MockClock) -> None:
     async with promoted(5, 0, 6) as (two, client):
         two.lab.brokers["a1"].groups.find("g")
@@ -394,36 +310,6 @@ async def test_a_tool_sets_the_offset_of_a_group_that_is_away(autojump_clock: Mo
         lab.broker.groups.find("copy")
         assert (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("copy", "T", 0, 3))).code == OK
         assert (await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, QueryConsumerOffset("copy", "T", 0))).ext["offset"] == "3"
-
-
-@pytest.mark.parametrize(("offset", "waits_s", "stored"), [(8, 0, None), (5, 0, 5), (9, 0, 9), (8, 601, 8)])
-async def test_after_a_loss_a_java_consumer_that_awaits_its_commit_is_no_tool(autojump_clock, offset, waits_s, stored):
-    """The logs are equal below offset 5. The client has read that another group is at 9, as `mqadmin cloneGroupOffset` does."""
-    async with promoted(5, 3, 6) as (two, client):
-        master = two.lab.brokers["a1"]
-        master.groups.find("g")
-        for _ in range(0, waits_s, 60):
-            await trio.sleep(60)
-            await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)  # an idle connection would be closed
-        await client.heartbeat("other")
-        (conn,) = master.clients.consumers["other"].members
-        conn.language = "JAVA"
-        master.offsets.commit("other", "T", 0, 9)
-        await client.ask(RequestCode.GET_CONSUME_STATS, {"consumerGroup": "other", "topic": "T"})
-        answer = await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, offset))
-        assert answer.code == (ResponseCode.SYSTEM_BUSY if stored is None else OK)
-        assert master.offsets.query("g", "T", 0) == stored
-
-
-def test_a_connection_is_remembered_to_know_so_many_queues_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.broker.tables.offset_guard.HISTORY_MAX", 3)
-    guard, history, queue = OffsetGuard(), ConnectionHistory(), Queue(20)
-    for number in range(5):
-        queue.number = number
-        history.note_given(queue, 1)
-        guard.serve(history, (), "g", queue)
-    assert list(history.given) == [2, 3, 4]
-    assert list(history.served) == [("g", 2), ("g", 3), ("g", 4)]
 
 
 async def test_a_slave_does_not_vouch_for_the_commit_that_comes_with_a_pull(autojump_clock: MockClock) -> None:

@@ -1,0 +1,128 @@
+"""`trmq/divergences.json`: where the group's log may differ from one that consumers have read, and who has read it since. No Trio.
+
+A master that may lack messages of the former one gives their queue offsets to new messages. It records that here before it serves
+(`operations.divergence`). A slave gets the records in the answer to its JOIN, and saves them before it copies. So each broker that has a
+message of the new history has its divergence, across all restarts and failovers.
+
+A consumer needs one check for each divergence. `readers` remembers those that have had it. Slaves copy that part with the whole table. If
+an entry gets lost, its consumer may get some messages twice, but skips none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from msgspec import field
+from msgspec.structs import replace
+
+from trmq.wire.bodies import Body, body_pieces, decode_body, decode_table
+from trmq.wire.fastjson import Steps
+
+from .table import Key, Table
+
+PATH = "trmq/divergences.json"
+LOSSES_MAX = 16
+"""Beyond that the two oldest become one, as in a loop of crashes."""
+READERS_MAX = 100_000
+"""The most entries, one for each queue and reader. The queue with the oldest entry is forgotten first."""
+ANY_MEMBER = ""
+"""The reader's name of pull consumers that carry their offsets from one process to the next."""
+
+
+class Divergence(Body):
+    """A master began at the wall time `ms`, when its log ended at `end`. Consumers may have read other records from `at` on."""
+
+    at: int
+    end: int
+    ms: int
+    is_new_store: bool = False
+    """The log began then. Most new stores replace no earlier one, so this alone is no reason for a doubt."""
+
+
+class Reading(Body):
+    """A reader was served after all divergences up to `ms`, and after its topic's deletion at log offset `deleted_at`."""
+
+    ms: int
+    deleted_at: int | None = None
+
+
+class DivergenceFile(Body):
+    known: list[Divergence] = field(default_factory=list)
+    latest_ms: int = 0
+    readers: dict[str, dict[str, Reading]] = field(default_factory=dict)
+
+
+class Divergences(Table):
+    """`changed` is called after every change, to have it saved and copied."""
+
+    path, kinds = PATH, ()
+
+    def __init__(self, changed: Callable[[], None]) -> None:
+        self.known: list[Divergence] = []
+        """Oldest first."""
+        self.latest_ms = 0
+        """No divergence had a later time, not even one that has ended."""
+        self.readers: dict[str, dict[str, Reading]] = {}
+        """`topic@group@queue id` -> a client id or `ANY_MEMBER` -> its last check."""
+        self.added = 0
+        """Grows with each divergence of which this process learns."""
+        self._reader_count = 0
+        self._changed = changed
+
+    @property
+    def losses(self) -> list[Divergence]:
+        """Those that count without further evidence."""
+        return [one for one in self.known if not one.is_new_store]
+
+    def add(self, new: Divergence) -> None:
+        """Its time always grows. After the clock is set back, no earlier `Reading` may seem to follow it."""
+        new = replace(new, ms=max(new.ms, self.latest_ms + 1))
+        known = [one for one in self.known if not (one.is_new_store and new.is_new_store)]
+        if len(losses := self.losses) >= LOSSES_MAX:
+            first, second = losses[:2]
+            known[known.index(second)] = replace(second, at=min(first.at, second.at), end=max(first.end, second.end))
+            known.remove(first)
+        self.keep([*known, new])
+
+    def keep(self, known: list[Divergence]) -> None:
+        """Replace the records."""
+        if known == self.known:
+            return
+        self.added += any(one not in self.known for one in known)
+        self.known, self.latest_ms = known, max([self.latest_ms, *(one.ms for one in known)])
+        self._changed()
+
+    def note_reader(self, queue: str, name: str, deleted_at: int | None) -> None:
+        """Note that this reader's offsets come from the present history."""
+        readers, reading = self.readers.setdefault(queue, {}), Reading(self.latest_ms, deleted_at)
+        if readers.get(name) != reading:
+            self._reader_count += name not in readers
+            readers[name] = reading
+            if self._reader_count > READERS_MAX:
+                self._reader_count -= len(self.readers.pop(next(iter(self.readers))))
+            self._changed()
+
+    def load(self, text: bytes | None) -> None:
+        if text is not None:
+            found = decode_body(text, DivergenceFile)
+            self.known = found.known
+            self._take_readers(found)
+
+    def replace(self, text: bytes) -> Steps[None]:
+        found = yield from decode_table(text, DivergenceFile)
+        self.keep(found.known)
+        if found.readers != self.readers:
+            self._take_readers(found)
+            self._changed()
+
+    def _take_readers(self, found: DivergenceFile) -> None:
+        self.readers, self.latest_ms = found.readers, max(self.latest_ms, found.latest_ms)
+        self._reader_count = sum(map(len, self.readers.values()))
+
+    def encode(self) -> Iterator[bytes]:
+        return body_pieces(DivergenceFile(self.known, self.latest_ms, self.readers))
+
+    def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        """The log has none."""
+        return iter(())

@@ -1,0 +1,211 @@
+"""An offset is doubted only for a recorded loss or deletion, once, and never against the application's will."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+
+from simulated.broker.harness import bodies, numbers, running
+from simulated.broker.pair import pair, promoted, put
+from trmq.broker.clients.history import ConnectionHistory
+from trmq.broker.tables.divergences import LOSSES_MAX, PATH, Divergence, Divergences
+from trmq.log.base.config_file import persist
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.pull import PULL_LITE, UpdateConsumerOffset
+
+MOVED, OK = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.SUCCESS
+WAITS = {"sys_flag": 4 | 2}
+JOB = {"kind": "CONSUME_ACTIVELY", "version": 0}
+"""The heartbeat of a pull consumer that keeps its own offsets. It names no time of subscription."""
+AS_MASTER = {"broker_role": "SYNC_MASTER", "broker_id": 0}
+
+
+async def named(two, name, **heartbeat):
+    client = await two.client("a1")
+    client.name = name
+    await client.heartbeat(**heartbeat)
+    return client
+
+
+async def restart(two):
+    two.lab.brokers["a1"].stop()
+    await trio.sleep(10)
+    two.lab.crash("a1")
+    return await two.slave(1, **AS_MASTER)
+
+
+@pytest.mark.parametrize("before", ["nothing", "kill", "power cut under SYNC_FLUSH"])
+@pytest.mark.parametrize("has_heartbeat", [False, True])
+async def test_without_a_loss_each_offset_is_served_and_stored(autojump_clock, before, has_heartbeat):
+    config = {"flush_disk_type": "SYNC_FLUSH" if "SYNC" in before else "ASYNC_FLUSH"}
+    async with pair(slaves=0, **config) as one:
+        await put(await one.client())
+        if before != "nothing":
+            await trio.sleep(1)
+            one.lab.world.host("broker-a").crash(before.split()[0])
+            await one.master(**config)
+        client = await one.client()
+        for number in range(5):
+            await put(client, b"%d" % number)
+        if has_heartbeat:
+            await client.heartbeat(**JOB)
+        broker = one.lab.brokers["a"]
+        broker.groups.find("g")
+        await client.commit("g", "T", 0, 3)
+        assert broker.offsets.query("g", "T", 0) == 3
+        assert bodies(await client.pull(offset=5, sys_flag=4 | 2 | PULL_LITE)) == [b"4"]
+        assert broker.stats.offset_corrections == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("minutes", [9, 11])
+async def test_no_restart_lets_a_broadcasting_consumer_skip_the_new_messages(autojump_clock, minutes):
+    async with promoted(common=20, lost=10, stored=15) as (two, _):
+        await trio.sleep(60 * minutes)
+        await restart(two)
+        answer = await (await named(two, "late", model="BROADCASTING")).pull(offset=30, **WAITS)
+        assert answer.code == MOVED
+        assert numbers(answer)[1] <= 20
+
+
+@pytest.mark.slow
+async def test_a_loss_counts_no_longer_than_messages_are_kept(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trmq.broker.operations.offset_check.KEPT_MIN_MS", 60_000)
+    async with promoted(5, 3, 6, file_reserved_time=0) as (two, client):
+        assert (await client.pull(offset=8, **WAITS)).code == MOVED
+        await trio.sleep(61)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == OK
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", ["BROADCASTING", "CLUSTERING"])
+async def test_each_push_consumer_is_checked_once_also_across_a_restart(autojump_clock, model):
+    async with promoted(5, 3, 6) as (two, _):
+        await (await named(two, "first", model=model)).pull(offset=5, **WAITS)
+        await restart(two)
+        assert (await (await named(two, "first", model=model)).pull(offset=8, **WAITS)).code == OK
+        assert (await (await named(two, "second", model=model)).pull(offset=8, **WAITS)).code == MOVED
+
+
+async def test_a_job_with_its_own_offsets_is_checked_once_although_each_run_has_another_id(autojump_clock):
+    """Its first pull comes before its heartbeat."""
+    async with promoted(5, 3, 6) as (two, client):
+        await client.pull(offset=5, **WAITS)
+        await client.heartbeat(**JOB)
+        await client.pull(offset=7, **WAITS)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == OK
+        older = await named(two, "older", kind="CONSUME_ACTIVELY", version=1)
+        assert (await older.pull(offset=8, **WAITS)).code == MOVED, "it ran before the loss, beside the job"
+
+
+async def test_a_consumer_without_a_heartbeat_vouches_for_no_other(autojump_clock):
+    """Both may be members of a broadcasting group."""
+    async with promoted(5, 3, 6) as (two, client):
+        await client.pull(offset=5, **WAITS)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == MOVED
+
+
+@pytest.mark.parametrize(("kind", "second"), [("CONSUME_ACTIVELY", OK), ("CONSUME_PASSIVELY", MOVED)])
+async def test_only_a_pull_consumer_insists_by_asking_again(autojump_clock, kind, second):
+    async with promoted(5, 3, 6) as (_, client):
+        await client.heartbeat(kind=kind)
+        assert [(await client.pull(offset=8, **WAITS)).code for _ in range(2)] == [MOVED, second]
+
+
+async def test_a_tool_gets_its_commit_and_a_consumer_does_not_by_repeating_it(autojump_clock, caplog):
+    async with promoted(5, 3, 6) as (two, client):
+        master = two.lab.brokers["a1"]
+        master.groups.find("g")
+        for _ in range(3):
+            await client.commit("g", "T", 0, 8)
+        assert (master.offsets.query("g", "T", 0), master.stats.offset_corrections) == (5, 3)
+        assert caplog.text.count("the commit of offset 8") == 1
+        await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 8))
+        assert master.offsets.query("g", "T", 0) == 8
+
+
+async def test_a_corrected_pull_is_logged_and_counted(autojump_clock, caplog):
+    async with promoted(5, 3, 6) as (two, client):
+        await client.pull(offset=8, **WAITS)
+        assert two.lab.brokers["a1"].stats.offset_corrections == 1
+        assert "group g, topic T, queue 0: the pull of offset 8" in caplog.text
+
+
+async def test_each_deletion_of_a_topic_needs_another_check(autojump_clock):
+    async with running() as lab:
+        for _ in range(2):
+            client = await lab.client()
+            await client.send("T")
+            await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+            await client.send("T"), await client.send("T")
+            await client.heartbeat(**JOB)
+            assert [(await client.pull(offset=offset)).code for offset in (1, 0)] == [MOVED, OK]
+            assert (await (await lab.client()).pull(offset=1)).code == OK
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts_first", [False, True])
+async def test_the_doubt_ends_when_the_former_master_shows_that_nothing_was_lost(autojump_clock, restarts_first):
+    async with pair() as two:
+        await put(await two.client())
+        await trio.sleep(1)
+        two.lab.crash("a")
+        await two.lab.brokers["a1"].change_role("ASYNC_MASTER")
+        client = await two.client("a1")
+        for _ in range(10):
+            await put(client)
+        assert (await client.pull(offset=8, **WAITS)).code == MOVED
+        if restarts_first:
+            await restart(two)
+        former = await two.master(broker_role="SLAVE", broker_id=2)
+        await trio.sleep(15)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == OK
+        assert not former.divergences.losses
+
+
+@pytest.mark.slow
+async def test_a_master_that_returns_doubts_its_consumers_when_it_hears_of_one_in_between(autojump_clock):
+    async with promoted(5, 0, 3) as (two, _):
+        await trio.sleep(30)
+        two.lab.crash("a1")
+        await trio.sleep(200)
+        await two.master()
+        client = await two.client()
+        for _ in range(4):
+            await put(client)
+        await trio.sleep(5)
+        answer = await client.pull(offset=8, **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 5)
+
+
+@pytest.mark.parametrize(("minutes", "code"), [(1, MOVED), (11, OK)])
+async def test_a_recent_loss_under_an_earlier_release_still_counts(autojump_clock, minutes, code):
+    """Such a store has only the role's file. That release does not note who has been checked, so an older loss would move them all."""
+    async with promoted(5, 3, 6) as (two, _):
+        host = two.lab.world.host("broker-a1")
+        assert json.loads(host.disk.peek("trmq/role.json"))["partedAt"] == two.lab.brokers["a1"].divergences.losses[0].at
+        await trio.sleep(60 * minutes)
+        await persist(host.disk, PATH, b"{}")
+        host.crash("kill")
+        await two.slave(1, **AS_MASTER)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == code
+
+
+def test_a_loop_of_crashes_keeps_the_earliest_divergence():
+    table = Divergences(lambda: None)
+    for number in range(1, 3 * LOSSES_MAX):
+        table.add(Divergence(100 * number, 100 * number, ms=5))
+    assert (len(table.known), table.known[0].at) == (LOSSES_MAX, 100)
+    assert len({one.ms for one in table.known}) == LOSSES_MAX, "the clock stands still"
+
+
+def test_readers_and_histories_have_a_limit(monkeypatch):
+    monkeypatch.setattr("trmq.broker.tables.divergences.READERS_MAX", 3)
+    monkeypatch.setattr("trmq.broker.clients.history.HISTORY_MAX", 3)
+    table, history = Divergences(lambda: None), ConnectionHistory()
+    for number in range(5):
+        table.note_reader(f"T@g@{number}", "client", None)
+        history.note_given(number, 1)
+    assert (list(table.readers), list(history.given)) == (["T@g@2", "T@g@3", "T@g@4"], [2, 3, 4])
