@@ -47,16 +47,16 @@ def new_store_needs_evidence(facts: rule.Facts, change: rule.Change, at: int) ->
 def checked_once(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
     """A client that has read since the change is not doubted again: on any connection, and at any broker.
 
-    pre: possible(facts) and facts.differs is None and change.client_has_read
+    pre: possible(facts) and facts.differs is None and change.client_has_read and facts.offset <= facts.end
     post: __return__ is rule.ACCEPT
     """
     return _judged(facts, change, at)
 
 
 def insisting_wins(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
-    """An application gets the offset that it has chosen, or for which it asks again.
+    """An application gets each offset of the queue that it has chosen, or for which it asks again.
 
-    pre: possible(facts) and (facts.chosen or (facts.repeated and not facts.is_push))
+    pre: possible(facts) and facts.offset <= facts.end and (facts.chosen or (facts.repeated and not facts.is_push))
     post: __return__ is rule.ACCEPT
     """
     return _judged(facts, change, at)
@@ -78,9 +78,20 @@ def old_consumer_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) 
     pre: facts.differs is None and facts.same == 0 and possible(facts) and at >= 0
     pre: not (facts.chosen | facts.repeated | facts.served | facts.given_out)
     pre: not (change.has_expired | change.trail_is_newer | change.client_has_read)
-    pre: not change.group_has_read or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change.ms
+    pre: not (change.group_has_read | change.group_is_newer) or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change.ms
     pre: not change.is_new_store or 0 < facts.subscribed_ms < change.ms
     post: __return__ <= max(at, facts.committed)
+    """
+    return _next_offset(facts, change, at)
+
+
+def beyond_the_end_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> int:
+    """After a loss or a deletion, a master takes no offset beyond the queue's end for one of this log, whoever has been checked.
+
+    pre: facts.differs is None and facts.same == 0 and facts.offset > facts.end and 0 <= at <= facts.end
+    pre: 0 <= facts.committed <= facts.end and not (facts.is_slave | facts.given_out)
+    pre: not (change.has_expired | change.trail_is_newer | change.group_is_newer | change.is_new_store)
+    post: __return__ == max(at, facts.committed)
     """
     return _next_offset(facts, change, at)
 
@@ -125,7 +136,8 @@ def shortcuts_are_right(facts: rule.Facts, at: int | None) -> rule.Verdict:
     """`offset_check` accepts these offsets without asking the rule.
 
     pre: possible(facts)
-    pre: facts.offset <= facts.same or (facts.differs is None and facts.same == 0 and facts.served and not facts.is_commit & facts.is_slave)
+    pre: facts.offset <= facts.same or (facts.differs is None and facts.served and facts.offset <= facts.end)
+    pre: facts.offset <= facts.same or not facts.is_slave | facts.own_place
     post: __return__ is rule.ACCEPT
     """
     return rule.judge_offset(facts, at)

@@ -73,14 +73,15 @@ PROOFS = (
     Proof("resume_at", RULE, RULE, "else min(changed_at, finished)", "else max(changed_at, finished)"),
     Proof("no_change_no_doubt", OFFSETS, RULE, "facts.offset\n    return min(", "facts.committed\n    return min("),
     Proof("new_store_needs_evidence", OFFSETS, RULE, "store = 0 < facts.subscribed_ms", "store = 0 <= facts.subscribed_ms"),
-    Proof("checked_once", OFFSETS, RULE, "change.client_has_read or (", "change.client_has_read and ("),
+    Proof("checked_once", OFFSETS, RULE, "client_has_read or is_checked_job", "client_has_read and is_checked_job"),
     Proof("insisting_wins", OFFSETS, RULE, "facts.chosen or (facts.repeated and not facts.is_push)", "facts.chosen"),
     Proof("mismatch_skips_nothing", OFFSETS, RULE, "<= changed_at <= facts.differs", "<= changed_at"),
     Proof("old_consumer_skips_nothing", OFFSETS, RULE, "facts.is_push or facts.broadcasting or", "facts.is_push or"),
-    Proof("filtered_reader_skips_nothing", OFFSETS, RULE, " and not is_reader_with_trail", ""),
+    Proof("beyond_the_end_skips_nothing", OFFSETS, RULE, "(insists and not _is_beyond_the_end(facts))", "insists"),
+    Proof("filtered_reader_skips_nothing", OFFSETS, RULE, "is_commit_at_slave or facts.own_place", "is_commit_at_slave"),
     Proof("rewind_is_bounded", OFFSETS, RULE, "facts.same, facts.committed, changed_at)", "facts.same, changed_at)"),
     Proof("only_a_master_rewinds", OFFSETS, RULE, "return AskMaster(safe)", "return Rewind(safe)"),
-    Proof("shortcuts_are_right", OFFSETS, RULE, "facts.is_commit and facts.is_slave", "facts.is_slave"),
+    Proof("shortcuts_are_right", OFFSETS, RULE, "facts.is_commit and facts.is_slave", "facts.is_commit"),
     Proof("epoch_at", HERE, "trmq.replica.epochs", "entries[-1].start <= offset else", "entries[-1].start <= offset + 1 else"),
 )
 BY_NAME = {proof.function: proof for proof in PROOFS}

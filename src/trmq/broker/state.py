@@ -196,6 +196,7 @@ class BrokerState:
         self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
         self.divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
+        self.groups.on_made = self._group_made
         self.guard = Guard(self.host, config, self.users)
         self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)
         self.metadata.register(deletion.PATH, self.deleted.encode)
@@ -435,6 +436,11 @@ class BrokerState:
         self.identity = await save_identity(self.host, self.identity, self.config, self.metadata, demoted=demoted, changed=changed)
 
     # --- callbacks of the store, the tables and the services
+
+    def _group_made(self, group: str) -> None:
+        """Its consumers have no offsets of the topics that were deleted before. A replayed record of a group says nothing about its age."""
+        if self.deleted.table and not self.is_slave and not self.rounds.between:
+            self.divergences.note_new_group(group, self.store.max_phy)
 
     def _commit(self) -> int:
         """Commit the appended records, and serve the pulls that waited for them."""

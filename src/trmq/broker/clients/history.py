@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from itertools import count
 from typing import NamedTuple, TypeVar
 
@@ -38,8 +39,8 @@ class ConnectionHistory:
         self.given: dict[int, tuple[int, ...]] = {}
         """Queue -> the latest offsets returned as the queue's end, for a time, or as a group's progress. A consumer may start at exactly
         these. Lower offsets are not trusted, because clients also ask for the end to measure their lag."""
-        self.corrected: dict[tuple[str, str, int, str], int] = {}
-        """(group, topic, queue id, "pull" or "commit") -> the last offset that was not accepted."""
+        self.corrected: dict[Hashable, int] = {}
+        """For the pulls and for the commits of each group and queue: the last offset that was not accepted."""
         self.heartbeat_due: dict[str, float] = {}
         """Group -> until when its doubtful pulls wait for the client's heartbeat."""
 

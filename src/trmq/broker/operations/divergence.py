@@ -9,25 +9,50 @@ A restart records nothing, and ends nothing. A record counts until retention has
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 
+from trmq.broker.base.reading_rule import must_read
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.divergences import Divergence
 from trmq.broker.tables.identity import CLEAN
 from trmq.common.generations import generation_of
 from trmq.wire.headers.replica import JoinResponse
 
+KEPT_MIN_MS = 3_600_000
+"""A change counts for fileReservedTime, but at least so long: the last file of the log stays even if that time is 0."""
 EARLIER_RELEASE_MS = 600_000
 """Earlier releases keep one divergence in `trmq/role.json`, for so long."""
 NO_LOSS = 1 << 62
 """Their word for a promotion that has lost nothing."""
 
 
+def age_ms(broker: BrokerState, phy: int, ms: int) -> int:
+    """The age of an event at this log offset and time. As for retention, steps of the clock and stops of the broker do not count."""
+    return broker.now_ms() - broker.store_service.clock.ages_from(phy, ms)
+
+
+def kept_ms(broker: BrokerState) -> int:
+    return max(broker.store.config.reserve_ms, KEPT_MIN_MS)
+
+
+def has_expired(broker: BrokerState, one: Divergence) -> bool:
+    return one.end < broker.store.min_phy or age_ms(broker, one.end, one.ms) > kept_ms(broker)
+
+
+def _drop_expired(broker: BrokerState) -> None:
+    table = broker.divergences
+    table.keep([one for one in table.known if not has_expired(broker, one)])
+    if not table.known and not broker.deleted.table:
+        table.forget_readers()
+
+
 def note_new_master(broker: BrokerState) -> bool:
     """For a broker that becomes the master: at its start, by a promotion, or by an election. Returns whether it may lack messages. The
     caller must then save the role, which saves the record too, before the broker serves."""
-    identity, failover, end, table = broker.identity, broker.failover, broker.store.max_phy, broker.divergences
-    table.keep([one for one in table.known if one.end >= broker.store.min_phy])
+    identity, failover, end = broker.identity, broker.failover, broker.store.max_phy
+    _drop_expired(broker)
     if failover is None:
         is_forced, is_new_store = False, broker.last_stop == "new" and not identity.succeeds_another_master
     else:
@@ -49,29 +74,24 @@ def _may_lack_messages(broker: BrokerState) -> bool:
         return identity.succeeds_another_master if shows_only_flushed else identity.may_lack_records(broker.host, broker.last_stop)
     last_epoch = failover.position()[0]
     succeeds_itself = identity.was_master and failover.serving.epoch == last_epoch + 1
-    if succeeds_itself and broker.replica.intact:
+    # Under SYNC_FLUSH a log is intact after a power cut. But where slaves show uncommitted records, they may have shown unflushed ones.
+    has_all_it_showed = broker.replica.intact and (broker.config.keeps_committed or not broker.store.config.sync_flush)
+    if succeeds_itself and has_all_it_showed:
         return False
     # Where consumers read only committed records, a winner has them all, if the election could show that its log is intact. Nothing
     # was committed before the first epoch.
     return not (broker.config.keeps_committed and failover.serving.intact and last_epoch)
 
 
-def note_other_history(broker: BrokerState) -> None:
+def note_lacking_messages(broker: BrokerState, *, shown_by_slave: bool) -> None:
     """The master of a manual group has learned that another broker has, or had, messages that this log lacks."""
     table, start = broker.divergences, broker.phy_at_start
-    if broker.failover is None and not broker.is_slave and not any(one.end == start for one in table.losses):
-        _add(broker, Divergence(start, start, broker.now_ms()))
-
-
-def note_other_log(broker: BrokerState) -> None:
-    """A slave's log is longer than this master's, or differs. After a recorded loss, that is to be expected."""
-    table = broker.divergences
-    if table.losses or broker.failover is not None:
+    if broker.failover is not None or broker.is_slave or any(one.end >= start for one in table.losses):  # that loss explains it
         return
-    if table.known:  # the store is new, so it has replaced a lost disk
-        _add(broker, Divergence(0, broker.store.max_phy, broker.now_ms()))
-    else:
-        note_other_history(broker)
+    _drop_expired(broker)
+    is_new_store = bool(table.known) and not table.losses and not broker.identity.log_id
+    replaces_a_lost_disk = shown_by_slave and is_new_store  # it may have restarted since
+    _add(broker, Divergence(0 if replaces_a_lost_disk else start, broker.store.max_phy, broker.now_ms()))
 
 
 def note_whole_former_master(broker: BrokerState, end: int) -> None:
@@ -105,10 +125,13 @@ def follow_divergences(broker: BrokerState, told: JoinResponse) -> None:
     _note_in_role_file(broker)
 
 
-def adopt_from_role_file(broker: BrokerState) -> None:
-    """For a store that an earlier release has left soon after a loss."""
-    saved = broker.identity
-    if saved.parted_ms > max(broker.divergences.latest_ms, broker.now_ms() - EARLIER_RELEASE_MS) and not saved.began_empty:
+async def adopt_earlier_releases_doubt(broker: BrokerState) -> None:
+    """Such a release keeps a recent loss in the role's file, and finds a forced switch in the epochs."""
+    saved, store, table = broker.identity, broker.store, broker.divergences
+    switches = [] if broker.failover is None or table.latest_ms else broker.failover.epochs.forced_switches()
+    if switches and store.min_phy <= (start := switches[-1]) < store.max_phy:
+        table.add(Divergence(0, start, await must_read(store.disk, partial(store.stored_from_ms, start))))
+    if saved.parted_ms > max(table.latest_ms, broker.now_ms() - EARLIER_RELEASE_MS) and not saved.began_empty:
         _adopt(broker, max(saved.parted_at, saved.whole_below), saved.parted_ms)
 
 

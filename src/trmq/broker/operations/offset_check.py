@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple, TypeAlias
 
 import trio
@@ -19,7 +20,7 @@ import trio
 from trmq.broker.clients.history import ConnectionHistory, Served, remember
 from trmq.broker.clients.registry import version_ms
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.divergences import ANY_MEMBER, Reading
+from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Reading
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Connection
@@ -28,7 +29,8 @@ from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Mark, read_trail
 
-from .offset_rule import ACCEPT, AWAIT_HEARTBEAT, Change, Facts, Plain, Verdict, judge_offset, may_precede, shares_offsets
+from .divergence import age_ms, has_expired
+from .offset_rule import ACCEPT, AWAIT_HEARTBEAT, Change, Facts, Plain, Verdict, judge_offset, may_precede
 
 logger = logging.getLogger("trmq.broker")
 
@@ -37,9 +39,6 @@ NO_END = 1 << 63
 """Beyond all queue offsets."""
 HEARTBEAT_WAIT_S = 35.0
 """Apache's clients send a heartbeat each 30 s. Behind Apache's proxy, it never comes on the connection of the pulls."""
-KEPT_MIN_MS = 3_600_000
-"""A change counts for fileReservedTime, but at least so long: the last file of the log stays even if that time is 0."""
-NEVER_READ = Reading(ms=-1)
 
 
 class Compared(NamedTuple):
@@ -55,8 +54,9 @@ def in_doubt(broker: BrokerState, topic: str) -> bool:
 
 
 def check_pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Verdict:
-    is_chosen = header.consumer_group == TOOLS_GROUP or _is_chosen(broker, command)
-    verdict = _check(broker, conn, header, header.queue_offset, chosen=is_chosen and not _choice_precedes_topic(broker, command, header))
+    is_tool = header.consumer_group == TOOLS_GROUP and header.last_read is None  # trmq's readers use that group too
+    is_chosen = is_tool or (_is_chosen(broker, command) and not _choice_precedes_topic(broker, command, header))
+    verdict = _check(broker, conn, header, header.queue_offset, chosen=is_chosen)
     due = conn.states[ConnectionHistory].heartbeat_due
     if verdict is AWAIT_HEARTBEAT and header.consumer_group not in due:
         remember(due, header.consumer_group, trio.current_time() + HEARTBEAT_WAIT_S)
@@ -77,14 +77,19 @@ def checked_commit(broker: BrokerState, conn: Connection, header: Request) -> in
 def note_correction(broker: BrokerState, conn: Connection, header: Request, kind: str, asked: int, given: int) -> None:
     """Count a "pull" or a "commit" that did not get its offset. A consumer repeats its commit every few seconds, which is logged once."""
     broker.stats.offset_corrections += 1
-    corrected, place = conn.states[ConnectionHistory].corrected, (header.consumer_group, header.topic, header.queue_id)
-    if corrected.get((*place, kind)) != asked:
-        remember(corrected, (*place, kind), asked)
+    corrected, key = conn.states[ConnectionHistory].corrected, _correction(broker, header, kind)
+    if corrected.get(key) != asked:
+        remember(corrected, key, asked)
         logger.warning(
             "group %s, topic %s, queue %d: the %s of offset %d from %s is corrected to %d, because that offset may be of a lost part of "
             "the log or of a deleted topic; if it was meant, seek to it again, or reset the group's offset",
-            *(*place, kind, asked, conn.peer[0], given),
+            *(header.consumer_group, header.topic, header.queue_id, kind, asked, conn.peer[0], given),
         )
+
+
+def _correction(broker: BrokerState, header: Request, kind: str) -> Hashable:
+    """The key in `ConnectionHistory.corrected`. After another change, the same offset is corrected anew."""
+    return _place(header), kind, broker.divergences.added, broker.deleted.table.get(header.topic)
 
 
 # --- the facts for the rule
@@ -95,76 +100,108 @@ def _check(
 ) -> Verdict:
     queue = broker.store.find_queue(header.topic, header.queue_id)
     # Nearly every request ends at one of these two shortcuts. A contract proves that the rule would accept it too.
-    if not header.last_read and not (is_commit and broker.is_slave) and was_served(broker, conn, header, queue):
+    is_plain = header.last_read is None and not broker.is_slave and not (isinstance(header, PullMessage) and header.own_place)
+    if is_plain and queue is not None and offset <= queue.next_offset and was_served(broker, conn, header, queue):
         return ACCEPT
     trail = compared(broker, queue, header.last_read) if header.last_read and queue is not None else Compared()
     if offset <= trail.same:
         return ACCEPT
-    facts = _facts(broker, conn, header, queue, offset, trail, is_commit=is_commit)._replace(chosen=chosen)
-    changes = _changes(broker, conn, header, trail, _first_ms(broker, header))
+    facts = _facts(broker, conn, header, queue, offset, trail, is_commit=is_commit, chosen=chosen)
+    changes = _changes(broker, conn, header, offset, trail, _first_ms(broker, header))
     phy = min((phy for phy, change in changes if may_precede(facts, change)), default=None)
     return judge_offset(facts, None if phy is None else _first_offset(broker, header, queue, phy))
 
 
 def _facts(
-    broker: BrokerState, conn: Connection, header: Request, queue: Queue | None, offset: int, trail: Compared, *, is_commit: bool
+    broker: BrokerState,
+    conn: Connection,
+    header: Request,
+    queue: Queue | None,
+    offset: int,
+    trail: Compared,
+    *,
+    is_commit: bool = False,
+    chosen: bool = False,
 ) -> Facts:
     group, history = header.consumer_group, conn.states[ConnectionHistory]
-    known, member = broker.clients.consumers.get(group), broker.clients.member(group, conn)
+    known, is_member = broker.clients.consumers.get(group), broker.clients.member(group, conn) is not None
     pull = header if isinstance(header, PullMessage) else None
-    own_place, end = pull is not None and bool(pull.own_place), 0 if queue is None else queue.index.max_offset
+    own_place = pull is not None and bool(pull.own_place)
     # Only a push consumer leaves its subscription out of a pull.
     relies_on_heartbeat = pull is not None and not pull.sys_flag & PULL_SUBSCRIPTION
-    if member is not None:
-        subscribed_ms = member.since_ms
-    elif pull is not None:
-        subscribed_ms = version_ms(pull.sub_version)
-    else:  # a commit before the heartbeat names no time, so another member speaks for it
-        subscribed_ms = 0 if known is None else next((one.since_ms for one in known.members.values()), 0)
+    is_push = not own_place and (relies_on_heartbeat or (known is not None and known.consume_type == "CONSUME_PASSIVELY"))
     will_send_heartbeat = relies_on_heartbeat or (pull is not None and bool(pull.sys_flag & PULL_LITE))
     # The heartbeat has the client id, which may have been checked. It also says whether the group broadcasts.
     needs_heartbeat = _place(header) in broker.divergences.readers or (relies_on_heartbeat and known is None)
-    has_waited = trio.current_time() >= history.heartbeat_due.get(group, NO_END)
+    has_waited = trio.current_time() >= history.heartbeat_due.get(group, inf)
     return Facts(
         offset=offset,
         is_commit=is_commit,
         is_slave=broker.is_slave,
-        chosen=False,
-        repeated=not is_commit
-        and header.last_read is None
-        and history.corrected.get((group, header.topic, header.queue_id, "pull")) == offset,
+        chosen=chosen,
+        repeated=not is_commit and header.last_read is None and history.corrected.get(_correction(broker, header, "pull")) == offset,
         own_place=own_place,
-        is_push=not own_place and (relies_on_heartbeat or (known is not None and known.consume_type == "CONSUME_PASSIVELY")),
+        is_push=is_push,
         broadcasting=known is not None and known.broadcasting,
-        subscribed_ms=subscribed_ms,
-        heartbeat_may_help=member is None and will_send_heartbeat and needs_heartbeat and not has_waited,
+        is_member=is_member,
+        subscribed_ms=_subscribed_ms(broker, conn, header, is_push=is_push),
+        heartbeat_may_help=not is_member and will_send_heartbeat and needs_heartbeat and not has_waited,
         served=was_served(broker, conn, header, queue),
         given_out=queue is not None and offset in history.given.get(queue.number, ()),
         same=trail.same,
         differs=trail.differs,
         end=0 if queue is None else queue.next_offset,
-        committed=0 if own_place else committed_here(broker, header, end),
+        committed=0 if own_place or queue is None else committed_here(broker, header, queue.index.max_offset),
     )
 
 
-def _changes(broker: BrokerState, conn: Connection, header: Request, trail: Compared, first_ms: int | None) -> Iterator[tuple[int, Change]]:
+def _subscribed_ms(broker: BrokerState, conn: Connection, header: Request, *, is_push: bool) -> int:
+    group, is_pull = header.consumer_group, isinstance(header, PullMessage)
+    if group in conn.states[ConnectionHistory].heartbeat_due and (is_push or not is_pull):
+        # It came with a doubtful pull. Its commits name no time, and a rebalance may have renewed the one in its heartbeat.
+        return 1
+    if (member := broker.clients.member(group, conn)) is not None:
+        return member.since_ms
+    if isinstance(header, PullMessage):
+        return version_ms(header.sub_version)
+    # A commit before the heartbeat. Until somebody has been checked in this queue, another member speaks for it.
+    known = None if _place(header) in broker.divergences.readers else broker.clients.consumers.get(group)
+    return 0 if known is None else next((one.since_ms for one in known.members.values()), 0)
+
+
+def _changes(
+    broker: BrokerState, conn: Connection, header: Request, offset: int, trail: Compared, first_ms: int | None
+) -> Iterator[tuple[int, Change]]:
     """The changes of the queue, each with the log offset from which its messages may differ."""
-    readers, member = broker.divergences.readers.get(_place(header), {}), broker.clients.member(header.consumer_group, conn)
-    of_client = NEVER_READ if member is None else readers.get(member.client_id, NEVER_READ)
-    of_group = readers.get(ANY_MEMBER, NEVER_READ)
-
-    def has_expired(phy: int, ms: int) -> bool:
-        age_ms = broker.now_ms() - broker.store_service.clock.ages_from(phy, ms)
-        return phy < broker.store.min_phy or age_ms > max(broker.store.config.reserve_ms, KEPT_MIN_MS)
-
-    for one in broker.divergences.known:
-        have_read = of_client.ms >= one.ms, of_group.ms >= one.ms
-        yield one.at, Change(one.ms, one.is_new_store, has_expired(one.end, one.ms), trail.phy >= one.end, *have_read)
+    table, member = broker.divergences, broker.clients.member(header.consumer_group, conn)
+    of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, offset)
+    of_group = table.reading(_place(header), ANY_MEMBER, offset)
+    for one in table.known:
+        change = Change(
+            ms=one.ms,
+            age_ms=age_ms(broker, one.end, one.ms),
+            is_new_store=one.is_new_store,
+            has_expired=has_expired(broker, one.end, one.ms),
+            trail_is_newer=trail.phy >= one.end,
+            group_is_newer=False,  # the entry of an older group may be lost with the log's end
+            client_has_read=of_client.ms >= one.ms,
+            group_has_read=of_group.ms >= one.ms,
+        )
+        yield one.at, change
     if (end := broker.deleted.table.get(header.topic)) is not None:
         # The store keeps no time of a deletion. But it is older than the first message of the new queue.
-        is_old = first_ms is not None and has_expired(end, first_ms)
-        have_read = of_client.deleted_at == end, of_group.deleted_at == end
-        yield 0, Change(broker.deleted.seen.get(header.topic, 0), False, is_old, trail.same > 0, *have_read)
+        latest_ms = first_ms or broker.now_ms()
+        change = Change(
+            ms=broker.deleted.seen.get(header.topic, 0),
+            age_ms=age_ms(broker, end, latest_ms),
+            is_new_store=False,
+            has_expired=has_expired(broker, end, latest_ms),
+            trail_is_newer=trail.same > 0,
+            group_is_newer=table.groups_made_at.get(header.consumer_group, 0) > end,
+            client_has_read=of_client.deleted_at == end,
+            group_has_read=of_group.deleted_at == end,
+        )
+        yield 0, change
 
 
 def _place(header: Request) -> str:
@@ -259,9 +296,17 @@ def mark_served(broker: BrokerState, conn: Connection, header: PullMessage) -> N
     queue = broker.store.find_queue(header.topic, header.queue_id)
     if queue is None or history.served.get((group, queue.number)) == (served := as_served(broker, conn, group)):
         return
-    if (member := broker.clients.member(group, conn)) is not None and not broker.is_slave and not header.own_place:
-        facts = _facts(broker, conn, header, queue, 0, Compared(), is_commit=False)
-        if times := [change.ms for _, change in _changes(broker, conn, header, Compared(), None) if may_precede(facts, change)]:
-            name = ANY_MEMBER if shares_offsets(facts, max(times)) else member.client_id
-            broker.divergences.note_reader(_place(header), name, broker.deleted.table.get(header.topic))
     remember(history.served, (group, queue.number), served)
+    if broker.is_slave or header.own_place:
+        return
+    # The entry is needed if this consumer would be doubted again, whatever offset within the queue it has by then.
+    facts = _facts(broker, conn, header, queue, 0, Compared())
+    if any(may_precede(facts, change) for _, change in _changes(broker, conn, header, 0, Compared(), None)):
+        table, member = broker.divergences, broker.clients.member(group, conn)
+        reading = Reading(
+            table.latest_ms, broker.deleted.table.get(header.topic), history.corrected.get(_correction(broker, header, "pull"))
+        )
+        if not (facts.is_push or facts.broadcasting):
+            table.note_reader(_place(header), ANY_MEMBER, reading)
+        if member is not None and (facts.is_push or facts.broadcasting or facts.subscribed_ms):
+            table.note_reader(_place(header), member.client_id, reading)

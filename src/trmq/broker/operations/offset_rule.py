@@ -18,6 +18,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+RETURN_MS = 600_000
+"""A running consumer finds a new master, and names itself there, within this time."""
+
 
 class Facts(NamedTuple):
     """What the broker knows about one pull or commit. All offsets are queue offsets."""
@@ -37,6 +40,8 @@ class Facts(NamedTuple):
     is_push: bool
     """Its library, and not its application, keeps track of the offsets."""
     broadcasting: bool
+    is_member: bool
+    """A heartbeat on this connection has named its client id."""
     subscribed_ms: int
     """When it subscribed, by its own word; or 0. A rebalance may renew that time, so it can only show that a consumer is old."""
     heartbeat_may_help: bool
@@ -62,16 +67,19 @@ class Change(NamedTuple):
     """A recorded divergence or deletion, and what the broker knows about it and the consumer."""
 
     ms: int
+    age_ms: int
     is_new_store: bool
     """The log began then, and may have replaced another one."""
     has_expired: bool
-    """It is older than the time for which the broker keeps messages."""
+    """Retention has passed it, or it is older than the time for which the broker keeps messages."""
     trail_is_newer: bool
     """A matching message of the trail was stored after it."""
+    group_is_newer: bool
+    """The consumer group was created after it."""
     client_has_read: bool
-    """A master has served this queue to this client id since."""
+    """A master has served this queue to this client id since, and did not rewind it from this very offset."""
     group_has_read: bool
-    """A master has served this queue since to a member that `shares_offsets`."""
+    """The same, for any pull consumer of the group that does not broadcast."""
 
 
 class Plain(Enum):
@@ -111,19 +119,27 @@ def may_precede(facts: Facts, change: Change) -> bool:
         return False
     if facts.differs is not None:
         return True
-    has_read_since = change.client_has_read or (change.group_has_read and shares_offsets(facts, change.ms))
-    if has_read_since or change.has_expired:
+    if change.has_expired or (change.group_is_newer and shares_offsets(facts, change.ms)):
         return False
-    has_read_a_longer_queue = facts.is_push and not facts.is_commit and facts.offset > facts.end
+    # Before its heartbeat, an older member looks like a job that has been checked.
+    is_checked_job = change.group_has_read and shares_offsets(facts, change.ms) and (facts.is_member or change.age_ms > RETURN_MS)
+    if (change.client_has_read or is_checked_job) and not _is_beyond_the_end(facts):
+        return False
+    has_read_a_longer_queue = facts.is_push and not facts.is_commit and _is_beyond_the_end(facts)
     shows_an_earlier_store = 0 < facts.subscribed_ms < change.ms or has_read_a_longer_queue
     return shows_an_earlier_store or not change.is_new_store
+
+
+def _is_beyond_the_end(facts: Facts) -> bool:
+    """No such offset comes from this log. The usual move, to the end, would skip all that was stored since the change."""
+    return facts.offset > facts.end and not facts.is_slave
 
 
 def judge_offset(facts: Facts, changed_at: int | None) -> Verdict:
     """`changed_at` is the offset of the first message after the earliest change that `may_precede` names. None if it names none."""
     # Go's push consumer may pull at its old offset once more, without its application's will.
     insists = facts.chosen or (facts.repeated and not facts.is_push)
-    if insists or (safe := _safe_offset(facts, changed_at)) == facts.offset:
+    if (insists and not _is_beyond_the_end(facts)) or (safe := _safe_offset(facts, changed_at)) == facts.offset:
         return ACCEPT
     if facts.is_slave:
         return AskMaster(safe)
@@ -150,8 +166,7 @@ def _is_vouched_for(facts: Facts) -> bool:
     # A slave without a master serves doubtful offsets too. Handed back, their commits would make the group skip messages.
     is_commit_at_slave = facts.is_commit and facts.is_slave
     # Another reader may have got that answer. This one's filter may have passed over lost messages, which leaves no mark in its trail.
-    is_reader_with_trail = facts.own_place and facts.same > 0
-    return facts.served and not is_commit_at_slave and not is_reader_with_trail
+    return facts.served and not (is_commit_at_slave or facts.own_place or _is_beyond_the_end(facts))
 
 
 def resume_at(offset: int, first: int, end: int, changed_at: int | None, finished: int | None) -> int:

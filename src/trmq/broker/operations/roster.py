@@ -22,7 +22,7 @@ from trmq.wire.names import is_system_topic
 from trmq.wire.roster import DRAINED, ROSTER, TOPICS_MAX, RosterEntry
 
 from .addresses import follow_names
-from .divergence import note_other_history
+from .divergence import note_lacking_messages
 from .former_name import retire_former_name
 from .lag import consumed_topics, known_topics, owed
 
@@ -122,7 +122,7 @@ def _warn_of_missed_master(broker: BrokerState, stored: RosterEntry) -> None:
             "repeat such changes of users, rights, topics, groups and settings, and such purges"
         )
         logger.warning("%s", registration.missed_master)
-        note_other_history(broker)
+        note_lacking_messages(broker, shown_by_slave=False)
 
 
 def _entry(broker: BrokerState, stored: str | None, is_empty: bool) -> RosterEntry:

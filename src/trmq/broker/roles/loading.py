@@ -21,7 +21,7 @@ import msgspec
 
 from trmq.broker.base.turns import finished
 from trmq.broker.delay import service as delay
-from trmq.broker.operations.divergence import adopt_from_role_file, note_new_master
+from trmq.broker.operations.divergence import adopt_earlier_releases_doubt, note_new_master
 from trmq.broker.operations.removed_queues import inferred_removals, unlisted_queues
 from trmq.broker.operations.topic_removal import end_with_log
 from trmq.broker.pop.apache_database import expect_pops, take_over_pops
@@ -47,7 +47,7 @@ async def load_tables(broker: BrokerState) -> bool:
     if from_apache:
         await expect_pops(broker.host.disk)
     _read_files(broker)
-    adopt_from_role_file(broker)
+    await adopt_earlier_releases_doubt(broker)
     if had_topics and (from_apache or not broker.identity.notes_removals):
         for name in await inferred_removals(broker, broker.topics.table, broker.topics.version.timestamp):
             broker.deleted.note(name, broker.store.max_phy)

@@ -25,7 +25,7 @@ PATH = "trmq/divergences.json"
 LOSSES_MAX = 16
 """Beyond that the two oldest become one, as in a loop of crashes."""
 READERS_MAX = 100_000
-"""The most entries, one for each queue and reader. The queue with the oldest entry is forgotten first."""
+"""The most entries, one for each queue and reader; and the most groups. The oldest queue or group is forgotten first."""
 ANY_MEMBER = ""
 """The reader's name of pull consumers that carry their offsets from one process to the next."""
 
@@ -45,12 +45,18 @@ class Reading(Body):
 
     ms: int
     deleted_at: int | None = None
+    rewound_from: int | None = None
+    """This offset stays doubtful. The reader may crash before it has saved the corrected one."""
+
+
+NEVER_READ = Reading(ms=-1)
 
 
 class DivergenceFile(Body):
     known: list[Divergence] = field(default_factory=list)
     latest_ms: int = 0
     readers: dict[str, dict[str, Reading]] = field(default_factory=dict)
+    groups_made_at: dict[str, int] = field(default_factory=dict)
 
 
 class Divergences(Table):
@@ -65,6 +71,8 @@ class Divergences(Table):
         """No divergence had a later time, not even one that has ended."""
         self.readers: dict[str, dict[str, Reading]] = {}
         """`topic@group@queue id` -> a client id or `ANY_MEMBER` -> its last check."""
+        self.groups_made_at: dict[str, int] = {}
+        """The log's end at the creation of consumer groups that are newer than a deletion."""
         self.added = 0
         """Grows with each divergence of which this process learns."""
         self._reader_count = 0
@@ -93,14 +101,31 @@ class Divergences(Table):
         self.known, self.latest_ms = known, max([self.latest_ms, *(one.ms for one in known)])
         self._changed()
 
-    def note_reader(self, queue: str, name: str, deleted_at: int | None) -> None:
+    def reading(self, queue: str, name: str, offset: int) -> Reading:
+        """The last check of this reader, as far as it speaks for `offset`."""
+        found = self.readers.get(queue, {}).get(name, NEVER_READ)
+        return NEVER_READ if found.rewound_from == offset else found
+
+    def note_reader(self, queue: str, name: str, reading: Reading) -> None:
         """Note that this reader's offsets come from the present history."""
-        readers, reading = self.readers.setdefault(queue, {}), Reading(self.latest_ms, deleted_at)
-        if readers.get(name) != reading:
-            self._reader_count += name not in readers
+        readers = self.readers.setdefault(queue, {})
+        if (former := readers.get(name)) is None or reading not in (former, replace(former, rewound_from=None)):
+            self._reader_count += former is None
             readers[name] = reading
             if self._reader_count > READERS_MAX:
                 self._reader_count -= len(self.readers.pop(next(iter(self.readers))))
+            self._changed()
+
+    def note_new_group(self, group: str, log_end: int) -> None:
+        self.groups_made_at[group] = log_end
+        if len(self.groups_made_at) > READERS_MAX:
+            del self.groups_made_at[next(iter(self.groups_made_at))]
+        self._changed()
+
+    def forget_readers(self) -> None:
+        """Call this when no change is left for which they could count."""
+        if self.readers or self.groups_made_at:
+            self._take_readers(DivergenceFile())
             self._changed()
 
     def load(self, text: bytes | None) -> None:
@@ -111,17 +136,19 @@ class Divergences(Table):
 
     def replace(self, text: bytes) -> Steps[None]:
         found = yield from decode_table(text, DivergenceFile)
-        self.keep(found.known)
-        if found.readers != self.readers:
+        if found.latest_ms >= self.latest_ms:  # else the copy is from a former master, and a JOIN has overtaken it
+            self.keep(found.known)
+        if (found.readers, found.groups_made_at) != (self.readers, self.groups_made_at):
             self._take_readers(found)
             self._changed()
 
     def _take_readers(self, found: DivergenceFile) -> None:
         self.readers, self.latest_ms = found.readers, max(self.latest_ms, found.latest_ms)
+        self.groups_made_at = found.groups_made_at
         self._reader_count = sum(map(len, self.readers.values()))
 
     def encode(self) -> Iterator[bytes]:
-        return body_pieces(DivergenceFile(self.known, self.latest_ms, self.readers))
+        return body_pieces(DivergenceFile(self.known, self.latest_ms, self.readers, self.groups_made_at))
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
         """The log has none."""

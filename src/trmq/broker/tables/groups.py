@@ -105,6 +105,7 @@ class GroupTable(Table):
         self.idle_since: dict[str, tuple[int, int]] = {}
         """With idleGroupExpirySec: the log offset and the time (ms) at which a master first found each group unused. Any use ends that."""
         self.on_removed: Callable[[str], None] = lambda group: None
+        self.on_made: Callable[[str], None] = lambda group: None
         self._now_ms = now_ms
         self._changed = changed
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
@@ -169,6 +170,8 @@ class GroupTable(Table):
 
     def update(self, config: SubscriptionGroupConfig, *, declared: bool = True) -> None:
         name = config.group_name
+        if name not in self.table:
+            self.on_made(name)
         self.table[name] = config
         self._made.pop(name, None)
         self.declared.pop(name, None)

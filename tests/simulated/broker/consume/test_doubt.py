@@ -9,8 +9,9 @@ import trio
 
 from simulated.broker.harness import bodies, numbers, running
 from simulated.broker.pair import pair, promoted, put
+from simulated.client import lab as cluster
 from trmq.broker.clients.history import ConnectionHistory
-from trmq.broker.tables.divergences import LOSSES_MAX, PATH, Divergence, Divergences
+from trmq.broker.tables.divergences import LOSSES_MAX, PATH, Divergence, Divergences, Reading
 from trmq.log.base.config_file import persist
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PULL_LITE, UpdateConsumerOffset
@@ -72,7 +73,7 @@ async def test_no_restart_lets_a_broadcasting_consumer_skip_the_new_messages(aut
 
 @pytest.mark.slow
 async def test_a_loss_counts_no_longer_than_messages_are_kept(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trmq.broker.operations.offset_check.KEPT_MIN_MS", 60_000)
+    monkeypatch.setattr("trmq.broker.operations.divergence.KEPT_MIN_MS", 60_000)
     async with promoted(5, 3, 6, file_reserved_time=0) as (two, client):
         assert (await client.pull(offset=8, **WAITS)).code == MOVED
         await trio.sleep(61)
@@ -95,16 +96,75 @@ async def test_a_job_with_its_own_offsets_is_checked_once_although_each_run_has_
         await client.pull(offset=5, **WAITS)
         await client.heartbeat(**JOB)
         await client.pull(offset=7, **WAITS)
-        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == OK
+        assert (await (await named(two, "next", **JOB)).pull(offset=8, **WAITS)).code == OK
         older = await named(two, "older", kind="CONSUME_ACTIVELY", version=1)
         assert (await older.pull(offset=8, **WAITS)).code == MOVED, "it ran before the loss, beside the job"
 
 
-async def test_a_consumer_without_a_heartbeat_vouches_for_no_other(autojump_clock):
-    """Both may be members of a broadcasting group."""
+@pytest.mark.slow
+@pytest.mark.parametrize(("later_s", "code"), [(1, MOVED), (601, OK)])
+async def test_a_job_without_a_heartbeat_is_trusted_when_running_consumers_have_had_time_to_return(autojump_clock, later_s, code):
     async with promoted(5, 3, 6) as (two, client):
         await client.pull(offset=5, **WAITS)
-        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == MOVED
+        await trio.sleep(later_s)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == code
+
+
+@pytest.mark.parametrize("heartbeat", [JOB, {"model": "BROADCASTING"}], ids=["job", "broadcasting"])
+async def test_a_consumer_that_crashes_before_it_saves_the_corrected_offset_is_moved_again(autojump_clock, heartbeat):
+    async with promoted(5, 3, 6) as (two, _):
+        for _ in range(2):
+            run = await named(two, "same", **heartbeat)
+            assert [(await run.pull(offset=offset, **WAITS)).code for offset in (8, 5)] == [MOVED, OK]
+
+
+async def test_a_commit_does_not_vouch_for_a_pull_that_waits_at_a_new_store(autojump_clock):
+    async with running() as lab:
+        java = await lab.client()
+        for _ in range(3):
+            await java.send("T")
+        next(iter(lab.broker.housekeeping.histories)).language = "JAVA"
+        assert (await java.pull(offset=2, sys_flag=2, subscription=None, sub_version=5)).code == ResponseCode.SUBSCRIPTION_NOT_EXIST
+        await java.commit("g", "T", 0, 2)
+        await java.heartbeat()
+        assert (await java.pull(offset=2, sys_flag=2, subscription=None, sub_version=5)).code == MOVED
+
+
+async def test_a_group_that_is_newer_than_a_deletion_may_start_anywhere(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await client.pull(consumer_group="old")
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await client.send("T"), await client.send("T")
+        assert [(await client.pull(offset=1, consumer_group=group)).code for group in ("new", "old")] == [OK, MOVED]
+
+
+async def test_a_served_consumer_cannot_commit_an_offset_of_the_longer_former_topic(autojump_clock):
+    """A lite pull consumer commits its old offset until it polls a message."""
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await client.pull()
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await client.send("T")
+        await client.pull()
+        await client.commit("g", "T", 0, 30)
+        assert lab.broker.offsets.query("g", "T", 0) == 0
+
+
+async def test_a_reader_without_a_group_goes_on_in_a_topic_that_was_created_again(autojump_clock):
+    """It pulls in the group of Apache's tools, whose offsets are never doubted."""
+    async with cluster.running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        queue = (await producer.send_batch("T", [b"old"] * 2)).queue
+        async with mq.reader("T") as reader:
+            reader.seek(queue, 0)
+            assert len(await reader.getmany(timeout=5)) == 2
+            await mq.admin.delete_topic("T")
+            await mq.admin.create_topic("T", queues=1)
+            await producer.send_batch("T", [b"new"] * 4)
+            assert [message.offset for message in await reader.getmany(timeout=5)] == [0, 1, 2, 3]
 
 
 @pytest.mark.parametrize(("kind", "second"), [("CONSUME_ACTIVELY", OK), ("CONSUME_PASSIVELY", MOVED)])
@@ -138,11 +198,10 @@ async def test_each_deletion_of_a_topic_needs_another_check(autojump_clock):
         for _ in range(2):
             client = await lab.client()
             await client.send("T")
+            await client.heartbeat(**JOB)
             await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
             await client.send("T"), await client.send("T")
-            await client.heartbeat(**JOB)
             assert [(await client.pull(offset=offset)).code for offset in (1, 0)] == [MOVED, OK]
-            assert (await (await lab.client()).pull(offset=1)).code == OK
 
 
 @pytest.mark.slow
@@ -206,6 +265,6 @@ def test_readers_and_histories_have_a_limit(monkeypatch):
     monkeypatch.setattr("trmq.broker.clients.history.HISTORY_MAX", 3)
     table, history = Divergences(lambda: None), ConnectionHistory()
     for number in range(5):
-        table.note_reader(f"T@g@{number}", "client", None)
+        table.note_reader(f"T@g@{number}", "client", Reading(1))
         history.note_given(number, 1)
     assert (list(table.readers), list(history.given)) == (["T@g@2", "T@g@3", "T@g@4"], [2, 3, 4])

@@ -258,6 +258,7 @@ async def test_a_pull_before_its_own_heartbeat_skips_nothing_of_a_new_topic(auto
 
 async def create_again(client):
     await client.send("T", b"old")
+    await client.pull()
     await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
     for body in b"a", b"b":
         await client.send("T", body)
@@ -316,8 +317,10 @@ async def test_a_subscription_that_is_renewed_during_the_wait_proves_nothing(aut
 async def test_a_commit_before_the_heartbeat_is_lowered_if_a_member_is_older_than_the_store(autojump_clock):
     async with running() as lab:
         late = await beside_a_served_member(lab, is_new_topic=False)
-        await late.commit("g", "T", 0, 2)
-        assert lab.broker.offsets.query("g", "T", 0) == 0
+        await late.send("T", queue_id=1)
+        for queue_id in 0, 1:
+            await late.commit("g", "T", queue_id, 1)
+        assert lab.broker.offsets.queues_of("g", "T") == {0: 1, 1: 0}, "only queue 0 has been checked"
 
 
 async def test_a_killed_slave_of_apache_lowers_its_offsets_when_it_starts_as_the_master(autojump_clock):

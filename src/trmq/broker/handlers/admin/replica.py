@@ -12,7 +12,7 @@ from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.cluster.join_protocol import answer_join, identity_of
 from trmq.broker.operations.cold import waits_for_the_disk
-from trmq.broker.operations.divergence import note_other_log, note_whole_former_master, with_divergences
+from trmq.broker.operations.divergence import note_lacking_messages, note_whole_former_master, with_divergences
 from trmq.broker.operations.role_change import request_change
 from trmq.broker.state import BrokerState
 from trmq.errors import ConfigError, RemoteProtocolError
@@ -41,7 +41,7 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         if header.is_whole:
             note_whole_former_master(broker, header.max_offset)
     elif answer.verdict in ("longer", "diverged"):
-        note_other_log(broker)
+        note_lacking_messages(broker, shown_by_slave=True)
     answer = replace(with_divergences(broker, answer), ha_address=broker.registration.ha_address)
     return encode_response(command, ResponseCode.SUCCESS, answer)
 

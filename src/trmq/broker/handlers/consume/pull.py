@@ -32,7 +32,7 @@ from trmq.broker.clients.subscription import Subscription, parse
 from trmq.broker.clients.throttles import Throttle
 from trmq.broker.operations.cold import waits_for_the_disk
 from trmq.broker.operations.offset_check import check_pull, checked_commit, in_doubt, mark_served, note_correction, was_served
-from trmq.broker.operations.offset_rule import AWAIT_HEARTBEAT, AskMaster, Rewind, resume_at
+from trmq.broker.operations.offset_rule import AWAIT_HEARTBEAT, RETURN_MS, AskMaster, Rewind, resume_at
 from trmq.broker.operations.parts import is_physical
 from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.state import BrokerState
@@ -85,8 +85,6 @@ NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_S
 FETCHED_MAX = 2_100
 """How far Apache's consumers fetch beyond their oldest unhandled message: consumeConcurrentlyMaxSpan and one pull. A move drops these
 messages, and a broadcasting member does not say which it has handled."""
-RETURN_MS = 600_000
-"""A running consumer finds a new master within this time. Until then, a rebalance may renew its time of subscription."""
 ELSEWHERE_MS = 1_000
 """How long a slave holds a pull that only its master can serve. A client that cannot reach the master repeats the pull at once."""
 
