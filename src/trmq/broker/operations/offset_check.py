@@ -29,7 +29,7 @@ from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Mark, read_trail
 
-from .divergence import age_ms, has_expired
+from .divergence import age_ms, has_expired, kept_ms
 from .offset_rule import ACCEPT, AWAIT_HEARTBEAT, Change, Facts, Plain, Verdict, judge_offset, may_precede
 
 logger = logging.getLogger("trmq.broker")
@@ -181,7 +181,7 @@ def _changes(
             ms=one.ms,
             age_ms=age_ms(broker, one.end, one.ms),
             is_new_store=one.is_new_store,
-            has_expired=has_expired(broker, one.end, one.ms),
+            has_expired=has_expired(broker, one),
             trail_is_newer=trail.phy >= one.end,
             group_is_newer=False,  # the entry of an older group may be lost with the log's end
             client_has_read=of_client.ms >= one.ms,
@@ -190,12 +190,12 @@ def _changes(
         yield one.at, change
     if (end := broker.deleted.table.get(header.topic)) is not None:
         # The store keeps no time of a deletion. But it is older than the first message of the new queue.
-        latest_ms = first_ms or broker.now_ms()
+        age = 0 if first_ms is None else age_ms(broker, end, first_ms)
         change = Change(
             ms=broker.deleted.seen.get(header.topic, 0),
-            age_ms=age_ms(broker, end, latest_ms),
+            age_ms=age,
             is_new_store=False,
-            has_expired=has_expired(broker, end, latest_ms),
+            has_expired=age > kept_ms(broker),
             trail_is_newer=trail.same > 0,
             group_is_newer=table.groups_made_at.get(header.consumer_group, 0) > end,
             client_has_read=of_client.deleted_at == end,
@@ -303,9 +303,8 @@ def mark_served(broker: BrokerState, conn: Connection, header: PullMessage) -> N
     facts = _facts(broker, conn, header, queue, 0, Compared())
     if any(may_precede(facts, change) for _, change in _changes(broker, conn, header, 0, Compared(), None)):
         table, member = broker.divergences, broker.clients.member(group, conn)
-        reading = Reading(
-            table.latest_ms, broker.deleted.table.get(header.topic), history.corrected.get(_correction(broker, header, "pull"))
-        )
+        rewound_from = history.corrected.get(_correction(broker, header, "pull"))
+        reading = Reading(table.latest_ms, broker.deleted.table.get(header.topic), rewound_from)
         if not (facts.is_push or facts.broadcasting):
             table.note_reader(_place(header), ANY_MEMBER, reading)
         if member is not None and (facts.is_push or facts.broadcasting or facts.subscribed_ms):
