@@ -56,7 +56,8 @@ def checked_once(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdic
 def insisting_wins(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
     """An application gets each offset of the queue that it has chosen, or for which it asks again.
 
-    pre: possible(facts) and facts.offset <= facts.end and (facts.chosen or (facts.repeated and not facts.is_push))
+    pre: possible(facts) and facts.offset <= facts.end
+    pre: (facts.chosen and not facts.chosen_too_early) or (facts.repeated and not facts.is_push)
     post: __return__ is rule.ACCEPT
     """
     return _judged(facts, change, at)
@@ -90,7 +91,7 @@ def beyond_the_end_skips_nothing(facts: rule.Facts, change: rule.Change, at: int
 
     pre: facts.differs is None and facts.same == 0 and facts.offset > facts.end and 0 <= at <= facts.end
     pre: 0 <= facts.committed <= facts.end and not (facts.is_slave | facts.given_out)
-    pre: not (change.has_expired | change.trail_is_newer | change.group_is_newer | change.is_new_store)
+    pre: not (change.has_expired | change.trail_is_newer | change.is_new_store)
     post: __return__ == max(at, facts.committed)
     """
     return _next_offset(facts, change, at)
@@ -137,7 +138,7 @@ def shortcuts_are_right(facts: rule.Facts, at: int | None) -> rule.Verdict:
 
     pre: possible(facts)
     pre: facts.offset <= facts.same or (facts.differs is None and facts.served and facts.offset <= facts.end)
-    pre: facts.offset <= facts.same or not facts.is_slave | facts.own_place
+    pre: facts.offset <= facts.same or not facts.is_slave | facts.own_place | facts.chosen_too_early
     post: __return__ is rule.ACCEPT
     """
     return rule.judge_offset(facts, at)

@@ -439,7 +439,8 @@ class BrokerState:
 
     def _group_made(self, group: str) -> None:
         """Its consumers have no offsets of the topics that were deleted before. A replayed record of a group says nothing about its age."""
-        if self.deleted.table and not self.is_slave and not self.rounds.between:
+        is_made_again = deletion.GROUP + group in self.deleted.table
+        if self.deleted.table and not is_made_again and not self.is_slave and self.rounds.serving:
             self.divergences.note_new_group(group, self.store.max_phy)
 
     def _commit(self) -> int:

@@ -41,8 +41,8 @@ class ConnectionHistory:
         these. Lower offsets are not trusted, because clients also ask for the end to measure their lag."""
         self.corrected: dict[Hashable, int] = {}
         """For the pulls and for the commits of each group and queue: the last offset that was not accepted."""
-        self.heartbeat_due: dict[str, float] = {}
-        """Group -> until when its doubtful pulls wait for the client's heartbeat."""
+        self.heartbeat_due: dict[tuple[str, str], float] = {}
+        """(group, topic) -> until when its doubtful pulls wait for the client's heartbeat."""
 
     @property
     def size(self) -> int:

@@ -83,14 +83,17 @@ def _may_lack_messages(broker: BrokerState) -> bool:
     return not (broker.config.keeps_committed and failover.serving.intact and last_epoch)
 
 
-def note_lacking_messages(broker: BrokerState, *, shown_by_slave: bool) -> None:
-    """The master of a manual group has learned that another broker has, or had, messages that this log lacks."""
+def note_lacking_messages(broker: BrokerState, slave_end: int | None = None) -> None:
+    """The master of a manual group has learned that another broker has, or had, messages that this log lacks. `slave_end` is the
+    end of a slave's log, if that has shown it."""
     table, start = broker.divergences, broker.phy_at_start
-    if broker.failover is not None or broker.is_slave or any(one.end >= start for one in table.losses):  # that loss explains it
+    is_older_tail = slave_end is not None and slave_end <= start
+    is_explained = any(one.end >= start or is_older_tail for one in table.losses)
+    if broker.failover is not None or broker.is_slave or is_explained:
         return
     _drop_expired(broker)
     is_new_store = bool(table.known) and not table.losses and not broker.identity.log_id
-    replaces_a_lost_disk = shown_by_slave and is_new_store  # it may have restarted since
+    replaces_a_lost_disk = slave_end is not None and is_new_store  # it may have restarted since
     _add(broker, Divergence(0 if replaces_a_lost_disk else start, broker.store.max_phy, broker.now_ms()))
 
 

@@ -49,17 +49,25 @@ class Compared(NamedTuple):
     differs: int | None = None
 
 
+class Choice(NamedTuple):
+    is_made: bool
+    is_too_early: bool
+
+
+NO_CHOICE = Choice(False, False)
+
+
 def in_doubt(broker: BrokerState, topic: str) -> bool:
     return bool(broker.divergences.known) or topic in broker.deleted.table
 
 
 def check_pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Verdict:
     is_tool = header.consumer_group == TOOLS_GROUP and header.last_read is None  # trmq's readers use that group too
-    is_chosen = is_tool or (_is_chosen(broker, command) and not _choice_precedes_topic(broker, command, header))
-    verdict = _check(broker, conn, header, header.queue_offset, chosen=is_chosen)
-    due = conn.states[ConnectionHistory].heartbeat_due
-    if verdict is AWAIT_HEARTBEAT and header.consumer_group not in due:
-        remember(due, header.consumer_group, trio.current_time() + HEARTBEAT_WAIT_S)
+    choice = Choice(is_tool or _is_chosen(broker, command), _choice_precedes_topic(broker, command, header))
+    verdict = _check(broker, conn, header, header.queue_offset, choice=choice)
+    due, key = conn.states[ConnectionHistory].heartbeat_due, (header.consumer_group, header.topic)
+    if verdict is AWAIT_HEARTBEAT and key not in due:
+        remember(due, key, trio.current_time() + HEARTBEAT_WAIT_S)
     return verdict
 
 
@@ -96,7 +104,7 @@ def _correction(broker: BrokerState, header: Request, kind: str) -> Hashable:
 
 
 def _check(
-    broker: BrokerState, conn: Connection, header: Request, offset: int, *, is_commit: bool = False, chosen: bool = False
+    broker: BrokerState, conn: Connection, header: Request, offset: int, *, is_commit: bool = False, choice: Choice = NO_CHOICE
 ) -> Verdict:
     queue = broker.store.find_queue(header.topic, header.queue_id)
     # Nearly every request ends at one of these two shortcuts. A contract proves that the rule would accept it too.
@@ -106,7 +114,7 @@ def _check(
     trail = compared(broker, queue, header.last_read) if header.last_read and queue is not None else Compared()
     if offset <= trail.same:
         return ACCEPT
-    facts = _facts(broker, conn, header, queue, offset, trail, is_commit=is_commit, chosen=chosen)
+    facts = _facts(broker, conn, header, queue, offset, trail, is_commit=is_commit, choice=choice)
     changes = _changes(broker, conn, header, offset, trail, _first_ms(broker, header))
     phy = min((phy for phy, change in changes if may_precede(facts, change)), default=None)
     return judge_offset(facts, None if phy is None else _first_offset(broker, header, queue, phy))
@@ -121,7 +129,7 @@ def _facts(
     trail: Compared,
     *,
     is_commit: bool = False,
-    chosen: bool = False,
+    choice: Choice = NO_CHOICE,
 ) -> Facts:
     group, history = header.consumer_group, conn.states[ConnectionHistory]
     known, is_member = broker.clients.consumers.get(group), broker.clients.member(group, conn) is not None
@@ -133,12 +141,13 @@ def _facts(
     will_send_heartbeat = relies_on_heartbeat or (pull is not None and bool(pull.sys_flag & PULL_LITE))
     # The heartbeat has the client id, which may have been checked. It also says whether the group broadcasts.
     needs_heartbeat = _place(header) in broker.divergences.readers or (relies_on_heartbeat and known is None)
-    has_waited = trio.current_time() >= history.heartbeat_due.get(group, inf)
+    has_waited = trio.current_time() >= history.heartbeat_due.get((group, header.topic), inf)
     return Facts(
         offset=offset,
         is_commit=is_commit,
         is_slave=broker.is_slave,
-        chosen=chosen,
+        chosen=choice.is_made,
+        chosen_too_early=choice.is_too_early,
         repeated=not is_commit and header.last_read is None and history.corrected.get(_correction(broker, header, "pull")) == offset,
         own_place=own_place,
         is_push=is_push,
@@ -157,7 +166,7 @@ def _facts(
 
 def _subscribed_ms(broker: BrokerState, conn: Connection, header: Request, *, is_push: bool) -> int:
     group, is_pull = header.consumer_group, isinstance(header, PullMessage)
-    if group in conn.states[ConnectionHistory].heartbeat_due and (is_push or not is_pull):
+    if (group, header.topic) in conn.states[ConnectionHistory].heartbeat_due and (is_push or not is_pull):
         # It came with a doubtful pull. Its commits name no time, and a rebalance may have renewed the one in its heartbeat.
         return 1
     if (member := broker.clients.member(group, conn)) is not None:
@@ -296,16 +305,17 @@ def mark_served(broker: BrokerState, conn: Connection, header: PullMessage) -> N
     queue = broker.store.find_queue(header.topic, header.queue_id)
     if queue is None or history.served.get((group, queue.number)) == (served := as_served(broker, conn, group)):
         return
+    is_first = not was_served(broker, conn, header, queue)  # or else only its heartbeat is new
     remember(history.served, (group, queue.number), served)
     if broker.is_slave or header.own_place:
         return
-    # The entry is needed if this consumer would be doubted again, whatever offset within the queue it has by then.
-    facts = _facts(broker, conn, header, queue, 0, Compared())
-    if any(may_precede(facts, change) for _, change in _changes(broker, conn, header, 0, Compared(), None)):
+    # An entry is needed if this consumer would be doubted without one, whatever offset within the queue it has by then.
+    facts, changes = _facts(broker, conn, header, queue, 0, Compared()), _changes(broker, conn, header, 0, Compared(), None)
+    if any(may_precede(facts, change._replace(client_has_read=False, group_has_read=False)) for _, change in changes):
         table, member = broker.divergences, broker.clients.member(group, conn)
         rewound_from = history.corrected.get(_correction(broker, header, "pull"))
         reading = Reading(table.latest_ms, broker.deleted.table.get(header.topic), rewound_from)
-        if not (facts.is_push or facts.broadcasting):
+        if is_first and not (facts.is_push or facts.broadcasting):
             table.note_reader(_place(header), ANY_MEMBER, reading)
         if member is not None and (facts.is_push or facts.broadcasting or facts.subscribed_ms):
             table.note_reader(_place(header), member.client_id, reading)

@@ -31,6 +31,8 @@ class Facts(NamedTuple):
     is_slave: bool
     chosen: bool
     """The request says that an application or a tool has chosen the offset. It claims nothing about the messages below."""
+    chosen_too_early: bool
+    """A reader has chosen it before the topic was created again, and got the queue's first message."""
     repeated: bool
     """A pull without a trail asks for the very offset from which this connection was rewound."""
 
@@ -119,7 +121,7 @@ def may_precede(facts: Facts, change: Change) -> bool:
         return False
     if facts.differs is not None:
         return True
-    if change.has_expired or (change.group_is_newer and shares_offsets(facts, change.ms)):
+    if change.has_expired or (change.group_is_newer and shares_offsets(facts, change.ms) and not _is_beyond_the_end(facts)):
         return False
     # Before its heartbeat, an older member looks like a job that has been checked.
     is_checked_job = change.group_has_read and shares_offsets(facts, change.ms) and (facts.is_member or change.age_ms > RETURN_MS)
@@ -138,7 +140,7 @@ def _is_beyond_the_end(facts: Facts) -> bool:
 def judge_offset(facts: Facts, changed_at: int | None) -> Verdict:
     """`changed_at` is the offset of the first message after the earliest change that `may_precede` names. None if it names none."""
     # Go's push consumer may pull at its old offset once more, without its application's will.
-    insists = facts.chosen or (facts.repeated and not facts.is_push)
+    insists = (facts.chosen and not facts.chosen_too_early) or (facts.repeated and not facts.is_push)
     if (insists and not _is_beyond_the_end(facts)) or (safe := _safe_offset(facts, changed_at)) == facts.offset:
         return ACCEPT
     if facts.is_slave:
@@ -166,7 +168,8 @@ def _is_vouched_for(facts: Facts) -> bool:
     # A slave without a master serves doubtful offsets too. Handed back, their commits would make the group skip messages.
     is_commit_at_slave = facts.is_commit and facts.is_slave
     # Another reader may have got that answer. This one's filter may have passed over lost messages, which leaves no mark in its trail.
-    return facts.served and not (is_commit_at_slave or facts.own_place or _is_beyond_the_end(facts))
+    needs_own_proof = facts.chosen_too_early or (facts.own_place and facts.same > 0)
+    return facts.served and not (is_commit_at_slave or needs_own_proof or _is_beyond_the_end(facts))
 
 
 def resume_at(offset: int, first: int, end: int, changed_at: int | None, finished: int | None) -> int:

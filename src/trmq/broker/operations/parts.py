@@ -11,6 +11,7 @@ from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import LAST_READ, OFFSET_CHOSEN, UNPROVEN
+from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import trail_from
 
 FORWARD_S = 3.0
@@ -28,7 +29,8 @@ def is_physical(broker: BrokerState, command: Command) -> bool:
 def proof(command: Command, trail: str | None, parts: Sequence[Part]) -> dict[str, str]:
     """The fields with which `parts[0]` checks that a consumer's offset is from its log (`offset_check`). Without a trail it could only
     guess, and all consumers share the leader's connection. So it then believes the offset, unless it knows of a loss."""
-    if trail is None and OFFSET_CHOSEN not in command.ext and (command.is_oneway or command.code != RequestCode.UPDATE_CONSUMER_OFFSET):
+    is_chosen = OFFSET_CHOSEN in command.ext or command.ext.get("consumerGroup") == TOOLS_GROUP
+    if trail is None and not is_chosen and (command.is_oneway or command.code != RequestCode.UPDATE_CONSUMER_OFFSET):
         return {LAST_READ: "", OFFSET_CHOSEN: UNPROVEN}
     shown = trail_from(trail or "", parts[0].logic_offset, parts[1].logic_offset if len(parts) > 1 else inf)
     return {LAST_READ: shown} if shown and OFFSET_CHOSEN not in command.ext else {LAST_READ: "", OFFSET_CHOSEN: "true"}

@@ -122,7 +122,7 @@ def _warn_of_missed_master(broker: BrokerState, stored: RosterEntry) -> None:
             "repeat such changes of users, rights, topics, groups and settings, and such purges"
         )
         logger.warning("%s", registration.missed_master)
-        note_lacking_messages(broker, shown_by_slave=False)
+        note_lacking_messages(broker)
 
 
 def _entry(broker: BrokerState, stored: str | None, is_empty: bool) -> RosterEntry:

@@ -46,7 +46,7 @@ class Reading(Body):
     ms: int
     deleted_at: int | None = None
     rewound_from: int | None = None
-    """This offset stays doubtful. The reader may crash before it has saved the corrected one."""
+    """This offset is doubted once more. The reader may crash before it has saved the corrected one."""
 
 
 NEVER_READ = Reading(ms=-1)
@@ -91,6 +91,7 @@ class Divergences(Table):
             first, second = losses[:2]
             known[known.index(second)] = replace(second, at=min(first.at, second.at), end=max(first.end, second.end))
             known.remove(first)
+        self.groups_made_at = {}  # the log may have ended below these offsets
         self.keep([*known, new])
 
     def keep(self, known: list[Divergence]) -> None:
@@ -109,7 +110,9 @@ class Divergences(Table):
     def note_reader(self, queue: str, name: str, reading: Reading) -> None:
         """Note that this reader's offsets come from the present history."""
         readers = self.readers.setdefault(queue, {})
-        if (former := readers.get(name)) is None or reading not in (former, replace(former, rewound_from=None)):
+        if (former := readers.get(name)) == reading:  # after a second rewind it may have reached that offset in this log
+            reading = replace(reading, rewound_from=None)
+        if former != reading:
             self._reader_count += former is None
             readers[name] = reading
             if self._reader_count > READERS_MAX:

@@ -111,11 +111,12 @@ async def test_a_job_without_a_heartbeat_is_trusted_when_running_consumers_have_
 
 
 @pytest.mark.parametrize("heartbeat", [JOB, {"model": "BROADCASTING"}], ids=["job", "broadcasting"])
-async def test_a_consumer_that_crashes_before_it_saves_the_corrected_offset_is_moved_again(autojump_clock, heartbeat):
+async def test_a_consumer_that_crashes_before_it_saves_the_corrected_offset_is_moved_once_more(autojump_clock, heartbeat):
     async with promoted(5, 3, 6) as (two, _):
         for _ in range(2):
             run = await named(two, "same", **heartbeat)
             assert [(await run.pull(offset=offset, **WAITS)).code for offset in (8, 5)] == [MOVED, OK]
+        assert (await (await named(two, "same", **heartbeat)).pull(offset=8, **WAITS)).code == OK, "each run may end at this offset"
 
 
 async def test_a_commit_does_not_vouch_for_a_pull_that_waits_at_a_new_store(autojump_clock):
@@ -138,6 +139,24 @@ async def test_a_group_that_is_newer_than_a_deletion_may_start_anywhere(autojump
         await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
         await client.send("T"), await client.send("T")
         assert [(await client.pull(offset=1, consumer_group=group)).code for group in ("new", "old")] == [OK, MOVED]
+
+
+async def test_a_group_that_was_deleted_with_its_topic_is_not_new(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await client.pull()
+        await client.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g", "cleanOffset": "true"})
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await client.send("T"), await client.send("T")
+        assert (await client.pull(offset=1)).code == MOVED
+
+
+async def test_a_reader_goes_on_although_its_trail_cannot_be_compared(autojump_clock):
+    """The messages of a snapshot have log offsets that have expired. Here the trail is empty instead."""
+    async with promoted(5, 3, 6) as (_, client):
+        reader = {"own_place": True, "last_read": "", "max_msg_nums": 2}
+        assert [(await client.pull(offset=offset, **reader)).code for offset in (5, 7, 9)] == [OK] * 3
 
 
 async def test_a_served_consumer_cannot_commit_an_offset_of_the_longer_former_topic(autojump_clock):

@@ -41,7 +41,7 @@ def join(broker: BrokerState, conn: Connection, command: Command) -> Answer:
         if header.is_whole:
             note_whole_former_master(broker, header.max_offset)
     elif answer.verdict in ("longer", "diverged"):
-        note_lacking_messages(broker, shown_by_slave=True)
+        note_lacking_messages(broker, header.max_offset)
     answer = replace(with_divergences(broker, answer), ha_address=broker.registration.ha_address)
     return encode_response(command, ResponseCode.SUCCESS, answer)
 
